@@ -17,6 +17,7 @@ const JSON: &[&str] = &[
     "admin.v1.AutopilotStatus",
     "admin.v1.BackupScheduleStatus",
     "admin.v1.BucketStatus",
+    "admin.v1.BucketSweep",
     "admin.v1.CreateTokenReply",
     "admin.v1.DeleteRepositoryReply",
     "admin.v1.DeleteUntaggedReply",

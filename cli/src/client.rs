@@ -56,6 +56,9 @@ pub(crate) enum CommandError {
     /// One object of a backup store cannot be read, while others can.
     #[error("{0}")]
     Unreadable(String),
+    /// A backup store has no space left.
+    #[error("{0}")]
+    Full(String),
     /// The request names a node that was removed from the cluster.
     #[error("{0}")]
     NodeRemoved(String),
@@ -84,6 +87,7 @@ impl CommandError {
             CommandError::Usage(_)
             | CommandError::Refused(_)
             | CommandError::Unreadable(_)
+            | CommandError::Full(_)
             | CommandError::NodeRemoved(_)
             | CommandError::Busy(_)
             | CommandError::Denied(_)
@@ -97,6 +101,7 @@ impl CommandError {
         match self {
             CommandError::Refused(_)
             | CommandError::Unreadable(_)
+            | CommandError::Full(_)
             | CommandError::Unavailable(_)
             | CommandError::NodeRemoved(_)
             | CommandError::Busy(_)

@@ -12,6 +12,8 @@ type Arguments = &'static [(&'static str, &'static [&'static str])];
 /// Free text, and what the help gives an empty value a meaning for.
 const ACCEPTED: Arguments = &[
     ("autopilot enable", &["leader_region"]),
+    ("backup restore", &["check_for"]),
+    ("backup verify", &["resume_after"]),
     ("gc pause", &["reason"]),
     ("repo describe", &["description"]),
     ("robot add", &["description"]),

@@ -19,14 +19,42 @@ pub(crate) struct OldSecret {
 }
 
 impl OldSecret {
+    pub(crate) fn is_for_init(&self) -> bool {
+        self.skip_secrets
+    }
+
+    /// `None` unless a file is given.
+    pub(crate) fn load(&self) -> Result<Option<ClusterSecret>, CommandError> {
+        let secret = self.old_secret_file.as_deref().map(ClusterSecret::load);
+        secret
+            .transpose()
+            .map_err(|error| CommandError::Usage(error.to_string()))
+    }
+
+    /// The files that `certs rotate` has kept beside the given one, with their key IDs.
+    pub(crate) fn earlier(&self) -> Vec<(PathBuf, Vec<String>)> {
+        let file = self.old_secret_file.as_ref();
+        let file = file.and_then(|file| std::path::absolute(file).ok());
+        let entries = file.and_then(|file| file.parent()?.read_dir().ok());
+        let paths = entries
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|one| one.path());
+        let is_kept = |path: &PathBuf| {
+            let extension = path.extension().unwrap_or_default();
+            extension.as_encoded_bytes().starts_with(b"old-") && path.is_file()
+        };
+        let with_ids = |path: PathBuf| {
+            let ids = ClusterSecret::load(&path).ok()?.key_ids();
+            Some((path, ids))
+        };
+        paths.filter(is_kept).filter_map(with_ids).collect()
+    }
+
     /// Before anything is restored.
     pub(crate) fn read(&self) -> Result<Option<AdoptSecretsRequest>, CommandError> {
-        let secret = self
-            .old_secret_file
-            .as_deref()
-            .map(ClusterSecret::load)
-            .transpose();
-        let secret = secret.map_err(|error| CommandError::Usage(error.to_string()))?;
+        let secret = self.load()?;
         Ok((!self.skip_secrets).then(|| AdoptSecretsRequest {
             old_secret: secret.map(|secret| secret.to_text()).unwrap_or_default(),
         }))

@@ -80,6 +80,12 @@ impl RulesFile {
 }
 
 impl Rule {
+    /// The pattern and its regions, if its blobs may not be in `region`.
+    pub(crate) fn excluding(&self, region: &str) -> Option<String> {
+        let is_allowed = self.regions.is_empty() || self.regions.iter().any(|one| one == region);
+        (!is_allowed).then(|| format!("{} ({})", self.repositories, self.regions.join(", ")))
+    }
+
     /// The node takes an empty value for the default, which is weaker than what an unset variable was meant to say.
     fn empty_key(&self) -> Option<&'static str> {
         if self.acknowledge.trim().is_empty() {

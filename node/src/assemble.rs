@@ -14,7 +14,7 @@ use registry::Registry;
 use runtime::{Clients, Job, Shutdown};
 use storage::blob::BlobStore;
 use storage::error::StorageError;
-use storage::layout::{DataDir, assigned};
+use storage::layout::{DataDir, assigned, rollback};
 use storage::reserve::Reserve;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -56,7 +56,7 @@ pub struct Node {
     stores: Stores,
     registry: Arc<Registry>,
     pub(crate) membership: Membership,
-    bucket: Option<Arc<Restorer>>,
+    pub(crate) bucket: Option<Arc<Restorer>>,
     stopping: Arc<AtomicBool>,
     work: Shutdown,
     http: (CancellationToken, JoinHandle<()>),
@@ -163,6 +163,7 @@ async fn open_raft(
     options.work = work.clone();
     tell_capacity(&mut options.profile, disk.stores.blobs.as_ref()).await;
     let raft = RaftNode::open(options, disk.stores.log.clone(), disk.stores.state.clone()).await?;
+    raft.hold_back(config.is_secluded || rollback::is_marked(disk.directory.path()));
     if let Some(id) = disk.directory.cluster_id() {
         credentials.set_cluster(&id);
     }
@@ -207,8 +208,8 @@ impl Node {
         let upper = floors::start(config, &raft, &stores.blobs, &dialer, &clients, &work)?;
         let remotes = crate::remotes::start(config, &raft, &upper, &security, &dialer, &work)?;
         let bucket = upper.bucket.map(|(_, bucket)| bucket);
-        let grpc_stop = CancellationToken::new();
-        let stopping = Arc::new(AtomicBool::new(false));
+        crate::rollback::start(config, &raft, &security.admin, bucket.clone(), &work);
+        let (grpc_stop, stopping) = (CancellationToken::new(), Arc::<AtomicBool>::default());
         let membership = Membership::start(config, &raft, &upper.registry, &credentials, &work);
         let parts = fronts::Parts {
             membership: &membership,

@@ -12,12 +12,13 @@ use proto::admin::AssignIdRequest;
 use proto::join::RedeemRequest;
 use runtime::Shutdown;
 use storage::error::StorageError;
-use storage::layout::assigned;
+use storage::layout::{assigned, unfinished};
 use tokio::sync::watch;
 use trust::{Bearer, ClusterSecret, Credentials, Invitation, LiveCredentials};
 
 use crate::assemble::StartupError;
 use crate::config::Config;
+use crate::config::harmless::Harmless;
 use crate::grpc::lobby::{self, Lobby};
 use crate::host::{Host, HttpServer, System};
 use crate::local_socket::LocalSocket;
@@ -27,7 +28,7 @@ const RETRY: Duration = Duration::from_millis(500);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// In the certificate of a node that has no ID yet.
 const NO_ID: u64 = u64::MAX - 1;
-const NO_CLUSTER: &str = "no known peer has the cluster's data; mount the old disk, or restore a backup or bucket (deploy/docs/recovery.md)";
+const NO_CLUSTER: &str = "no known peer has the cluster's data; mount the old disk, or restore a backup or bucket (deploy/docs/restore.md)";
 
 /// Takes the node ID from the data directory. False if that is empty, and the node has to enroll first.
 pub fn identify(config: &mut Config) -> Result<bool, StorageError> {
@@ -56,6 +57,9 @@ pub async fn run(config: &mut Config) -> Result<(), StartupError> {
 /// [`run`] on any machine.
 pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupError> {
     let root = config.raw.node.data_dir.clone();
+    if unfinished::path(&root).exists() {
+        return Err(StartupError::Unfinished(root));
+    }
     crate::fenced::wait(config, host).await?;
     if config.raw.cluster.enroll {
         assigned::finish_discarding(&root)?;
@@ -79,6 +83,7 @@ pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupE
             listener,
             own.clone(),
             Lobby::Empty(reason.subscribe()),
+            Harmless::of(&config.raw),
             work.token(),
         ),
     );

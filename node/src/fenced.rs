@@ -8,6 +8,7 @@ use storage::layout::fence;
 
 use crate::assemble::StartupError;
 use crate::config::Config;
+use crate::config::harmless::Harmless;
 use crate::grpc::lobby::{self, Lobby};
 use crate::host::Host;
 use crate::local_socket::LocalSocket;
@@ -48,7 +49,13 @@ pub(crate) async fn wait(config: &Config, host: &dyn Host) -> Result<(), Startup
     let lobby = Lobby::Fenced(said);
     let server = work.spawn(
         "serve the lobby",
-        lobby::serve(listener, credentials.clone(), lobby, work.token()),
+        lobby::serve(
+            listener,
+            credentials.clone(),
+            lobby,
+            Harmless::of(&config.raw),
+            work.token(),
+        ),
     );
     if let Some(socket) = LocalSocket::open(config)? {
         let mut endpoints = Vec::from_iter(seeds::read(config).unwrap_or_default());

@@ -92,8 +92,7 @@ pub(crate) fn start(
     let blob_server = blob_server(&registry, blobs, clients, work);
     blob_server.relay_through(&replication);
     if let Some((_, bucket)) = &bucket {
-        raft.archive_to(Arc::<Bucket>::downgrade(bucket));
-        bucket.start(config.gc.walk_interval, work);
+        start_bucket(config, raft, bucket, work);
         blob_server.fall_back_to(bucket.clone());
     }
     Ok(Upper {
@@ -104,6 +103,15 @@ pub(crate) fn start(
         bucket: bucket
             .map(|(store, bucket)| (store, Arc::new(Restorer::new(config, raft.clone(), bucket)))),
     })
+}
+
+fn start_bucket(config: &Config, raft: &RaftNode, bucket: &Arc<Bucket>, work: &Shutdown) {
+    raft.archive_to(Arc::<Bucket>::downgrade(bucket));
+    if config.is_secluded {
+        bucket.start_holding(work);
+    } else {
+        bucket.start(config.gc.walk_interval, work);
+    }
 }
 
 fn report_blocked_links(registry: &Arc<Registry>, raft: &Arc<RaftNode>, work: &Shutdown) {

@@ -130,41 +130,24 @@ pub(crate) fn services(
         autopilot: parts.membership.autopilot.clone(),
         shared_settings: crate::config::shared::encode(&config.raw),
         reporter: Reporter {
-            settings: config.raw.redacted(),
+            harmless: crate::config::harmless::Harmless::of(&config.raw),
             collector: parts.collector(keeper.credentials(), work),
             requests: parts.requests.clone(),
         },
         stop: work.token(),
     };
-    let admin = &parts.security.admin;
-    let web = WebServices {
-        has_ui: config.raw.ui.enabled,
-        stop: CancellationToken::new(),
-        admin: admin.clone(),
-        access: parts.security.access.clone(),
-        catalog: Catalog::new(admin.clone(), registry.clone())
-            .with_policies(parts.remotes.policies.clone())
-            .with_nodes(Arc::new(nodes.clone())),
-        remotes: admin::Remotes::new(admin.clone(), parts.remotes.cache.clone()),
-        cluster: Cluster::new(Arc::new(nodes.clone())),
-        gc: GarbageCollection::new(admin.clone(), registry.clone(), Arc::new(nodes.clone())),
-        snapshots: Snapshots::new(admin.clone(), registry.clone())
-            .with_cache(parts.remotes.cache.clone()),
-        governance: admin::Governance::new(
-            admin.clone(),
-            registry.clone(),
-            parts.remotes.cache.clone(),
-            parts.remotes.policies.clone(),
-        ),
-    };
+    let (admin, cache) = (&parts.security.admin, &parts.remotes.cache);
+    let web = web_services(parts, &nodes);
+    let region = config.raw.node.region.clone();
+    let authority = parts.security.authority_fingerprint();
     let services = Services {
         administration: admin.clone(),
         catalog: web.catalog.clone(),
         cluster: web.cluster.clone(),
         governance: web.governance.clone(),
         snapshots: web.snapshots.clone(),
-        remotes: admin::Remotes::new(admin.clone(), parts.remotes.cache.clone()),
-        cache: parts.remotes.cache.clone(),
+        remotes: admin::Remotes::new(admin.clone(), cache.clone()),
+        cache: cache.clone(),
         join: tokens,
         bucket: parts.bucket.clone(),
         raft: raft.clone(),
@@ -173,9 +156,35 @@ pub(crate) fn services(
         gc: GcFront::new(registry.clone(), raft.clone(), dialer),
         heal: HealFront::new(NodeId(config.raw.node.id), registry.clone()),
         placement: PlacementFront::new(registry.clone()),
-        backup: BackupFront::new(registry.clone(), raft.clone()),
+        backup: BackupFront::new(registry.clone(), raft.clone()).with_node(region, authority),
     };
     (services, web)
+}
+
+fn web_services(parts: &Parts<'_>, nodes: &AdminParts) -> WebServices {
+    let (config, registry) = (parts.config, parts.registry);
+    let (admin, cache) = (&parts.security.admin, &parts.remotes.cache);
+    let policies = parts.remotes.policies.clone();
+    let governance = admin::Governance::new(
+        admin.clone(),
+        registry.clone(),
+        cache.clone(),
+        policies.clone(),
+    );
+    WebServices {
+        has_ui: config.raw.ui.enabled,
+        stop: CancellationToken::new(),
+        admin: admin.clone(),
+        access: parts.security.access.clone(),
+        catalog: Catalog::new(admin.clone(), registry.clone())
+            .with_policies(policies)
+            .with_nodes(Arc::new(nodes.clone())),
+        remotes: admin::Remotes::new(admin.clone(), cache.clone()),
+        cluster: Cluster::new(Arc::new(nodes.clone())),
+        gc: GarbageCollection::new(admin.clone(), registry.clone(), Arc::new(nodes.clone())),
+        snapshots: Snapshots::new(admin.clone(), registry.clone()).with_cache(cache.clone()),
+        governance,
+    }
 }
 
 /// The HTTP server, until `web.stop`.

@@ -36,6 +36,7 @@ pub mod readiness;
 pub mod recover;
 pub mod remedy;
 mod remotes;
+mod rollback;
 pub mod salvage;
 mod scoped;
 mod search;

@@ -98,6 +98,10 @@ struct AcceptCopy {
     /// The copied data directory.
     #[arg(long = "data")]
     directory: PathBuf,
+    /// The copy was made after the node last ran. Otherwise it may be out of date, and the node pauses its sync rules,
+    /// backup schedule and retention, unless its peers or its bucket prove it current.
+    #[arg(long)]
+    moved: bool,
 }
 
 /// What goes on, and without whom.
@@ -181,7 +185,7 @@ fn main() -> ExitCode {
         Command::Serve(settings) => settings
             .load_to_serve()
             .map_or_else(|error| refuse(&error), serve_command::serve),
-        Command::AcceptCopy(AcceptCopy { directory }) => accept_copy(&directory),
+        Command::AcceptCopy(AcceptCopy { directory, moved }) => accept_copy(&directory, moved),
         Command::Recover(Recover { settings, without }) => settings
             .then(|loaded| complete(loaded, recovery_commands::recover(&loaded.config, without))),
         Command::Salvage(Salvage { settings, to }) => settings
@@ -321,13 +325,24 @@ fn check(loaded: &Loaded, file: Option<PathBuf>) -> ExitCode {
     }
 }
 
-fn accept_copy(directory: &Path) -> ExitCode {
-    match storage::layout::accept_copy(directory) {
+fn accept_copy(directory: &Path, is_move: bool) -> ExitCode {
+    let accept = if is_move {
+        storage::layout::accept_copy
+    } else {
+        storage::layout::accept_older_copy
+    };
+    match accept(directory) {
         Ok(node_id) => {
             println!(
                 "{} is the data directory of node {node_id} now; never start the original again",
                 directory.display()
             );
+            if !is_move {
+                println!(
+                    "unless peers or the bucket prove this copy current, the node pauses its sync rules, backup schedule and \
+                     retention; if the node has not run since the copy was made, repeat this with --moved"
+                );
+            }
             ExitCode::SUCCESS
         }
         Err(error) => {

@@ -97,9 +97,8 @@ fn is_about_the_disk(error: &StartupError) -> bool {
         )
         | StartupError::Consensus(StartError::Storage(StorageError::Io { source, .. })) => source,
         StartupError::Blobs(BlobError::NoSpace | BlobError::Failed) => return true,
-        // What the log or the state met while the node ran comes through Raft, as text.
-        StartupError::Failed(error) => return error.to_string().contains(NO_SPACE),
-        _ => return false,
+        // Raft and RocksDB report it only as text.
+        _ => return is_disk_full(error),
     };
     matches!(
         source.kind(),
@@ -110,6 +109,11 @@ fn is_about_the_disk(error: &StartupError) -> bool {
     )
 }
 
+/// Whether freeing space is the cure.
+pub fn is_disk_full(error: &StartupError) -> bool {
+    error.to_string().contains(NO_SPACE)
+}
+
 fn is_copy(error: &StartupError) -> bool {
     matches!(error, StartupError::Storage(StorageError::Refused { .. }))
 }
@@ -118,8 +122,9 @@ fn is_copy(error: &StartupError) -> bool {
 fn accept_copy(data: &Path, is_copy: bool) -> Vec<String> {
     let damaged = format!("rm -rf {}", quoted(&data.join("raft/PLACE")));
     let accept = format!(
-        "argosy accept-copy --data {}    # when no copy of the directory is in use",
-        quoted(data)
+        "argosy accept-copy --data {}{}    # when no copy of the directory is in use",
+        quoted(data),
+        if is_copy { "" } else { " --moved" }
     );
     let removed = (!is_copy).then_some(damaged);
     removed.into_iter().chain([accept]).collect()
@@ -321,6 +326,11 @@ mod tests {
         ] {
             assert!(told(&io(kind)).is_empty(), "{kind:?}");
         }
+        let database = StartupError::Storage(StorageError::Unopenable {
+            path: PathBuf::from("/data/local"),
+            source: format!("IO error: {NO_SPACE}").into(),
+        });
+        assert!(is_disk_full(&database) && told(&database).is_empty());
         let missing = told(&io(ErrorKind::NotFound));
         assert!(
             missing[0].starts_with("mv /data /data.damaged"),

@@ -87,6 +87,22 @@ impl Security {
         })
     }
 
+    /// Returns the SHA-256 of the CA that clients trust, if the cluster has one.
+    pub(crate) fn authority_fingerprint(
+        &self,
+    ) -> impl Fn() -> Option<String> + Send + Sync + use<> {
+        let authority = tls::Authority(self.access.vault().clone());
+        move || {
+            let pem = authority.certificate().ok()??;
+            let der = trust::pem::certificates(pem.as_bytes()).ok()?.pop()?;
+            Some(
+                oci::Digest::of(oci::Algorithm::Sha256, &der)
+                    .hex()
+                    .to_string(),
+            )
+        }
+    }
+
     pub(crate) fn gate(&self, config: &Config) -> Gate {
         Gate {
             access: self.access.clone(),

@@ -115,17 +115,18 @@ async fn complete(command: Command) -> ExitCode {
             ),
         ),
         Err(error) => {
-            eprintln!("argosy: {}", input::printable_lines(&by_flag(&error)));
-            ExitCode::from(
-                if matches!(
-                    error,
-                    SetupError::Usage(_) | SetupError::Config(_) | SetupError::Token(_)
-                ) {
-                    2
-                } else {
-                    1
-                },
-            )
+            let errors = match error {
+                SetupError::Several(all) => all,
+                one => vec![one],
+            };
+            for error in &errors {
+                eprintln!("argosy: {}", input::printable_lines(&by_flag(error)));
+            }
+            let is_usage = matches!(
+                errors.first(),
+                Some(SetupError::Usage(_) | SetupError::Config(_) | SetupError::Token(_))
+            );
+            ExitCode::from(if is_usage { 2 } else { 1 })
         }
     }
 }

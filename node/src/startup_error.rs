@@ -53,6 +53,9 @@ pub enum StartupError {
     /// This node must not serve. Its data directory is marked, so that the next start only says why.
     #[error("{0}")]
     Fenced(String),
+    /// The data directory has the mark of a setup that has not ended.
+    #[error("`argosy init` or `join` has not finished setting up {}; repeat that command", .0.display())]
+    Unfinished(std::path::PathBuf),
     /// An address cannot be listened on.
     #[error("{key} = {address:?}: {source}")]
     Listen {
@@ -101,6 +104,7 @@ impl StartupError {
             | StartupError::NoSecret
             | StartupError::Retired
             | StartupError::Fenced(_)
+            | StartupError::Unfinished(_)
             | StartupError::NotOurs(_)
             | StartupError::Join(_)
             | StartupError::Listen { .. }

@@ -150,6 +150,7 @@ pub const OPERATIONS: &[Operation] = &[
     row("Bucket/Leave",               Operator, NoPlan,  &[],                      &["bucket leave"]),
     row("Bucket/Restore",             Operator, NoPlan,  &[],                      &["bucket restore"]),
     row("Bucket/Status",              Operator, NoPlan,  &[],                      &["bucket status"]),
+    row("Bucket/Sweep",               Operator, NoPlan,  &[],                      &[]),
     row("Content/DeleteManifest",     Maintain, Deletes, &["delete_image"],        &["manifest delete"]),
     row("Content/DeleteRepository",   Maintain, Deletes, &["delete_repository"],   &["repo delete"]),
     row("Content/DeleteTag",          Maintain, Deletes, &["delete_tag"],          &["tag delete"]),

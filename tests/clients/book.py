@@ -25,7 +25,7 @@ STORIES = {
         ("certificates.md", ["Rotate the secret"]),
         ("membership.md", ["Change a node's address", "Add a node", "Replace a dead node", "Remove a node"]),
         ("load-balancing.md", ["Kill a node during a push", "Stop the leader", "Terminate TLS at HAProxy"]),
-        ("backup.md", ["Test a restore"]),
+        ("restore.md", ["Test a restore"]),
     ),
     "manual": (
         ("install.md", ["From the tarball"]),
@@ -33,7 +33,7 @@ STORIES = {
         ("manual-setup.md", ["Add a node", "Replace a dead node"]),
         ("certificates.md", ["Rotate the secret"]),
         ("backup.md", ["Create a backup"]),
-        ("manual-setup.md", ["Restore into a running node"]),
+        ("restore.md", ["Restore into a running node"]),
     ),
     "grow": (("install.md", ["From the tarball"]), ("membership.md", ["Grow a single node into a cluster"])),
 }

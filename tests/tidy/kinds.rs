@@ -8,7 +8,7 @@ use crate::lexer::{self, Kind, Token};
 use crate::workspace::{self, Workspace};
 use crate::{layers, modules, require_none};
 
-const MANUAL: &str = "deploy/docs/backup.md";
+const MANUAL: [&str; 2] = ["deploy/docs/backup.md", "deploy/docs/restore.md"];
 
 /// The names of the kinds that a source file defines. A name that is not a literal is returned as it is written.
 fn in_code(text: &str) -> Vec<String> {
@@ -85,11 +85,12 @@ fn every_kind_is_listed_once() {
 
 #[test]
 fn the_manual_says_what_backups_and_restores_do_with_each_kind() {
-    let manual = std::fs::read_to_string(workspace::root().join(MANUAL)).expect(MANUAL);
+    let read = |page| std::fs::read_to_string(workspace::root().join(page)).expect(page);
+    let manual = MANUAL.map(read).concat();
     let row = |title: &str, belongs: fn(&Declaration) -> bool| {
         let kinds = KINDS.iter().filter(|kind| belongs(kind));
         let topics = kinds.map(|kind| kind.topic.to_lowercase()).collect();
-        let place = format!("the row {title:?} of {MANUAL}");
+        let place = format!("the row {title:?} of {MANUAL:?}");
         differences(&topics, &in_row(&manual, title), &place)
     };
     let violations = [

@@ -6,8 +6,8 @@ use clap::Subcommand;
 use input::{counted, plural};
 use proto::admin::bucket_client::BucketClient;
 use proto::admin::{
-    BucketStatus, BucketStatusRequest, ClaimBucketRequest, LeaveBucketRequest, ObjectCursor,
-    RestoreBucketReply, RestoreBucketRequest,
+    BucketStatus, BucketStatusRequest, BucketSweep, ClaimBucketRequest, LeaveBucketRequest,
+    ObjectCursor, RestoreBucketReply, RestoreBucketRequest, SweepBucketRequest,
 };
 use serde_json::json;
 
@@ -43,6 +43,9 @@ pub(crate) enum Command {
         /// If a part of the log is missing or corrupt, restore the state before it.
         #[arg(long)]
         allow_missing: bool,
+        /// Restore without the placement rules.
+        #[arg(long)]
+        drop_placement_rules: bool,
         #[command(flatten)]
         old_secret: OldSecret,
     },
@@ -68,11 +71,15 @@ pub(crate) async fn run(
             .into_inner(),
         Command::Restore {
             allow_missing,
+            drop_placement_rules,
             old_secret,
         } => {
             let old = old_secret.read()?;
             let restored = client
-                .restore(RestoreBucketRequest { allow_missing })
+                .restore(RestoreBucketRequest {
+                    allow_missing,
+                    drop_placement_rules,
+                })
                 .await?
                 .into_inner();
             let outcome = report_restore(endpoints, format, restored).await;
@@ -108,6 +115,22 @@ pub(super) async fn status(endpoints: &Endpoints) -> Result<BucketStatus, Comman
     let mut client = BucketClient::new(endpoints.channel().await?);
     let status = client.status(request(BucketStatusRequest {})).await?;
     Ok(status.into_inner())
+}
+
+/// Has the leader delete the bucket's garbage now. `None` if it is older than 0.5.0.
+pub(super) async fn sweep(endpoints: &Endpoints) -> Result<Option<BucketSweep>, CommandError> {
+    let attempt = async || {
+        let now = crate::client::status(endpoints).await?;
+        let leader = now.members.iter().find(|one| Some(one.id) == now.leader_id);
+        let leader =
+            leader.ok_or_else(|| CommandError::Unavailable("there is no leader".to_owned()))?;
+        let mut client = BucketClient::new(endpoints.of(leader).channel().await?);
+        match client.sweep(SweepBucketRequest {}).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
+            reply => Ok(Some(reply?.into_inner())),
+        }
+    };
+    crate::client::insist_through_election(endpoints, attempt).await
 }
 
 /// Has the node record the objects that its bucket lacks.
@@ -237,8 +260,10 @@ async fn report_restore(
         log_index,
         is_complete,
         rules_left_out,
+        rules_restored,
     } = restored;
     let checked = check_again(endpoints).await;
+    super::placement::await_recount(endpoints).await?;
     let (status, broken) = (
         crate::client::status(endpoints).await?,
         broken_images(endpoints).await?,
@@ -248,6 +273,7 @@ async fn report_restore(
         let document = json!({
             "cluster_id": cluster_id, "log_index": log_index, "is_complete": is_complete, "tags": totals.tags,
             "lost_blobs": totals.lost_blobs, "rules_left_out": rules_left_out, "missing": broken,
+            "rules_restored": rules_restored,
         });
         println!("{document:#}");
     } else if log_index == 0 {
@@ -262,7 +288,9 @@ async fn report_restore(
             "cluster {cluster_id} restored from the bucket at log index {log_index}, with {}{rest}",
             counted(totals.tags, "tag")
         );
-        if rules_left_out > 0 {
+        if rules_restored > 0 {
+            println!("{} restored", counted(rules_restored, "placement rule"));
+        } else if rules_left_out > 0 {
             println!(
                 "{rules_left_out} placement rules were not restored; set them again before anybody pushes"
             );

@@ -1,5 +1,6 @@
 //! `clusterctl gc`.
 
+mod objects;
 mod round;
 
 use std::collections::HashSet;

@@ -85,6 +85,18 @@ pub(super) async fn status(
     Ok(reply.await?.into_inner())
 }
 
+/// After a restore, returns the number of rules. Until its links are counted under them, a blob could be copied to any node.
+pub(super) async fn await_recount(endpoints: &Endpoints) -> Result<usize, CommandError> {
+    let ask = async || status(&mut client::placement(endpoints).await?).await;
+    loop {
+        let now = client::insist_through_election(endpoints, ask).await?;
+        if now.recounting.is_none() {
+            return Ok(RulesFile::of(now).rules.len());
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+    }
+}
+
 async fn goal(
     client: &mut PlacementClient<Channel>,
     wanted: Option<String>,

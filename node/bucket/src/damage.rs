@@ -10,9 +10,11 @@ use metadata::bucket::{self, Damaged};
 use metadata::command::{ChangeResources, Command};
 use metadata::view::{MetadataView, ViewError};
 use metadata::{log, resource};
+use object_store::ObjectStoreExt as _;
 use objects::Failure;
 use oci::{Digest, Hasher};
 use proto::resource::DamagedObject;
+use rand::seq::SliceRandom as _;
 use runtime::{Backoff, Job, Pacer, Shutdown};
 
 use crate::keys::{self, Object};
@@ -22,6 +24,9 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const RECHECK: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3600));
 const PAGE: usize = 256;
 const SUSPECTS_MAX: usize = 1024;
+const FAILURES_MAX: usize = 3;
+/// Missing and corrupt objects that one round looks for.
+const SAMPLE: usize = 16;
 
 /// Blobs with the key that a read found wrong, until it is checked.
 #[derive(Clone, Default)]
@@ -42,6 +47,14 @@ impl Suspects {
             suspects.insert(digest, key);
         }
     }
+}
+
+/// Where the search for returned objects stands.
+#[derive(Default)]
+struct Sample {
+    after: Option<Digest>,
+    /// The entity tags of those that were read and found damaged, so that each version is downloaded once.
+    versions: BTreeMap<Digest, Option<String>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,7 +134,10 @@ impl Bucket {
                     );
                     Ok(Condition::Unreadable(offset_bytes))
                 }
-                _ => Err(error.into()),
+                _ => {
+                    self.failures.note_read(*digest, offset_bytes, &error);
+                    Err(error.into())
+                }
             },
         }
     }
@@ -210,11 +226,7 @@ impl Bucket {
         if !self.is_leased() || !self.log.has_quorum() {
             return Ok(());
         }
-        let suspects = Vec::from_iter(self.suspects.lock().keys().copied());
-        for digest in suspects {
-            self.check_object(digest, &Pacer::new(0)).await?;
-            self.suspects.lock().remove(&digest);
-        }
+        let checked = self.check_suspects().await;
         let page =
             self.look(|view| resource::list::<Damaged>(view, "", after.take().as_deref(), PAGE))?;
         for mark in page {
@@ -228,21 +240,80 @@ impl Bucket {
                 self.journal.is_urgent.store(true, Ordering::Relaxed);
             }
         }
-        Ok(())
+        checked
+    }
+
+    /// In random order and past a few failures, so that one bad object holds up no other, and an outage costs little.
+    async fn check_suspects(&self) -> Result<()> {
+        let (mut suspects, mut errors) = (
+            Vec::from_iter(self.suspects.lock().keys().copied()),
+            Vec::new(),
+        );
+        suspects.shuffle(&mut rand::rng());
+        for digest in suspects {
+            match self.check_object(digest, &Pacer::new(0)).await {
+                Ok(()) => drop(self.suspects.lock().remove(&digest)),
+                Err(error) if errors.len() + 1 < FAILURES_MAX => errors.push(error),
+                Err(error) => return Err(error),
+            }
+        }
+        errors.pop().map_or(Ok(()), Err)
     }
 
     /// A store that has lost some of its drives fails some objects only, and may get them back.
     pub(crate) async fn recheck(self: Arc<Self>, work: Shutdown) {
         let mut job = Job::new(&work, "bucket-recheck", "recheck an object", RECHECK.0)
             .on_leader(log::leading(&self.log));
-        let mut backoff = Backoff::new(RECHECK.0, RECHECK.1);
+        let (mut backoff, mut sample) = (Backoff::new(RECHECK.0, RECHECK.1), Sample::default());
         loop {
-            match job.run(self.recheck_unreadable()).await {
+            let round = async {
+                let count = self.recheck_unreadable().await?;
+                Ok::<_, BucketError>(count + self.recheck_sample(&mut sample).await?)
+            };
+            match job.run(round).await {
                 Some(Ok(0)) => backoff.reset(),
                 Some(Ok(_)) => job.run_next_in(backoff.next_delay()),
                 _ => {}
             }
         }
+    }
+
+    /// Looks for a few of the missing and corrupt objects, since there may be millions. Returns how many are still damaged, or 0
+    /// if one is back, so that the others follow soon.
+    async fn recheck_sample(&self, sample: &mut Sample) -> Result<u64> {
+        if !self.is_leased() {
+            return Ok(0);
+        }
+        let digests = self.look(|view| bucket::damaged(view, sample.after.as_ref(), SAMPLE))?;
+        sample.after = digests.last().copied().filter(|_| digests.len() == SAMPLE);
+        let mut has_returned = false;
+        for digest in &digests {
+            let Some(recorded) = self.look(|view| Recorded::load(view, *digest))? else {
+                continue;
+            };
+            let path = self.store.path(&recorded.object.key);
+            let Ok(found) = self.store.client.objects.head(&path).await else {
+                continue;
+            };
+            if sample.versions.len() == SUSPECTS_MAX {
+                sample.versions.clear();
+            }
+            let is_new = sample.versions.get(digest) != Some(&found.e_tag);
+            if is_new && found.size == recorded.object.size_bytes {
+                let condition = self.examine(&recorded, &Pacer::new(0)).await?;
+                self.record(vec![(recorded, condition)]).await?;
+                if condition == Condition::Intact {
+                    has_returned = true;
+                } else {
+                    sample.versions.insert(*digest, found.e_tag);
+                }
+            }
+        }
+        Ok(if has_returned {
+            0
+        } else {
+            digests.len() as u64
+        })
     }
 
     /// Returns how many it read.

@@ -1,7 +1,7 @@
 //! The bucket as the holder that replication reads from and writes to.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -50,10 +50,7 @@ impl ObjectHolder for Bucket {
     }
 
     async fn put(&self, blob: &BlobReader, ticket: TicketId) -> Result<(), PeerError> {
-        self.upload(blob, ticket)
-            .await
-            .inspect_err(|_| self.note_failed_write())
-            .map_err(unreachable)
+        self.upload(blob, ticket).await.map_err(unreachable)
     }
 
     fn follow(
@@ -82,17 +79,17 @@ impl ObjectHolder for Bucket {
             return Err(absent);
         };
         let (suspects, digest, key) = (self.suspects.clone(), *digest, self.store.key(&path));
+        let is_damaged = self.look(|view| bucket::is_damaged(view, &digest));
+        let is_damaged = is_damaged.map_err(unreachable)?;
         // So that a push sends the blob. A pull still tries, since the object may have been put back.
-        if offset_bytes >= size_bytes
-            && (suspects.contains(&digest, &key)
-                || self
-                    .look(|view| bucket::is_damaged(view, &digest))
-                    .map_err(unreachable)?)
-        {
+        if offset_bytes >= size_bytes && (is_damaged || suspects.contains(&digest, &key)) {
             return Err(absent);
         }
+        let reached = Arc::new(AtomicU64::new(offset_bytes.min(size_bytes)));
+        let (failures, at) = (self.failures.clone(), reached.clone());
         let failed = move |error| {
             if !Failure::of(&error).is_of_object() {
+                failures.note_read(digest, at.load(Ordering::Relaxed), &error);
                 return unreachable(error);
             }
             suspects.add(digest, key.clone());
@@ -102,15 +99,21 @@ impl ObjectHolder for Bucket {
         let client = &self.store.client;
         if offset_bytes < size_bytes {
             let object = client.read(&path, offset_bytes).await.map_err(&failed)?;
+            if is_damaged {
+                self.suspect(digest);
+            }
+            let bytes = object.bytes.inspect_ok(move |piece| {
+                reached.fetch_add(piece.len() as u64, Ordering::Relaxed);
+            });
             return Ok(Fetched {
                 size_bytes: object.meta.size,
-                bytes: Box::pin(object.bytes.map_err(failed)),
+                bytes: Box::pin(bytes.map_err(failed)),
             });
         }
         let stored = match client.objects.head(&path).await {
-            Ok(stored) => stored,
+            Ok(stored) if stored.size == size_bytes => stored,
             // Only a read tells whether the object or the store is at fault.
-            Err(_) => client.read(&path, 0).await.map_err(failed)?.meta,
+            _ => client.read(&path, 0).await.map_err(failed)?.meta,
         };
         if stored.size != size_bytes {
             self.suspect(digest);

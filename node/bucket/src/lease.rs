@@ -14,6 +14,7 @@ use metadata::resource::{self, ABSENT, SINGLETON};
 use proto::resource::{BucketHistory, BucketInUse};
 use runtime::{Job, Shutdown};
 
+use crate::failures::Folder;
 use crate::owner::{Head, Owner, Read, Relation};
 use crate::status::in_use;
 use crate::{Bucket, BucketError, Result};
@@ -129,6 +130,16 @@ impl Bucket {
             .unwrap_or(Err(BucketError::Timeout))
     }
 
+    /// Whether the bucket has seen no change that this state lacks. `None` until this node, as the leader, has found out.
+    pub fn proves_current(&self) -> Option<bool> {
+        match *self.ownership.borrow() {
+            _ if !self.is_leased() || self.is_leaving() => Some(false),
+            Ownership::Own => Some(true),
+            Ownership::Fenced => Some(false),
+            Ownership::Unconfirmed => None,
+        }
+    }
+
     pub(crate) async fn keep_lease(self: Arc<Self>, work: Shutdown) {
         let heartbeat = self.upkeep.heartbeat();
         let mut job = Job::new(
@@ -155,13 +166,15 @@ impl Bucket {
     pub(crate) async fn beat(&self, change: impl FnOnce(&mut Head) + Send) -> Result<Head> {
         let _turn = self.beating.lock().await;
         let (read, mut facts) = self.await_turn().await?;
-        if !self.log.is_leader() {
+        if !self.log.is_leader() || self.is_only_holding() {
             return Err(LogError::NoLeader.into());
         }
+        self.require_live(false)?;
         if let Some(found) = &read.owner.head {
             self.note_heartbeat(found, &mut facts.history);
         }
         let mut head = self.next_head(&read.owner).after(&facts.history);
+        head.settings.clone_from(&self.store.settings);
         change(&mut head);
         self.describe_journal(&mut head)?;
         head.add_to(&mut facts.history);
@@ -215,10 +228,8 @@ impl Bucket {
     }
 
     pub(crate) async fn write_owner(&self, read: &Read, new: &Owner) -> Result<()> {
-        self.store
-            .replace_owner(Some(read), new)
-            .await
-            .inspect_err(|_| self.note_failed_write())?;
+        let replaced = self.store.replace_owner(Some(read), new).await;
+        self.written(Folder::Owner, 0, replaced)?;
         if read.owner.head.is_some() && !read.owner.is_held_by(&self.session) {
             tokio::time::sleep(SETTLE_TIME.min(self.upkeep.heartbeat())).await;
             self.store
@@ -288,6 +299,7 @@ impl Bucket {
     pub async fn release(&self) {
         let release = async {
             if self.is_leased()
+                && !self.is_only_holding()
                 && self.look(query::nodes)?.len() == 1
                 && self.own().await?.0.owner.is_held_by(&self.session)
             {

@@ -8,14 +8,18 @@
 //! This crate must not know HTTP servers, gRPC or Raft.
 
 mod damage;
+mod failures;
+mod hold;
 mod holder;
 mod journal;
 mod keys;
 mod lease;
 mod leave;
+mod live;
 mod migrate;
 mod open;
 mod owner;
+mod reserve;
 mod scrub;
 mod setup;
 mod status;
@@ -24,6 +28,7 @@ mod sweep;
 mod take_over;
 #[cfg(test)]
 mod tests;
+mod trash;
 mod upload;
 mod versions;
 mod walk;
@@ -41,6 +46,7 @@ use runtime::{Clock, Shutdown};
 use storage::blob::BlobStore;
 use tokio::sync::{Notify, Semaphore, watch};
 
+pub use hold::Hold;
 pub use journal::{Load, Loader, Replica};
 pub use open::{BucketOptions, Store};
 pub use status::{in_use, status};
@@ -73,6 +79,23 @@ pub enum BucketError {
          `clusterctl bucket claim` to keep this state"
     )]
     Fenced,
+    /// What this node writes does not reach the bucket of the others.
+    #[error(
+        "this node's bucket is a copy of the cluster's, or lags behind it; correct its bucket.url and bucket.endpoint, or run \
+         `clusterctl bucket claim` if all nodes have moved to that copy"
+    )]
+    Stale,
+    /// The leader has not read what this node wrote.
+    #[error("the leader has not confirmed yet that this node uses its bucket")]
+    Unproven,
+    /// The reserve is spent.
+    #[error(
+        "the bucket is full, and takes no blobs; enlarge it, or delete images and run `clusterctl gc run --now`"
+    )]
+    Full,
+    /// A request has failed, and no request like it has succeeded since.
+    #[error("{0}")]
+    Failing(String),
     /// Its owner's lease has not ended.
     #[error("the bucket is leased to another cluster or copy ({0}), which must stop first")]
     Live(String),
@@ -131,6 +154,12 @@ pub enum BucketError {
     /// The state cannot be read.
     #[error(transparent)]
     View(#[from] ViewError),
+}
+
+impl BucketError {
+    fn is_full(&self) -> bool {
+        matches!(self, BucketError::Store(error) if objects::is_full(error))
+    }
 }
 
 type Result<T> = std::result::Result<T, BucketError>;
@@ -195,8 +224,16 @@ pub struct Bucket {
     last_beat: AtomicU64,
     /// When the store was last seen to be this cluster's.
     verified: Mutex<Option<Instant>>,
-    /// A write has failed, and the check has not written since.
-    is_suspect: AtomicBool,
+    failures: failures::Failures,
+    reserve: reserve::State,
+    hold: hold::State,
+    /// A check and several pushes may all want a proof.
+    proving: tokio::sync::Mutex<()>,
+    /// The sweep and an operator may both empty the trash.
+    deleting: tokio::sync::Mutex<()>,
+    trash_now: Arc<Notify>,
+    /// What was trashed before this log time is due at once, because an operator's sweep has failed on it.
+    trash_due_ms: AtomicU64,
     check_now: Notify,
     ownership: watch::Sender<Ownership>,
     journal: journal::State,
@@ -245,7 +282,13 @@ impl Bucket {
             log,
             blobs,
             verified: Mutex::default(),
-            is_suspect: AtomicBool::new(false),
+            failures: failures::Failures::default(),
+            reserve: reserve::State::default(),
+            hold: hold::State::default(),
+            proving: tokio::sync::Mutex::default(),
+            deleting: tokio::sync::Mutex::default(),
+            trash_now: Arc::default(),
+            trash_due_ms: AtomicU64::new(0),
             check_now: Notify::new(),
             ownership: watch::Sender::new(Ownership::Unconfirmed),
             journal: journal::State::default(),
@@ -267,6 +310,13 @@ impl Bucket {
         work.background("repair objects", self.clone().repair(work.clone()));
         work.background("recheck objects", self.clone().recheck(work.clone()));
         work.background("check the bucket", self.clone().watch(work.clone()));
+        work.background("repeat failed requests", self.clone().retry(work.clone()));
+        work.background("read the proofs", self.clone().judge_proofs(work.clone()));
+        work.background("keep the reserve", self.clone().keep_reserve(work.clone()));
+        work.background(
+            "empty the bucket's trash",
+            self.clone().tend_trash(walk_interval, work.clone()),
+        );
         work.background(
             "move blobs to the bucket",
             self.clone().migrate(work.clone()),

@@ -1,5 +1,6 @@
 //! The client for the bucket's prefix, and the spans and metrics of its requests.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
@@ -8,6 +9,7 @@ use object_store::ObjectStore;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use objects::{Client, Ended, Failure, Observer, Profile};
+use oci::{Algorithm, Digest};
 use runtime::Age as _;
 use runtime::RequestScope;
 use runtime::metrics::{Counter, Latency};
@@ -51,6 +53,9 @@ pub struct BucketOptions {
 pub struct Store {
     pub(crate) client: Client,
     pub(crate) url: String,
+    /// A hash of the URL and the endpoint, which may hold a login.
+    pub(crate) address: String,
+    pub(crate) settings: BTreeMap<String, String>,
     prefix: String,
 }
 
@@ -90,8 +95,15 @@ impl Store {
         client.signer = client.signer.filter(|_| options.redirects);
         client.root = client.root.join(ROOT);
         let prefix = options.url.splitn(4, '/').nth(3).unwrap_or_default();
+        let endpoints = options.settings.iter();
+        let endpoints =
+            endpoints.filter(|(name, _)| name.contains("endpoint") || name == "base_url");
+        let address = endpoints.fold(options.url.clone(), |all, (_, one)| all + one);
+        let address = Digest::of(Algorithm::Sha256, address.as_bytes());
         Store {
             client,
+            address: format!("{:.16}", address.hex().to_string()),
+            settings: objects::further_settings(&options.url, &options.settings),
             url: options.url.trim_end_matches('/').to_owned(),
             prefix: prefix.to_owned(),
         }

@@ -2,7 +2,7 @@
 //!
 //! Version 0.2.0 compares all of it with its cluster ID, so the second line also fences a copy that runs that version.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
@@ -31,6 +31,9 @@ pub(crate) struct Head {
     /// The owner has shut down, so nobody need wait for its lease.
     pub(crate) is_released: bool,
     pub(crate) journal: Option<Journal>,
+    /// The leader's [`objects::further_settings`], for a restore.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) settings: BTreeMap<String, String>,
 }
 
 /// The objects that make up the metadata.
@@ -152,7 +155,9 @@ impl Owner {
         history: &BucketHistory,
     ) -> Relation {
         if self.cluster_id != cluster_id {
-            if predecessor == Some(&self.cluster_id) && !history.is_fenced {
+            let has_run_again = self.cluster_id == history.restored_owner
+                && !self.is_held_by(&history.restored_session);
+            if predecessor == Some(&self.cluster_id) && !history.is_fenced && !has_run_again {
                 Relation::Predecessor
             } else {
                 Relation::Foreign
@@ -189,6 +194,16 @@ impl Store {
             Err(BucketError::OwnerDamaged) => Ok(true),
             read => Ok(read?.is_some()),
         }
+    }
+
+    /// The settings of the client that last wrote a registry here, such as encryption. `None` if the prefix has no registry.
+    pub async fn registry_settings(&self) -> Result<Option<BTreeMap<String, String>>> {
+        Ok(match self.owner().await {
+            Ok(Some(read)) => Some(read.owner.head.unwrap_or_default().settings),
+            Ok(None) if self.list_metadata().await?.is_empty() => None,
+            Ok(None) | Err(BucketError::OwnerDamaged) => Some(BTreeMap::new()),
+            Err(error) => return Err(error),
+        })
     }
 
     pub(crate) async fn owner(&self) -> Result<Option<Read>> {
@@ -321,6 +336,25 @@ mod tests {
                 owner.relation("new", Some("old"), &fenced),
                 Relation::Diverged | Relation::Foreign
             ));
+        }
+    }
+
+    #[test]
+    fn a_restored_state_does_not_succeed_a_cluster_that_has_run_since() {
+        let history = BucketHistory {
+            restored_owner: "old".to_owned(),
+            restored_session: "restore".to_owned(),
+            ..BucketHistory::default()
+        };
+        for (session, expected) in [
+            ("restore", Relation::Predecessor),
+            ("later", Relation::Foreign),
+        ] {
+            let owner = Owner {
+                cluster_id: "old".to_owned(),
+                head: Some(head(session, 9)),
+            };
+            assert_eq!(owner.relation("new", Some("old"), &history), expected);
         }
     }
 

@@ -1,11 +1,9 @@
 //! Takes the bucket into use once every node can reach it, and keeps checking it.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use metadata::resource::{self, SINGLETON};
-use object_store::ObjectStoreExt as _;
 use proto::resource::BucketInUse;
 use runtime::Age as _;
 use runtime::{Backoff, Job, Shutdown};
@@ -15,7 +13,6 @@ use crate::owner::Owner;
 use crate::status::{InUse, Reached, in_use, waiting};
 use crate::{Bucket, BucketError, Result};
 
-const PROBE: &str = "argosy/probe";
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 const SETUP: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
@@ -43,9 +40,14 @@ impl Bucket {
     }
 
     pub(crate) async fn claim(&self) -> Result<BucketInUse> {
+        // Before the read, so that the live bucket cannot be behind it.
+        let seen_beat = self.facts().map_or(0, |facts| facts.history.seen_beat);
         let (read, facts) = self.own().await?;
-        // A recovery gave the cluster a new ID. Taking over stops what may be left of the old one from deleting.
-        if read.owner.cluster_id != facts.cluster_id {
+        if read.owner.cluster_id == facts.cluster_id {
+            let found = read.owner.head.as_ref().map_or(0, |head| head.beat);
+            self.require_live(found < seen_beat.min(facts.history.seen_beat))?;
+        } else if !self.is_only_holding() {
+            // A recovery gave the cluster a new ID. Taking over stops what may be left of the old one from deleting.
             match &read.owner.head {
                 None => {
                     self.write_owner(
@@ -96,7 +98,6 @@ impl Bucket {
         }
     }
 
-    /// A full or read-only bucket still serves its owner object, so a failed write is repeated with a probe.
     async fn check(&self) -> Result<bool> {
         if self.is_leaving() && !self.is_in_use() {
             let reached =
@@ -107,21 +108,15 @@ impl Bucket {
                 Ok(true)
             };
         }
-        let is_set_up = self.register().await?;
-        if self.is_suspect.load(Ordering::Relaxed) {
-            self.store
-                .client
-                .objects
-                .put(&self.store.path(PROBE), "probe".into())
-                .await?;
-            self.is_suspect.store(false, Ordering::Relaxed);
+        let registered = self.register().await;
+        if let Ok(true) | Err(BucketError::Stale) = registered {
+            // A node that may only read is fine until somebody pushes through it.
+            drop(self.offer_proof(registered.is_err()).await);
         }
-        Ok(is_set_up)
-    }
-
-    pub(crate) fn note_failed_write(&self) {
-        self.is_suspect.store(true, Ordering::Relaxed);
-        self.check_now.notify_one();
+        let is_set_up = registered?;
+        self.require_room()?;
+        // A full or read-only bucket still serves its owner object.
+        self.failures.require_none().map(|()| is_set_up)
     }
 
     /// False while other nodes are missing: they could not read what went to the bucket.

@@ -44,6 +44,20 @@ pub(crate) fn waiting(
     Ok(waiting)
 }
 
+/// The bucket's first URL, unless all members now reach it at another one.
+fn address(view: &dyn MetadataView, bucket: BucketInUse) -> std::result::Result<String, ViewError> {
+    let mut urls = Vec::new();
+    for node in query::nodes(view)? {
+        let reached = resource::get::<Reached>(view, &node.node.to_string())?;
+        urls.push(reached.map(|reached| reached.body.url));
+    }
+    urls.dedup();
+    Ok(match &mut urls[..] {
+        [only] => only.take().unwrap_or(bucket.url),
+        _ => bucket.url,
+    })
+}
+
 /// Whether a bucket is in use, and how much is still to move there.
 pub fn status(view: &dyn MetadataView) -> std::result::Result<BucketStatus, ViewError> {
     let used = in_use(view)?;
@@ -56,7 +70,7 @@ pub fn status(view: &dyn MetadataView) -> std::result::Result<BucketStatus, View
     let mut status = BucketStatus {
         is_in_use: used.is_some(),
         waiting_nodes: waiting(view, &bucket)?,
-        url: bucket.url,
+        url: address(view, bucket)?,
         damaged_blobs: damaged(view, None, DAMAGED_COUNTED_MAX)?.len() as u64,
         scrub: resource::get::<Scrub>(view, SINGLETON)?.map(|stored| stored.body),
         ..BucketStatus::default()

@@ -20,6 +20,7 @@ use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::failures::Folder;
 use crate::upload::{Multipart, PART_BYTES, PARTS_MAX, Part, Uploads};
 use crate::{Bucket, BucketError, Result, keys};
 
@@ -100,7 +101,7 @@ impl Streaming {
         let shared = (bucket.clone(), key.clone(), hashed.clone(), stop.clone());
         let follow = async move {
             let (bucket, key, hashed, stop) = shared;
-            bucket.verify().await?;
+            bucket.require_writable().await?;
             let mut upload = bucket.open_multipart(&key).await?;
             let parts = hashing(bucket.staged_parts(&staged, &stop), hashed);
             bucket
@@ -145,7 +146,8 @@ impl Streaming {
                 "the parts that were sent differ from it".to_owned(),
             ));
         }
-        bucket.complete(&mut upload).await?;
+        let completed = bucket.complete(&mut upload).await;
+        bucket.written(Folder::Blobs, blob.size_bytes(), completed)?;
         let record = StreamedObject {
             digest: blob.digest().to_string(),
             key: self.key,

@@ -29,7 +29,8 @@ impl Bucket {
                 | BucketError::Ownerless
                 | BucketError::OwnerDamaged,
             ) => {}
-            outcome => return outcome.map(drop),
+            Ok(_) => return self.accept_move().await,
+            Err(error) => return Err(error),
         }
         let Facts {
             cluster_id,
@@ -68,6 +69,7 @@ impl Bucket {
             Some(read) => return Err(BucketError::Live(read.owner.cluster_id)),
         }
         (history.is_fenced, history.seen_beat) = (false, 0);
+        history.restored_owner.clear();
         let change = ChangeResources {
             puts: vec![
                 resource::put_command::<History>(SINGLETON, history, Some(revision))?,
@@ -85,6 +87,20 @@ impl Bucket {
         // The bucket may lack objects that this state needs.
         self.wants_walk.store(true, Ordering::Relaxed);
         self.await_lease().await
+    }
+
+    /// A leader that was refuted goes on once no member vouches for another store. Any other node is refuted again.
+    async fn accept_move(&self) -> Result<()> {
+        if self.require_live(false).is_ok() {
+            return Ok(());
+        }
+        let change = ChangeResources {
+            puts: Vec::new(),
+            deletes: self.forget_proofs()?,
+        };
+        self.propose_as(OPERATOR, Command::ChangeResources(change))
+            .await?;
+        self.require_writable().await
     }
 
     /// The leader takes a predecessor's lease over only once it has run out.

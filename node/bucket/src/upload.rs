@@ -15,6 +15,7 @@ use storage::blob::BlobReader;
 use storage::error::BlobError;
 use tokio::sync::SemaphorePermit;
 
+use crate::failures::Folder;
 use crate::{Bucket, BucketError, Result, keys};
 
 pub(crate) const MEMORY_BYTES: usize = 64 << 20;
@@ -51,8 +52,12 @@ pub(crate) type Part<'a> = (PutPayload, Option<SemaphorePermit<'a>>);
 impl Bucket {
     /// The reader checks every chunk, so a corrupt copy never gets there.
     pub(crate) async fn upload(&self, blob: &BlobReader, ticket: TicketId) -> Result<()> {
-        let key = &keys::named(&blob.digest(), ticket);
-        self.verify().await?;
+        self.require_writable().await?;
+        let outcome = self.write(blob, &keys::named(&blob.digest(), ticket)).await;
+        self.written(Folder::Blobs, blob.size_bytes(), outcome)
+    }
+
+    async fn write(&self, blob: &BlobReader, key: &str) -> Result<()> {
         if blob.size_bytes() <= PART_BYTES {
             let (payload, _memory) = self
                 .read(0..blob.size_bytes(), |start, limit| {

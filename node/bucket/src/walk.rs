@@ -88,7 +88,6 @@ impl Bucket {
         let object = &recorded.object;
         let fingerprint = listing.fingerprint(&object.key, object.size_bytes);
         let is_listed = listing.objects.binary_search(&fingerprint).is_ok();
-        let unpaced = Pacer::new(0);
         let condition = match (recorded.condition, is_listed) {
             // It may be newer than the listing.
             (Condition::Intact, false) => {
@@ -101,16 +100,28 @@ impl Bucket {
                 {
                     Ok(found) if found.size == object.size_bytes => Condition::Intact,
                     Err(Error::NotFound { .. }) => Condition::Missing,
-                    _ => self.examine(&recorded, &unpaced).await?,
+                    _ => self.examine_for(walk, &recorded).await?,
                 }
             }
-            (Condition::Missing, true) => self.examine(&recorded, &unpaced).await?,
+            (Condition::Missing, true) => self.examine_for(walk, &recorded).await?,
             (Condition::Corrupt | Condition::Unreadable(_), true) if walk == Walk::Request => {
-                self.examine(&recorded, &unpaced).await?
+                self.examine_for(walk, &recorded).await?
             }
             (unchanged, _) => unchanged,
         };
         Ok((recorded, condition))
+    }
+
+    /// A sweep leaves an object that the store does not send to the repair job, or it would list everything again.
+    async fn examine_for(&self, walk: Walk, recorded: &Recorded) -> Result<Condition> {
+        match self.examine(recorded, &Pacer::new(0)).await {
+            Err(_) if walk == Walk::Sweep => {
+                self.suspects
+                    .add(recorded.digest, recorded.object.key.clone());
+                Ok(recorded.condition)
+            }
+            examined => examined,
+        }
     }
 
     /// Checks every object's presence and size, and replaces the damaged ones that this node has a copy of. It needs no cursor,

@@ -68,6 +68,9 @@ pub(crate) const CAUSES_LEVEL: u32 = 6;
 /// From this level on the selections of an image are recorded, and every node serves an upstream's images under its host.
 pub const SELECTIONS_LEVEL: u32 = 6;
 
+/// From this level on every leader checks that the other nodes use its bucket, and keeps a reserve there.
+pub const BUCKET_PROOFS_LEVEL: u32 = 6;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",

@@ -55,7 +55,7 @@ pub struct Declaration {
     pub restore: Restore,
     /// Must agree with `get` and with [`crate::resource::Kind::IS_BOOKKEEPING`].
     pub readers: Readers,
-    /// The words for it in the tables of `deploy/docs/backup.md`, without a comma. Related kinds share them.
+    /// The words for it in the tables of `deploy/docs/backup.md` and `restore.md`, without a comma. Related kinds share them.
     pub topic: &'static str,
 }
 
@@ -183,5 +183,7 @@ pub const KINDS: &[Declaration] = &[
     kind("bucket-object", Backup::BucketOnly, Restore::Dropped, Readers::Cluster, "the state of the bucket"),
     kind("bucket-damage", Backup::BucketOnly, Restore::Dropped, Readers::Cluster, "the state of the bucket"),
     kind("bucket-scrub", Backup::BucketOnly, Restore::Dropped, Readers::Cluster, "the state of the bucket"),
+    kind("bucket-proof", Backup::BucketOnly, Restore::Dropped, Readers::Cluster, "the state of the bucket"),
+    kind("bucket-reserve", Backup::BucketOnly, Restore::Dropped, Readers::Cluster, "the state of the bucket"),
     kind("bucket-versions", Backup::BucketOnly, Restore::Dropped, Readers::Cluster, "the state of the bucket"),
 ];

@@ -43,6 +43,8 @@ pub struct BackupFront {
     raft: Arc<RaftNode>,
     restored: Semaphore,
     checking: Arc<Mutex<()>>,
+    region: String,
+    authority: Box<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
 impl BackupFront {
@@ -53,7 +55,30 @@ impl BackupFront {
             raft,
             restored: Semaphore::new(RESTORED_AT_ONCE),
             checking: Arc::default(),
+            region: String::new(),
+            authority: Box::new(|| None),
         }
+    }
+
+    /// With this node's region, and a way to get the fingerprint of the CA that clients trust.
+    #[must_use]
+    pub fn with_node(
+        self,
+        region: String,
+        authority: impl Fn() -> Option<String> + Send + Sync + 'static,
+    ) -> BackupFront {
+        BackupFront {
+            region,
+            authority: Box::new(authority),
+            ..self
+        }
+    }
+
+    fn sealed_secrets(&self, admin: &Admin) -> Result<wire::SealedSecrets, Status> {
+        Ok(wire::SealedSecrets {
+            authority: (self.authority)().unwrap_or_default(),
+            ..admin.sealed_secrets().map_err(status::of_admin)?
+        })
     }
 
     /// To be mounted on the gRPC front.
@@ -177,10 +202,12 @@ impl Backup for BackupFront {
         request: Request<wire::ReadStateRequest>,
     ) -> Result<Response<Self::ReadStateStream>, Status> {
         Auditor::of(&request).record("backup.start", "", "").await;
+        let admin = administration(&request)?;
         let hold = TicketId::from_u64(request.into_inner().hold);
         let cut = self.raft.checkpoint(runtime::now() + CUT_TIME).await;
         let cut = cut.map_err(|error| status::of_log(&error, error.to_string()))?;
-        let header = header(&*cut, hold)?;
+        let mut header = header(&*cut, hold)?;
+        header.secrets = Some(self.sealed_secrets(&admin)?);
         let mut size_bytes = 0;
         let parts = ReceiverStream::new(export_backup(cut)).map(move |part| match part {
             Ok(StatePart::Data(bytes)) => {
@@ -224,10 +251,16 @@ impl Backup for BackupFront {
         &self,
         request: Request<wire::PrepareRestoreRequest>,
     ) -> Result<Response<wire::PrepareRestoreReply>, Status> {
-        let id = backup_id(request.into_inner().backup_id)?;
-        let cluster = self.raft.prepare_restore(&id).map_err(not_restored)?;
+        let key_ids = self.sealed_secrets(&administration(&request)?)?.key_ids;
+        let id = Some(request.into_inner().backup_id).filter(|id| !id.is_empty());
+        let cluster = match id.map(backup_id).transpose()? {
+            Some(id) => self.raft.prepare_restore(&id).map_err(not_restored)?,
+            None => None,
+        };
         Ok(Response::new(wire::PrepareRestoreReply {
             cluster_id: cluster.unwrap_or_default(),
+            key_ids,
+            region: Some(self.region.clone()),
         }))
     }
 
@@ -235,9 +268,11 @@ impl Backup for BackupFront {
         &self,
         request: Request<Streaming<wire::RestoreStateRequest>>,
     ) -> Result<Response<wire::RestoreStateReply>, Status> {
-        let auditor = Auditor::of(&request);
+        let (auditor, admin) = (Auditor::of(&request), administration(&request)?);
         let mut parts = request.into_inner();
-        let id = receive_id(&mut parts).await?;
+        let (id, rules) = receive_start(&mut parts).await?;
+        let rules = rules.into_iter().map(crate::placement::rule);
+        let rules = rules.collect::<Result<_, _>>()?;
         if self
             .raft
             .prepare_restore(&id)
@@ -249,18 +284,27 @@ impl Backup for BackupFront {
             ));
         }
         let mut incoming = self.raft.receive_state().map_err(not_restored)?;
+        incoming.set_rules(rules);
         receive_state(&mut incoming, &mut parts).await?;
         let backup = id.clone();
         // A task of its own, because the caller may go away in the middle of it.
-        let installing = tokio::spawn(async move { incoming.install(&id, LEAD_TIME).await });
+        let installing = tokio::spawn(async move {
+            let installed = incoming
+                .install(&id, LEAD_TIME)
+                .await
+                .map_err(not_restored)?;
+            let is_paused = admin.pause_retention(&Principal::Operator).await;
+            Ok::<_, Status>((installed, is_paused.map_err(status::of_admin)?))
+        });
         let installed = installing.await;
         let installed = installed.map_err(|error| Status::internal(error.to_string()))?;
-        let (cluster_id, log_index) = installed.map_err(not_restored)?;
+        let ((cluster_id, log_index), is_retention_paused) = installed?;
         tracing::info!(cluster = cluster_id, %log_index, "restored from a backup");
         auditor.record("backup.restore", backup, "").await;
         Ok(Response::new(wire::RestoreStateReply {
             cluster_id,
             log_index: log_index.0,
+            is_retention_paused,
         }))
     }
 
@@ -272,7 +316,7 @@ impl Backup for BackupFront {
             request.into_inner(),
             self.checking.clone().lock_owned().await,
         );
-        let id = receive_id(&mut parts).await?;
+        let (id, _) = receive_start(&mut parts).await?;
         let mut incoming = self.raft.receive_state_to_check().map_err(not_restored)?;
         receive_state(&mut incoming, &mut parts).await?;
         // It keeps its turn when the caller goes away.
@@ -322,6 +366,7 @@ fn header(cut: &dyn StateCheckpoint, hold: TicketId) -> Result<wire::StateHeader
                     cluster_id: cluster.cluster_id,
                     log_index: cut.applied().index.0,
                     lineage: metadata::lineage::of(view)?,
+                    secrets: None,
                 }),
                 false => Err(Status::failed_precondition(
                     "the hold on garbage collection expired or was released",
@@ -368,9 +413,12 @@ fn blob_list(blobs: Vec<(Digest, u64)>) -> wire::BlobList {
     }
 }
 
-async fn receive_id(parts: &mut Streaming<wire::RestoreStateRequest>) -> Result<String, Status> {
-    match parts.message().await?.and_then(|request| request.part) {
-        Some(RestorePart::BackupId(id)) => backup_id(id),
+async fn receive_start(
+    parts: &mut Streaming<wire::RestoreStateRequest>,
+) -> Result<(String, Vec<wire::PlacementRule>), Status> {
+    let first = parts.message().await?.unwrap_or_default();
+    match first.part {
+        Some(RestorePart::BackupId(id)) => Ok((backup_id(id)?, first.rules)),
         _ => Err(malformed("the first message must be the backup ID")),
     }
 }

@@ -45,7 +45,9 @@ fn acknowledge_name(acknowledgement: Acknowledgement) -> &'static str {
 }
 
 /// A rule as it was written; the message says what is wrong with it.
-fn rule(rule: wire::PlacementRule) -> Result<(RepositoryPattern, PlacementTerms), Status> {
+pub(crate) fn rule(
+    rule: wire::PlacementRule,
+) -> Result<(RepositoryPattern, PlacementTerms), Status> {
     let text = &rule.repositories;
     let wrong = |what: &str| Status::invalid_argument(format!("{text:?}: {what}"));
     let pattern = RepositoryPattern::parse(text)

@@ -111,6 +111,7 @@ impl TryFrom<RawConfig> for Config {
             prefetch,
             http_advertise,
             grpc_advertise,
+            is_secluded: false,
         })
     }
 }

@@ -274,15 +274,6 @@ impl Loaded {
     }
 }
 
-impl RawConfig {
-    /// Every value as TOML, without secrets.
-    pub(crate) fn redacted(&self) -> String {
-        let table = Table::try_from(self).unwrap_or_default().into_iter();
-        Table::from_iter(table.map(|(section, keys)| (section, without_passwords(keys))))
-            .to_string()
-    }
-}
-
 fn without_passwords(value: Value) -> Value {
     match value {
         Value::String(text) => input::without_password(&text).into_owned().into(),

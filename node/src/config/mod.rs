@@ -10,6 +10,7 @@ mod distribution;
 mod edge;
 mod enroll;
 mod gc;
+pub(crate) mod harmless;
 mod heal;
 mod limits;
 mod load;
@@ -78,6 +79,8 @@ pub struct Config {
     pub grpc_advertise: String,
     /// gRPC addresses of the other nodes in `cluster.members`.
     pub seeds: Vec<String>,
+    /// The node runs inside `init --restore`, and changes nothing outside its data directory but the bucket's lease.
+    pub(crate) is_secluded: bool,
 }
 
 impl Config {

@@ -9,8 +9,8 @@ use consensus::RaftNode;
 use metadata::log::{self, MetadataLog as _};
 use proto::admin::bucket_server::{Bucket, BucketServer};
 use proto::admin::{
-    BucketStatus, BucketStatusRequest, ClaimBucketRequest, LeaveBucketRequest, ObjectCursor,
-    RestoreBucketReply, RestoreBucketRequest,
+    BucketStatus, BucketStatusRequest, BucketSweep, ClaimBucketRequest, LeaveBucketRequest,
+    ObjectCursor, RestoreBucketReply, RestoreBucketRequest, SweepBucketRequest,
 };
 use rpc::{Auditor, Reply, reply};
 use tonic::{Request, Status};
@@ -103,8 +103,10 @@ impl Bucket for BucketService {
                 Load::Complete
             },
         );
+        let keeps_rules = !request.get_ref().drop_placement_rules;
         // A task of its own, because the caller may go away in the middle of it.
-        let restored = tokio::spawn(async move { Box::pin(restorer.restore(load)).await }).await;
+        let restored =
+            tokio::spawn(async move { Box::pin(restorer.restore(load, keeps_rules)).await }).await;
         let restored = restored
             .map_err(|error| Status::internal(error.to_string()))?
             .map_err(|error| match error {
@@ -117,6 +119,9 @@ impl Bucket for BucketService {
                 LoadError::Restore(error) => rpc::status::of_restore(&error),
             })?;
         Auditor::of(&request).record("bucket.restore", "", "").await;
+        if restored.log_index > 0 && !restored.is_complete {
+            reply(self.admin.pause_retention(&Principal::Operator).await)?;
+        }
         reply(Ok(restored))
     }
 
@@ -134,7 +139,17 @@ impl Bucket for BucketService {
     }
 
     async fn claim(&self, _: Request<ClaimBucketRequest>) -> Reply<BucketStatus> {
-        self.bucket()?.bucket.take_over().await.map_err(failed)?;
+        let bucket = &self.bucket()?.bucket;
+        // First, because the jobs start as soon as the fence is lifted.
+        if matches!(bucket.is_fenced().await, Ok(true)) {
+            reply(self.admin.pause_after_rollback(&Principal::Operator).await)?;
+        }
+        bucket.take_over().await.map_err(failed)?;
         self.current().await
+    }
+
+    async fn sweep(&self, _: Request<SweepBucketRequest>) -> Reply<BucketSweep> {
+        let swept = Box::pin(self.bucket()?.bucket.sweep_now()).await;
+        reply(Ok(swept.map_err(failed)?))
     }
 }

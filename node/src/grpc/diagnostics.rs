@@ -9,11 +9,12 @@ use proto::admin::{
 use rpc::Reply;
 use tonic::{Request, Response, Status};
 
+use crate::config::harmless::Harmless;
 use crate::metrics::Collector;
 
 #[derive(Clone)]
 pub(crate) struct Reporter {
-    pub(crate) settings: String,
+    pub(crate) harmless: Harmless,
     pub(crate) collector: Collector,
     pub(crate) requests: RecentRequests,
 }
@@ -27,6 +28,15 @@ impl Reporter {
     }
 }
 
+pub(super) fn report(harmless: &Harmless, metrics: String) -> DiagnosticsReport {
+    let warnings = crate::telemetry::recent_warnings();
+    DiagnosticsReport {
+        settings: harmless.settings.clone(),
+        metrics,
+        warnings: warnings.iter().map(|line| harmless.scrub(line)).collect(),
+    }
+}
+
 pub(super) fn service(reporter: Reporter) -> DiagnosticsServer<Reporter> {
     DiagnosticsServer::new(reporter)
 }
@@ -35,12 +45,9 @@ pub(super) fn service(reporter: Reporter) -> DiagnosticsServer<Reporter> {
 impl Diagnostics for Reporter {
     async fn report(&self, _: Request<DiagnosticsRequest>) -> Reply<DiagnosticsReport> {
         let metrics = self.collector.text().await;
-        Ok(Response::new(DiagnosticsReport {
-            settings: self.settings.clone(),
-            metrics: metrics
-                .unwrap_or_else(|error| format!("# failed to collect metrics: {error}\n")),
-            warnings: crate::telemetry::recent_warnings(),
-        }))
+        let metrics =
+            metrics.unwrap_or_else(|error| format!("# failed to collect metrics: {error}\n"));
+        Ok(Response::new(report(&self.harmless, metrics)))
     }
 
     async fn list_requests(&self, request: Request<ListRequestsRequest>) -> Reply<RequestList> {

@@ -2,6 +2,7 @@
 
 use axum::body::Body;
 use proto::admin as wire;
+use proto::admin::diagnostics_server::{Diagnostics, DiagnosticsServer};
 use proto::admin::enrollment_server::{Enrollment, EnrollmentServer};
 use rpc::Reply;
 use tokio::sync::watch;
@@ -12,6 +13,7 @@ use tonic::{Request, Response, Status};
 use trust::LiveCredentials;
 
 use super::server::{GrpcListener, GrpcServer};
+use crate::config::harmless::Harmless;
 
 /// With the reason.
 #[derive(Clone)]
@@ -41,9 +43,12 @@ pub(crate) async fn serve(
     listener: Box<dyn GrpcListener>,
     credentials: LiveCredentials,
     lobby: Lobby,
+    harmless: Harmless,
     stop: CancellationToken,
 ) {
-    let router = Routes::new(EnrollmentServer::new(lobby.clone())).into_axum_router();
+    let router = Routes::new(EnrollmentServer::new(lobby.clone()))
+        .add_service(DiagnosticsServer::new(Reporter(lobby.clone(), harmless)))
+        .into_axum_router();
     let router = router.fallback(move || std::future::ready(lobby.waiting().into_http::<Body>()));
     let authenticate = |request: Request<()>| match request.peer_certs() {
         Some(_) => Ok(request),
@@ -85,5 +90,29 @@ impl Enrollment for Lobby {
 
     async fn authority(&self, _: Request<wire::AuthorityRequest>) -> Reply<wire::AuthorityReply> {
         Err(self.waiting())
+    }
+}
+
+/// A debug bundle is most needed from a node that serves nothing else.
+struct Reporter(Lobby, Harmless);
+
+#[tonic::async_trait]
+impl Diagnostics for Reporter {
+    async fn report(&self, _: Request<wire::DiagnosticsRequest>) -> Reply<wire::DiagnosticsReport> {
+        Ok(Response::new(super::diagnostics::report(
+            &self.1,
+            String::new(),
+        )))
+    }
+
+    async fn list_requests(
+        &self,
+        _: Request<wire::ListRequestsRequest>,
+    ) -> Reply<wire::RequestList> {
+        Err(self.0.waiting())
+    }
+
+    async fn usage(&self, _: Request<wire::LocalUsageRequest>) -> Reply<wire::LocalUsage> {
+        Err(self.0.waiting())
     }
 }

@@ -120,7 +120,7 @@ impl Restorer {
                         .to_owned(),
                 ));
             }
-            let error = match Box::pin(self.restore(Load::Automatic)).await {
+            let error = match Box::pin(self.restore(Load::Automatic, true)).await {
                 Ok(_) | Err(LoadError::Bucket(BucketError::NoJournal)) => break,
                 Err(error) => error,
             };
@@ -155,7 +155,11 @@ impl Restorer {
         self.waiting.send_replace(None);
     }
 
-    pub(crate) async fn restore(&self, load: Load) -> Result<RestoreBucketReply, LoadError> {
+    pub(crate) async fn restore(
+        &self,
+        load: Load,
+        keeps_rules: bool,
+    ) -> Result<RestoreBucketReply, LoadError> {
         let directory = self.directory.lock().await;
         if self.raft.prepare_restore(FROM_BUCKET)?.is_some() {
             return Ok(RestoreBucketReply::default());
@@ -163,6 +167,7 @@ impl Restorer {
         let outcome = self
             .load(
                 load,
+                keeps_rules,
                 Scratch {
                     raft: self.raft.clone(),
                     directory: directory.clone(),
@@ -177,6 +182,7 @@ impl Restorer {
     async fn load(
         &self,
         load: Load,
+        keeps_rules: bool,
         mut scratch: Scratch,
     ) -> Result<RestoreBucketReply, LoadError> {
         let is_complete = self.bucket.load(load, &mut scratch).await?;
@@ -195,12 +201,19 @@ impl Restorer {
         } else {
             Keep::Bucket
         };
-        self.raft.restore_replayed(state.clone(), keep).await?;
+        let count = topology.rules.rules.len() as u64;
+        let rules = topology.rules.rules.into_iter().filter(|_| keeps_rules);
+        let rules = Vec::from_iter(rules.map(|rule| (rule.repositories, rule.terms)));
+        let rules_restored = rules.len() as u64;
+        self.raft
+            .restore_with_rules(state.clone(), keep, rules)
+            .await?;
         tracing::info!(log_index, "loaded the registry from the bucket");
         Ok(RestoreBucketReply {
             log_index,
             is_complete,
-            rules_left_out: topology.rules.rules.len() as u64,
+            rules_left_out: count - rules_restored,
+            rules_restored,
         })
     }
 }

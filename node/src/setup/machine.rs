@@ -1,30 +1,20 @@
-//! The files of a new node, and its address.
+//! The flags that say where a new node's files go, and its address.
 
-use std::fs::{self, Permissions};
-use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
-use std::os::unix::fs::PermissionsExt as _;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf, absolute};
-use std::process::Command;
-use std::{io, iter};
 
-use storage::layout::LOCK;
-use storage::layout::assigned::{self, SUBDIRECTORIES};
 use toml::Table;
 
 use super::{SetupError, failed};
+use crate::config::Config;
 use crate::config::shared::set;
-use crate::config::{Config, RawConfig};
-use crate::{preflight, security, seeds};
 
 /// What the systemd unit reads.
 pub const SERVICE_CONFIG: &str = "/etc/argosy.toml";
-const SERVICE_USER: &str = "argosy";
 /// What the systemd unit hides, with `ProtectHome` and `PrivateTmp`.
 const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 /// What it makes read-only, with `ProtectSystem`.
 const READ_ONLY: [&str; 4] = ["/boot", "/efi", "/etc", "/usr"];
-const CA_EXTENSION: &str = "ca.crt";
-const HEADER: &str = "# `argosy config show --config FILE` lists all settings.\n\n";
 
 /// The flags that `init` and `join` share.
 #[derive(Debug, clap::Args)]
@@ -83,7 +73,11 @@ impl Machine {
             .collect()
     }
 
-    fn add_to(&self, settings: &mut Table, peers: &[String]) -> Result<(), SetupError> {
+    pub(super) fn region(&self) -> &str {
+        self.region.as_deref().unwrap_or_default()
+    }
+
+    pub(super) fn add_to(&self, settings: &mut Table, peers: &[String]) -> Result<(), SetupError> {
         let mut paths = vec![
             ("node", "data_dir", self.data.clone()),
             (
@@ -174,282 +168,5 @@ fn own_address(any: IpAddr, peers: &[String]) -> Result<IpAddr, SetupError> {
         all => Err(SetupError::Usage(format!(
             "this machine has the addresses {all:?}; pass the one for its peers as --grpc ADDRESS:5100"
         ))),
-    }
-}
-
-/// Removes what it has created, unless it is finished.
-pub(super) struct Installation<'a> {
-    machine: &'a Machine,
-    pub(super) config: Config,
-    text: String,
-    created: Vec<PathBuf>,
-    owns_data: bool,
-}
-
-impl<'a> Installation<'a> {
-    /// Checks what it can without writing.
-    pub(super) fn plan(
-        machine: &'a Machine,
-        mut settings: Table,
-        peers: &[String],
-    ) -> Result<Installation<'a>, SetupError> {
-        machine.add_to(&mut settings, peers)?;
-        let text = format!("{HEADER}{settings}");
-        let config = Config::try_from(settings.try_into::<RawConfig>().map_err(failed)?)?;
-        let (raw, data) = (&config.raw, &config.raw.node.data_dir);
-        if raw.cluster.secret_file.starts_with(data) {
-            return Err(SetupError::Usage(
-                "--config must be outside --data, to survive the loss of that disk".to_owned(),
-            ));
-        }
-        let files = [
-            &machine.config,
-            &raw.cluster.secret_file,
-            &raw.cluster.peers_file,
-        ];
-        let is_mount = |path: &Path| {
-            path.is_dir()
-                && SUBDIRECTORIES
-                    .iter()
-                    .chain(&["lost+found"])
-                    .any(|name| path.ends_with(name))
-        };
-        let entries = fs::read_dir(data)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path());
-        let taken = files
-            .into_iter()
-            .cloned()
-            .chain(entries.filter(|path| !is_mount(path) && !path.ends_with(LOCK)));
-        if let Some(path) = taken
-            .into_iter()
-            .find(|path| path.symlink_metadata().is_ok())
-        {
-            return Err(SetupError::Exists(path));
-        }
-        assigned::require_empty(data)?;
-        security::check_files(&config)?;
-        for (flag, address) in [("--http", &raw.http.listen), ("--grpc", &raw.grpc.listen)] {
-            TcpListener::bind(&*preflight::reachable(address))
-                .map_err(|error| SetupError::Usage(format!("{flag} {address}: {error}")))?;
-        }
-        Ok(Installation {
-            machine,
-            config,
-            text,
-            created: Vec::new(),
-            owns_data: false,
-        })
-    }
-
-    fn create_parents(&mut self, path: &Path) -> io::Result<()> {
-        let path = absolute(path)?;
-        for parent in Vec::from_iter(path.ancestors().skip(1)).into_iter().rev() {
-            if parent.exists() {
-                continue;
-            }
-            fs::create_dir(parent)?;
-            self.created.push(parent.to_owned());
-            if self.machine.is_service() {
-                // The service's user has to pass through, whatever the umask is.
-                fs::set_permissions(parent, Permissions::from_mode(0o755))?;
-            }
-        }
-        Ok(())
-    }
-
-    fn write(&mut self, path: PathBuf, text: &str, mode: u32) -> Result<(), SetupError> {
-        let in_file = |error| failed(format!("{}: {error}", path.display()));
-        self.create_parents(&path).map_err(in_file)?;
-        trust::write_private(&path, text)?;
-        self.created.push(path.clone());
-        fs::set_permissions(&path, Permissions::from_mode(mode)).map_err(in_file)
-    }
-
-    pub(super) fn begin(&mut self, secret: &str, peers: &[String]) -> Result<(), SetupError> {
-        self.write(self.config.raw.cluster.secret_file.clone(), secret, 0o600)?;
-        self.write(
-            self.config.raw.cluster.peers_file.clone(),
-            &seeds::text(peers),
-            0o644,
-        )?;
-        let data = self.config.raw.node.data_dir.clone();
-        self.create_parents(&data)
-            .map_err(|error| failed(format!("{}: {error}", data.display())))?;
-        let entries = SUBDIRECTORIES
-            .iter()
-            .chain(&[LOCK])
-            .map(|name| data.join(name));
-        let paths = iter::once(data.clone()).chain(entries);
-        self.created
-            .extend(paths.filter(|path| path.symlink_metadata().is_err()));
-        storage::durable::create_dir(&data)?;
-        preflight::check(&self.config)?;
-        self.owns_data = true;
-        Ok(())
-    }
-
-    pub(super) fn write_authority(&mut self, pem: &str) -> Result<PathBuf, SetupError> {
-        let path = self
-            .config
-            .raw
-            .cluster
-            .secret_file
-            .with_extension(CA_EXTENSION);
-        self.write(path.clone(), pem, 0o644).map(|()| path)
-    }
-
-    /// Checks first, because a failure would not give an existing data directory back to its owner.
-    fn give_to_service(&self) -> Result<(), SetupError> {
-        let (raw, data) = (&self.config.raw, &self.config.raw.node.data_dir);
-        for path in self.config.tls.iter().flat_map(tls::TlsOptions::files) {
-            test_as_service("-r", &path)?;
-        }
-        test_as_service("-e", data)?;
-        run(Command::new("chown")
-            .args(["-RH", &format!("{SERVICE_USER}:")])
-            .args([data, &raw.cluster.secret_file, &raw.cluster.peers_file]))?;
-        test_as_service("-r", data)
-    }
-
-    /// The configuration comes last, so that an interrupted `init` leaves nothing that starts.
-    pub(super) fn finish(mut self) -> Result<Config, SetupError> {
-        let is_for_service =
-            self.machine.is_service() && run(Command::new("id").arg(SERVICE_USER)).is_ok();
-        if is_for_service {
-            self.give_to_service()?;
-        }
-        let raw = &self.config.raw;
-        let has_secret = !raw.bucket.secret_access_key.0.is_empty();
-        self.write(
-            self.machine.config.clone(),
-            &self.text.clone(),
-            if has_secret { 0o600 } else { 0o644 },
-        )?;
-        if has_secret && is_for_service {
-            run(Command::new("chown")
-                .arg(format!("{SERVICE_USER}:"))
-                .arg(&self.machine.config))?;
-        }
-        (self.created, self.owns_data) = (Vec::new(), false);
-        Ok(self.config.clone())
-    }
-}
-
-impl Drop for Installation<'_> {
-    fn drop(&mut self) {
-        if self.owns_data {
-            drop(assigned::discard(&self.config.raw.node.data_dir));
-        }
-        for path in self.created.iter().rev() {
-            drop(fs::remove_file(path).or_else(|_| fs::remove_dir(path)));
-        }
-    }
-}
-
-fn test_as_service(condition: &str, path: &Path) -> Result<(), SetupError> {
-    run(Command::new("setpriv")
-        .args(["--reuid", SERVICE_USER, "--regid", SERVICE_USER])
-        .args(["--init-groups", "test", condition])
-        .arg(path))
-    .map_err(|_| {
-        failed(format!(
-            "the user {SERVICE_USER}, who runs the service, cannot read {}",
-            path.display()
-        ))
-    })
-}
-
-fn run(command: &mut Command) -> Result<(), SetupError> {
-    let output = command
-        .output()
-        .map_err(|error| failed(format!("{}: {error}", command.get_program().display())))?;
-    output
-        .status
-        .success()
-        .then_some(())
-        .ok_or_else(|| failed(String::from_utf8_lossy(&output.stderr).trim()))
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::{Args as _, FromArgMatches as _};
-
-    use super::*;
-
-    fn machine(config: &Path, data: &Path) -> Machine {
-        let places = format!(
-            "init --grpc 127.0.0.1:5100 --config {} --data {}",
-            config.display(),
-            data.display()
-        );
-        let flags = Machine::augment_args(clap::Command::new("init"));
-        Machine::from_arg_matches(&flags.get_matches_from(places.split(' '))).unwrap()
-    }
-
-    fn installation(machine: &Machine) -> Installation<'_> {
-        let mut settings = Table::new();
-        machine.add_to(&mut settings, &[]).unwrap();
-        Installation {
-            machine,
-            config: Config::try_from(settings.try_into::<RawConfig>().unwrap()).unwrap(),
-            text: String::new(),
-            created: Vec::new(),
-            owns_data: false,
-        }
-    }
-
-    #[test]
-    fn a_late_failure_removes_new_directories_and_keeps_old_ones() {
-        let home = tempfile::tempdir().unwrap();
-        let mount = home.path().join("old/blobs");
-        fs::create_dir_all(&mount).unwrap();
-        let entries = |path: &Path| fs::read_dir(path).unwrap().count();
-        for data in ["new/deep/data", "old"] {
-            let machine = machine(&home.path().join("etc/a.toml"), &home.path().join(data));
-            let mut installation = installation(&machine);
-            installation
-                .begin(&trust::ClusterSecret::generate().to_text(), &[])
-                .unwrap();
-            drop(crate::assemble::open_disk(&installation.config, &crate::host::System).unwrap());
-            drop(installation);
-            assert_eq!(
-                (
-                    entries(home.path()),
-                    entries(&home.path().join("old")),
-                    entries(&mount)
-                ),
-                (1, 1, 0),
-                "{data}"
-            );
-        }
-    }
-
-    #[test]
-    fn the_unit_has_the_sandbox_that_the_lists_describe() {
-        let unit = include_str!("../../../deploy/argosy.service");
-        for setting in ["ProtectHome=yes", "PrivateTmp=yes", "ProtectSystem=full"] {
-            assert!(unit.lines().any(|line| line == setting), "{setting}");
-        }
-    }
-
-    #[test]
-    fn paths_that_the_unit_hides_are_named_only_for_the_service() {
-        for (config, data, count) in [
-            (SERVICE_CONFIG, "/var/tmp/registry", 1),
-            (SERVICE_CONFIG, "/usr/local/registry", 1),
-            (SERVICE_CONFIG, "/var/tmp2/registry", 0),
-            (SERVICE_CONFIG, "/var/lib/argosy", 0),
-            ("/var/tmp/a.toml", "/var/tmp/registry", 0),
-        ] {
-            let machine = machine(Path::new(config), Path::new(data));
-            assert_eq!(
-                machine.blocked_paths(&installation(&machine).config).len(),
-                count,
-                "{data}"
-            );
-        }
     }
 }

@@ -1,8 +1,10 @@
 //! `argosy init` and `argosy join`: they prepare a machine, so that starting the service is all that is left.
 
 mod found;
+mod installation;
 mod machine;
 mod restore;
+mod source;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -12,9 +14,10 @@ use rand::distr::{Alphanumeric, SampleString as _};
 use toml::Table;
 use trust::{ClusterSecret, Invitation, TokenError, TrustError};
 
-use self::machine::Installation;
+use self::installation::Installation;
 pub use self::machine::{Machine, SERVICE_CONFIG};
-pub use self::restore::{Restored, Source};
+pub use self::restore::Restored;
+pub use self::source::Source;
 use crate::assemble::StartupError;
 use crate::config::shared::{self, set};
 use crate::config::{Config, ConfigError};
@@ -47,6 +50,29 @@ pub enum SetupError {
     /// Any other step.
     #[error("{0}")]
     Failed(String),
+    /// All that the checks have found, if that is more than one thing.
+    #[error("{}", Vec::from_iter(.0.iter().map(ToString::to_string)).join("\n"))]
+    Several(Vec<SetupError>),
+}
+
+/// Fails with all of them.
+fn require_none(problems: Vec<SetupError>) -> Result<(), SetupError> {
+    let mut all = Vec::new();
+    for problem in problems {
+        match problem {
+            SetupError::Several(more) => all.extend(more),
+            one => all.push(one),
+        }
+    }
+    if all.len() > 1 {
+        return Err(SetupError::Several(all));
+    }
+    all.pop().map_or(Ok(()), Err)
+}
+
+/// Where a test makes the command fail or die.
+fn between_steps() -> Result<(), SetupError> {
+    storage::failpoints::hit("setup_between_steps").map_err(failed)
 }
 
 fn failed(error: impl ToString) -> SetupError {
@@ -165,7 +191,7 @@ pub fn random_password() -> String {
     Alphanumeric.sample_string(&mut rand::rng(), 24)
 }
 
-fn begin<'a>(
+fn plan<'a>(
     machine: &'a Machine,
     identity: &Identity,
     mut settings: Table,
@@ -188,9 +214,12 @@ fn begin<'a>(
     } else {
         set(&mut settings, "tls", "hosts", identity.host.clone());
     }
-    let mut installation = Installation::plan(machine, settings, &[])?;
-    identity.check(&installation.config)?;
-    installation.begin(&ClusterSecret::generate().to_text(), &[])?;
+    let installation = Installation::plan(machine, settings, &[])?;
+    let checks = [
+        installation.check(true),
+        identity.check(&installation.config),
+    ];
+    require_none(checks.into_iter().filter_map(Result::err).collect())?;
     Ok(installation)
 }
 
@@ -200,29 +229,27 @@ pub async fn restore(
     identity: &Identity,
     source: &Source,
 ) -> Result<Restored, SetupError> {
-    let old = source.old_secret()?;
-    let mut installation = begin(machine, identity, source.bucket_settings().await)?;
-    let outcome = Box::pin(restore::cluster(
-        installation.config.clone(),
-        source.clone(),
-        old,
-    ))
-    .await?;
-    let ca_file = outcome
-        .authority
-        .map(|pem| installation.write_authority(&pem))
-        .transpose()?;
-    Ok(Restored {
-        config: installation.finish()?,
-        token: outcome.token,
-        ca_file,
-        notes: outcome.notes,
-    })
+    let (checked, mut problems) = source.check(machine.region()).await;
+    let planned = plan(machine, identity, checked.settings.clone());
+    let mut installation = match planned {
+        Ok(installation) => {
+            let data = &installation.config.raw.node.data_dir;
+            problems.extend(checked.require_space(data).err());
+            require_none(problems).map(|()| installation)?
+        }
+        Err(error) => {
+            let all = require_none([error].into_iter().chain(problems).collect());
+            return Err(all.err().unwrap_or_else(|| failed("nothing was restored")));
+        }
+    };
+    installation.begin(&ClusterSecret::generate().to_text(), &[])?;
+    Box::pin(restore::install(installation, source.clone(), checked)).await
 }
 
 /// Creates a cluster with TLS, an administrator and autopilot, without opening a port.
 pub async fn init(machine: &Machine, identity: &Identity) -> Result<Founded, SetupError> {
-    let mut installation = begin(machine, identity, Table::new())?;
+    let mut installation = plan(machine, identity, Table::new())?;
+    installation.begin(&ClusterSecret::generate().to_text(), &[])?;
     let password = random_password();
     let (token, authority) =
         Box::pin(found::cluster(&installation.config, password.clone())).await?;
@@ -249,6 +276,7 @@ pub async fn join(machine: &Machine, token: &str, is_edge: bool) -> Result<Joini
         set(&mut settings, "node", "blobs", "cache");
     }
     let mut installation = Installation::plan(machine, settings, &invitation.addresses)?;
+    installation.check(false)?;
     let (secret, unconfirmed) = match enroll::redeem(token).await {
         Ok(secret) => (secret.to_text(), None),
         Err(RedeemError::Unreachable(why)) => (format!("{}\n", token.trim()), Some(why)),

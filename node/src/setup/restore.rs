@@ -1,49 +1,32 @@
 //! `argosy init --restore`: runs the new node on loopback ports while `clusterctl` restores a backup or a bucket into it.
+//!
+//! The restore is a transaction. Until its last step the node changes nothing outside this machine but the bucket's lease, so
+//! the same command can be repeated after any failure (decision 66).
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
 use access::Mode;
-use access::vault::{AUTHORITIES, Vault};
+use access::vault::Vault;
 use admin::Principal;
+use bucket::Hold;
+use input::counted;
 use metadata::{log, query};
 use serde_json::Value;
-use tokio::process::Command;
 use tokio::runtime::Runtime;
-use toml::Table;
 use trust::{ClusterSecret, LiveCredentials};
 
-use super::{SetupError, failed, found};
+use super::installation::Installation;
+use super::source::{self, Checked, Source, texts};
+use super::{SetupError, between_steps, failed, found, require_none};
 use crate::assemble::Node;
-use crate::config::shared::set;
-use crate::config::{Config, RawConfig};
+use crate::config::Config;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const OPERATOR: &Principal = &Principal::Operator;
-
-/// The flags of `argosy init` that restore a registry.
-#[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = "Restoring")]
-pub struct Source {
-    /// Restore the registry from a backup store (a directory or s3://BUCKET/PREFIX), or from the bucket that held it.
-    #[arg(long, value_name = "STORE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    pub restore: Option<String>,
-    /// The backup's ID [default: the latest].
-    #[arg(long, value_name = "ID", requires = "restore", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    backup: Option<String>,
-    /// The cluster secret at the time of the backup. It decrypts the CA and the stored passwords.
-    #[arg(long, value_name = "FILE", requires = "restore")]
-    old_secret_file: Option<PathBuf>,
-    /// Make a new CA. The old secret is then optional; without it, the stored passwords are lost.
-    #[arg(long, requires = "restore")]
-    new_ca: bool,
-    /// Restore what is intact, and list the rest.
-    #[arg(long, requires = "restore")]
-    allow_missing: bool,
-}
+const PROBLEMS_SHOWN: usize = 20;
 
 /// A restored registry.
 pub struct Restored {
@@ -57,155 +40,72 @@ pub struct Restored {
     pub notes: Vec<String>,
 }
 
-pub(super) struct Outcome {
-    pub(super) token: String,
-    pub(super) authority: Option<String>,
-    pub(super) notes: Vec<String>,
+struct Outcome {
+    token: String,
+    authority: Option<String>,
+    notes: Vec<String>,
 }
 
-impl Source {
-    pub(super) fn old_secret(&self) -> Result<Option<ClusterSecret>, SetupError> {
-        let secret = self
-            .old_secret_file
-            .as_deref()
-            .map(ClusterSecret::load)
-            .transpose();
-        secret.map_err(|error| SetupError::Usage(format!("--old-secret-file: {error}")))
+async fn run_clusterctl(
+    config: &Config,
+    source: &Source,
+    backup: Option<&str>,
+) -> Result<Value, SetupError> {
+    let mut command = source.command(backup);
+    command.args(["--endpoints", &config.raw.grpc.listen, "--secret-file"]);
+    command.arg(&config.raw.cluster.secret_file);
+    let (report, has_succeeded) = source::output_of(command).await?;
+    // `bucket restore` fails for lost blobs even when they are allowed.
+    if has_succeeded || (source.allow_missing && report["lost_blobs"].as_u64() > Some(0)) {
+        return Ok(report);
     }
-
-    /// The `[bucket]` section if the store is a registry's bucket, or else nothing.
-    pub(super) async fn bucket_settings(&self) -> Table {
-        let url = self.restore.as_deref().filter(|_| self.backup.is_none());
-        let settings = bucket_section(url.unwrap_or_default(), |name| std::env::var(name).ok());
-        let raw = settings.clone().try_into::<RawConfig>().ok();
-        let options = raw.and_then(|raw| raw.bucket.options().ok().flatten());
-        // What fails here fails for a backup store too, and is reported there.
-        match options.and_then(|options| bucket::Store::open(&options).ok()) {
-            Some(store) if matches!(store.has_owner().await, Ok(true)) => settings,
-            _ => Table::new(),
-        }
+    let lines = String::from_iter(missing(&report).iter().map(|line| format!("\n  {line}")));
+    if lines.is_empty() {
+        return Err(failed("the restore failed, and this machine is as it was"));
     }
-
-    async fn run_clusterctl(&self, config: &Config) -> Result<Value, SetupError> {
-        let mut command = Command::new(crate::backups::clusterctl());
-        command.args([
-            "--output",
-            "json",
-            "--endpoints",
-            &config.raw.grpc.listen,
-            "--secret-file",
-        ]);
-        command.arg(&config.raw.cluster.secret_file);
-        if config.raw.bucket.url.is_empty() {
-            command.args(["backup", "restore"]).arg(format!(
-                "--from={}",
-                self.restore.as_deref().unwrap_or_default()
-            ));
-        } else {
-            command.args(["bucket", "restore"]);
-        }
-        command
-            .arg("--skip-secrets")
-            .args(self.allow_missing.then_some("--allow-missing"));
-        if config.raw.bucket.url.is_empty() {
-            command.args(["--", self.backup.as_deref().unwrap_or("latest")]);
-        }
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn();
-        let child = child.map_err(|error| failed(format!("failed to run clusterctl: {error}")))?;
-        let output = child.wait_with_output().await.map_err(failed)?;
-        match serde_json::from_slice::<Value>(&output.stdout) {
-            Ok(report) if output.status.success() => Ok(report),
-            // `bucket restore` fails for lost blobs even when they are allowed.
-            Ok(report) if self.allow_missing && report["lost_blobs"].as_u64() > Some(0) => {
-                Ok(report)
-            }
-            Ok(report) if report["lost_blobs"].as_u64() > Some(0) => {
-                let images = report["missing"].as_array().into_iter().flatten();
-                let lines = String::from_iter(
-                    images
-                        .filter_map(Value::as_str)
-                        .map(|line| format!("\n  {line}")),
-                );
-                Err(failed(format!(
-                    "nothing was restored, because the bucket lacks blobs; --allow-missing restores the rest{lines}"
-                )))
-            }
-            _ => Err(failed("the restore failed, and this machine is as it was")),
-        }
-    }
-
-    /// Fails if the restored state holds a CA or passwords, and `old` is not their secret.
-    fn check_secret(&self, node: &Node, old: Option<&ClusterSecret>) -> Result<(), SetupError> {
-        let old = old.cloned();
-        let vault = Vault::new(node.raft.clone(), Arc::new(move || old.clone()));
-        let mut lost = node.security.admin.unreadable_secrets().map_err(failed)?;
-        if vault.has_lost(AUTHORITIES).map_err(failed)? {
-            lost.insert(0, "the CA that clients trust".to_owned());
-        } else if !vault.has_lost("").map_err(failed)? {
-            return Ok(());
-        }
-        if lost.is_empty() || self.new_ca {
-            return Ok(());
-        }
-        let cause = if self.old_secret_file.is_some() {
-            "--old-secret-file is not the secret of that time"
-        } else {
-            "--old-secret-file is missing"
-        };
-        Err(failed(format!(
-            "nothing was restored, because {cause}. These would be lost: {}. Pass the cluster secret as it was then \
-             (`certs rotate` keeps earlier ones as FILE.old-*), or go on without them with --new-ca",
-            lost.join(", ")
-        )))
-    }
+    let store = backup.map_or("bucket", |_| "backup");
+    Err(failed(format!(
+        "nothing was restored, because the {store} lacks blobs; --allow-missing restores the rest{lines}"
+    )))
 }
 
-/// The service does not inherit this shell's variables. Temporary credentials would expire.
-fn bucket_section(url: &str, variable: impl Fn(&str) -> Option<String>) -> Table {
-    let mut settings = Table::new();
-    set(&mut settings, "bucket", "url", url);
-    let keys: &[(&str, &[&str])] = match url.split_once("://") {
-        Some(("s3", _)) => &[
-            (
-                "endpoint",
-                &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"],
-            ),
-            ("region", &["AWS_REGION", "AWS_DEFAULT_REGION"]),
-            ("ca_file", &["AWS_CA_BUNDLE"]),
-            ("access_key_id", &["AWS_ACCESS_KEY_ID"]),
-            ("secret_access_key", &["AWS_SECRET_ACCESS_KEY"]),
-        ],
-        Some(("az", _)) => &[
-            ("endpoint", &["AZURE_STORAGE_ENDPOINT"]),
-            ("access_key_id", &["AZURE_STORAGE_ACCOUNT_NAME"]),
-            ("secret_access_key", &["AZURE_STORAGE_ACCOUNT_KEY"]),
-        ],
-        _ => &[],
-    };
-    let is_temporary = url.starts_with("s3") && variable("AWS_SESSION_TOKEN").is_some();
-    for (key, names) in keys
-        .iter()
-        .filter(|(key, _)| !(is_temporary && key.contains("access_key")))
+fn missing(report: &Value) -> Vec<String> {
+    let mut lines = Vec::from_iter(texts(&report["missing"]).map(str::to_owned));
+    let more = lines.split_off(lines.len().min(PROBLEMS_SHOWN)).len();
+    lines.extend((more > 0).then(|| format!("and {more} more")));
+    lines
+}
+
+/// Fails if the restored state holds a CA or passwords, and `old` is not their secret. Older backups, and buckets, do not say
+/// beforehand which secret they need.
+fn check_secret(node: &Node, source: &Source, checked: &Checked) -> Result<(), SetupError> {
+    let (old, own) = (checked.old_secret.clone(), node.security.access.vault());
+    let mut lost = node.security.admin.unreadable_secrets().map_err(failed)?;
+    if !own.can_adopt_authority(old.as_ref()).map_err(failed)? {
+        lost.insert(0, "the CA that clients trust".to_owned());
+    } else if !Vault::new(node.raft.clone(), Arc::new(move || old.clone()))
+        .has_lost("")
+        .map_err(failed)?
     {
-        if let Some(value) = names.iter().find_map(|name| variable(name)) {
-            let value = match *key {
-                // The service runs in another directory.
-                "ca_file" => std::path::absolute(value.trim())
-                    .map_or(value, |path| path.display().to_string()),
-                _ => value,
-            };
-            set(&mut settings, "bucket", key, value.trim());
-        }
+        return Ok(());
     }
-    if let Some(algorithm) = variable("AWS_CHECKSUM_ALGORITHM").filter(|_| url.starts_with("s3")) {
-        let option = format!("checksum_algorithm={}", algorithm.trim());
-        set(&mut settings, "bucket", "options", vec![option]);
+    if lost.is_empty() || source.new_ca {
+        return Ok(());
     }
-    settings
+    let cause = if source.old_secret_file.is_some() {
+        "--old-secret-file is not the secret of that time"
+    } else {
+        "--old-secret-file is missing"
+    };
+    let other = checked
+        .backup
+        .as_ref()
+        .map_or("", |_| ", choose another backup with --backup");
+    Err(failed(format!(
+        "nothing was restored, because {cause}. These would be lost: {}. Pass the cluster secret as it was then \
+         (`certs rotate` keeps earlier ones as FILE.old-*){other}, or go on without them with --new-ca",
+        lost.join(", ")
+    )))
 }
 
 /// The node as it runs during the restore: no client and no old peer reaches it, and it deletes no tag.
@@ -213,6 +113,7 @@ fn secluded(config: &Config) -> Result<Config, SetupError> {
     let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr());
     let mut config = Config {
         tls: None,
+        is_secluded: true,
         ..config.clone()
     };
     let raw = &mut config.raw;
@@ -236,59 +137,132 @@ impl Drop for OwnRuntime {
     }
 }
 
-pub(super) async fn cluster(
-    config: Config,
+/// Restores into an installation that has begun, and finishes it.
+pub(super) async fn install(
+    installation: Installation<'_>,
     source: Source,
-    old: Option<ClusterSecret>,
-) -> Result<Outcome, SetupError> {
-    let runtime = Runtime::new().map_err(failed)?;
-    let task = runtime.spawn(async move { Box::pin(run(&config, &source, old.as_ref())).await });
-    let _runtime = OwnRuntime(Some(runtime));
-    task.await.map_err(failed)?
+    checked: Checked,
+) -> Result<Restored, SetupError> {
+    let (runtime, config) = (Runtime::new().map_err(failed)?, installation.config.clone());
+    let task = runtime.spawn(async move { Box::pin(run(&config, &source, &checked)).await });
+    let runtime = OwnRuntime(Some(runtime));
+    let (outcome, hold) = task.await.map_err(failed)??;
+    drop(runtime);
+    let committed = async { commit(installation, outcome?, hold.as_ref()).await }.await;
+    match (committed, hold) {
+        (Err(error), Some(hold)) => Err(failed(match hold.give_back().await {
+            Ok(()) => {
+                format!("{error}\nThe bucket is as it was, and this command can be repeated.")
+            }
+            Err(cause) => format!(
+                "{error}\nThis command can be repeated. It failed to give the bucket's lease back ({cause}), so the old \
+                 cluster needs `clusterctl bucket claim` if it is started instead."
+            ),
+        })),
+        (outcome, _) => outcome,
+    }
 }
 
+async fn commit(
+    mut installation: Installation<'_>,
+    outcome: Outcome,
+    hold: Option<&Hold>,
+) -> Result<Restored, SetupError> {
+    between_steps()?;
+    if let Some(hold) = hold {
+        let released = hold.release().await;
+        released.map_err(|error| failed(format!("failed to keep the bucket's lease: {error}")))?;
+        between_steps()?;
+    }
+    let authority = outcome
+        .authority
+        .map(|pem| installation.write_authority(&pem));
+    Ok(Restored {
+        ca_file: authority.transpose()?,
+        config: installation.finish()?,
+        token: outcome.token,
+        notes: outcome.notes,
+    })
+}
+
+/// Also returns the lease on the bucket, whatever the outcome is.
 async fn run(
     config: &Config,
     source: &Source,
-    old: Option<&ClusterSecret>,
-) -> Result<Outcome, SetupError> {
+    checked: &Checked,
+) -> Result<(Result<Outcome, SetupError>, Option<Hold>), SetupError> {
     let secluded = secluded(config)?;
     let node = Box::pin(Node::start(&secluded)).await?;
-    // The state comes first, so a wrong secret shows before the blobs are copied.
-    let check_early = async {
-        while !log::read(&*node.raft, query::cluster).is_ok_and(|cluster| cluster.is_some()) {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        source.check_secret(&node, old)
-    };
     let restore = async {
-        let (report, ()) = tokio::try_join!(source.run_clusterctl(&secluded), check_early)?;
-        complete(config, &node, (old, source.new_ca), &report).await
+        let report = load(&secluded, &node, source, checked).await?;
+        between_steps()?;
+        complete(config, &node, (checked, source.new_ca), &report).await
     };
-    let outcome = tokio::select! {
+    let mut outcome = tokio::select! {
         outcome = Box::pin(restore) => outcome,
         Err(error) = Box::pin(node.run()) => Err(error.into()),
     };
-    let has_bucket = matches!(log::read(&*node.raft, bucket::in_use), Ok(Some(_)));
+    let restorer = node.bucket.clone();
     Box::pin(node.stop()).await;
-    match outcome {
-        Err(error) if has_bucket => Err(failed(format!(
-            "{error}\nNothing was deleted from the bucket, and this command can be repeated. If the old cluster is started again \
-             instead, it needs `clusterctl bucket claim`."
-        ))),
-        outcome => outcome,
+    let Some(restorer) = restorer else {
+        return Ok((outcome, None));
+    };
+    let hold = restorer.bucket.take_hold().await;
+    if let (Ok(outcome), None) = (&mut outcome, &hold) {
+        outcome.notes.push(
+            "Warning: the bucket's argosy/owner is missing, damaged or out of date. If `clusterctl health` names it after the \
+             start, pushes fail until you run `clusterctl bucket claim`."
+                .to_owned(),
+        );
     }
+    Ok((outcome, hold))
+}
+
+/// Returns the report of `clusterctl`.
+async fn load(
+    config: &Config,
+    node: &Node,
+    source: &Source,
+    checked: &Checked,
+) -> Result<Value, SetupError> {
+    let has_state = || log::read(&*node.raft, query::cluster).is_ok_and(|one| one.is_some());
+    let restoring = run_clusterctl(config, source, checked.backup.as_deref());
+    let Some(restorer) = &node.bucket else {
+        // The state comes first, so a wrong secret shows before the blobs are copied.
+        let check_early = async {
+            while !has_state() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            check_secret(node, source, checked)
+        };
+        return Ok(tokio::try_join!(restoring, check_early)?.0);
+    };
+    let restored = restoring.await;
+    let mut problems = Vec::from_iter(
+        has_state()
+            .then(|| check_secret(node, source, checked).err())
+            .flatten(),
+    );
+    let report = restored
+        .map_err(|error| problems.push(error))
+        .unwrap_or_default();
+    require_none(problems)?;
+    restorer.bucket.record_hold().await.map_err(failed)?;
+    Ok(report)
 }
 
 async fn complete(
     config: &Config,
     node: &Node,
-    (old, wants_new_ca): (Option<&ClusterSecret>, bool),
+    (checked, wants_new_ca): (&Checked, bool),
     report: &Value,
 ) -> Result<Outcome, SetupError> {
     let (admin, access) = (&node.security.admin, &node.security.access);
     let mut notes = describe(report);
-    let unreadable = admin.adopt_secrets(OPERATOR, old).await.map_err(failed)?;
+    notes.extend_from_slice(&checked.notes);
+    let adopted = admin.adopt_secrets(OPERATOR, checked.old_secret.as_ref());
+    let unreadable = adopted.await.map_err(failed)?;
+    between_steps()?;
     if !unreadable.is_empty() {
         notes.push(format!(
             "These stored secrets are lost; set them again: {}.",
@@ -339,47 +313,25 @@ fn describe(report: &Value) -> Vec<String> {
         "Restored {from}, at log index {}.",
         report["log_index"]
     )];
-    let missing = report["missing"].as_array().into_iter().flatten();
     notes.extend(
-        missing
-            .filter_map(Value::as_str)
+        missing(report)
+            .iter()
             .map(|problem| format!("Warning: {problem}.")),
     );
     if report["is_complete"] == false {
         notes.push("Warning: later changes are lost.".to_owned());
     }
+    if let Some(count @ 1..) = report["rules_restored"].as_u64() {
+        notes.push(format!(
+            "Restored {}. `clusterctl health` names those that need more nodes or regions.",
+            counted(count, "placement rule")
+        ));
+    }
     if report["rules_left_out"].as_u64() > Some(0) {
         notes.push(
-            "The placement rules were not restored; set them again before other nodes join."
+            "Warning: the placement rules were dropped, so every node may get every blob."
                 .to_owned(),
         );
     }
     notes
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_lasting_credentials_are_written() {
-        let section = |has_session: bool| {
-            let variable =
-                |name: &str| (has_session || name != "AWS_SESSION_TOKEN").then(|| name.to_owned());
-            bucket_section("s3://images/prod", variable).to_string()
-        };
-        assert!(section(false).contains(r#"secret_access_key = "AWS_SECRET_ACCESS_KEY""#));
-        assert!(!section(true).contains("access_key") && section(true).contains("region"));
-    }
-
-    #[test]
-    fn only_the_ca_file_becomes_an_absolute_path() {
-        let variable = |name: &str| {
-            matches!(name, "AWS_CA_BUNDLE" | "AWS_REGION").then(|| "value\r\n".to_owned())
-        };
-        let settings = bucket_section("s3://images/prod", variable);
-        let expected = std::env::current_dir().unwrap().join("value");
-        assert_eq!(settings["bucket"]["ca_file"].as_str(), expected.to_str());
-        assert_eq!(settings["bucket"]["region"].as_str(), Some("value"));
-    }
 }

@@ -2,6 +2,7 @@
 
 import json
 import random
+import shutil
 
 from harness.cluster import Cluster, wait_for
 from harness.governance import refused
@@ -60,7 +61,9 @@ def test_a_restore_names_unreadable_secrets_and_keeps_them_with_the_old_one(tmp_
         restore = ("backup", "restore", "latest", "--from", store)
         assert "webhook/deploy" in attempt(node, *restore).stderr
         assert "webhook/deploy" in attempt(node, "health").stdout
-        assert "does not decrypt" in refused(node, *restore, "--old-secret-file", tmp_path / "new")
+        kept = shutil.copy(key, tmp_path / "new.old-1")
+        refusal = refused(node, *restore, "--old-secret-file", tmp_path / "new")
+        assert all(words in refusal for words in ("would be lost", "webhook/deploy", f"it is {kept}")), refusal
         admin(node, *restore, "--old-secret-file", key)
         assert "scheduled backups are paused" in str(admin(node, "health")["warnings"])
 

@@ -142,6 +142,8 @@ pub(crate) fn all() -> Vec<Point> {
         .lines()
         .skip_while(|line| !line.starts_with("| point |"));
     rows.filter_map(|row| row.strip_prefix("| `")?.split_once('`'))
+        // No running node passes those.
+        .filter(|(name, _)| !name.starts_with("setup_"))
         .map(|(name, _)| plan(name))
         .collect()
 }

@@ -1,7 +1,5 @@
 //! `clusterctl backup create`.
 
-use std::collections::BTreeMap;
-
 use futures::{StreamExt as _, TryStreamExt as _};
 use input::{counted, plural};
 use proto::admin::backup_client::BackupClient;
@@ -12,9 +10,9 @@ use tonic::transport::Channel;
 
 use super::CreateArguments;
 use super::claim::Claim;
-use super::layout::{self, Ancestor, Entry, MISSING_MAX, Summary};
+use super::layout::{self, Ancestor, Entry, MISSING_MAX, Secrets, Summary};
 use super::place::{Place, Writer};
-use super::source::{Entries, Measured};
+use super::source::{Entries, Measured, Present};
 use crate::client::{self, CommandError, Endpoints};
 use crate::commands::placement;
 use crate::hold::holding;
@@ -25,6 +23,8 @@ use crate::progress::Progress;
 
 /// Blobs that are looked for, and located, at once.
 const BATCH: usize = 500;
+/// Stored passwords that a backup names.
+const SECRETS_NAMED: usize = 100;
 
 /// What was done besides.
 #[derive(Debug, Default)]
@@ -43,6 +43,7 @@ pub(super) async fn run(
     // A place that cannot be used should be known before the cluster is asked for anything.
     layout::backup_ids(&place).await?;
     let client = client::backup(endpoints).await?;
+    super::reserve::fill(&place).await;
     let made = holding(endpoints, async |hold| {
         create(endpoints, client, hold, &place, &arguments).await
     });
@@ -202,10 +203,11 @@ async fn copy_all(
         .await
 }
 
-struct BlobCopy<'a> {
-    entry: &'a Entry,
-    place: &'a Place,
-    progress: &'a Progress,
+/// A blob on its way from a node to the place.
+pub(super) struct BlobCopy<'a> {
+    pub(super) entry: &'a Entry,
+    pub(super) place: &'a Place,
+    pub(super) progress: &'a Progress,
 }
 
 impl Receiver for BlobCopy<'_> {
@@ -240,26 +242,6 @@ impl Receiver for BlobCopy<'_> {
     }
 }
 
-/// The blobs that are at the place, looked up folder by folder: the list is sorted, so each is looked at once.
-#[derive(Default)]
-struct Present {
-    folder: String,
-    sizes: BTreeMap<String, u64>,
-}
-
-impl Present {
-    /// A blob of another size is copied again.
-    async fn contains(&mut self, place: &Place, entry: &Entry) -> Result<bool, CommandError> {
-        let folder = layout::blob_folder(&entry.digest);
-        if folder != self.folder {
-            self.sizes = place.sizes(&folder).await?;
-            self.folder = folder;
-        }
-        let found = self.sizes.get(&layout::blob_name(&entry.digest));
-        Ok(found == Some(&entry.size_bytes))
-    }
-}
-
 /// Saves the state and the list of its blobs.
 async fn save_state(
     mut client: BackupClient<Channel>,
@@ -281,6 +263,11 @@ async fn save_state(
     };
     let mut summary = Summary::new(header.cluster_id, header.log_index);
     refuse_rollback(&earlier, &summary)?;
+    summary.secrets = header.secrets.map(|secrets| Secrets {
+        key_ids: secrets.key_ids,
+        names: secrets.names.into_iter().take(SECRETS_NAMED).collect(),
+        ca_sha256: secrets.authority,
+    });
     if let Some(lineage) = header.lineage {
         let ancestors = lineage.ancestors.into_iter().map(|ancestor| Ancestor {
             cluster_id: ancestor.cluster_id,

@@ -4,7 +4,7 @@
 //! next run removes. Its blobs go last, those that no other backup names, unfinished ones included: see
 //! [`super::lock`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use input::counted;
 use oci::Digest;
@@ -21,23 +21,61 @@ use crate::output::{self, Format};
 
 /// Objects deleted at once.
 const BATCH: usize = 1000;
+/// A name that no object has.
+const NOTHING: &str = "may-delete";
 
 /// Deletes backups and says what went.
 pub(super) async fn run(format: Format, arguments: DeleteArguments) -> Result<(), CommandError> {
     let place = Place::open(&arguments.from)?;
-    let deleted = match arguments.dry_run {
-        true => delete(&place, &arguments, None).await?,
-        false => {
-            let lock = Lock::take(&place).await?;
-            let deleted = lock.hold(delete(&place, &arguments, Some(&lock))).await;
-            let released = lock.release().await;
-            let deleted = deleted??;
-            released?;
-            deleted
+    let outcome = if arguments.dry_run {
+        delete(&place, &arguments, None).await
+    } else {
+        delete_locked(&place, &arguments).await
+    };
+    let deleted = match (outcome, arguments.keep) {
+        (Err(CommandError::Denied(_)), Some(count)) if arguments.if_allowed => {
+            let all = layout::backup_ids(&place).await?;
+            let denied = older(&place, &all, count, arguments.cluster.as_deref()).await?;
+            println!("{:#}", json!({ "denied_backups": denied.len() }));
+            return Ok(());
         }
+        (Err(CommandError::Full(cause)), _) => {
+            return Err(no_room(&place, &arguments, &cause).await);
+        }
+        (outcome, _) => outcome?,
     };
     report(format, &arguments, &deleted);
     Ok(())
+}
+
+async fn delete_locked(
+    place: &Place,
+    arguments: &DeleteArguments,
+) -> Result<Deleted, CommandError> {
+    // A store that denies deletes would keep the lock for ever.
+    place.remove(&[NOTHING.to_owned()]).await?;
+    let lock = Lock::take(place).await?;
+    let deleted = lock.hold(delete(place, arguments, Some(&lock))).await;
+    let released = lock.release().await;
+    let deleted = deleted??;
+    released?;
+    super::reserve::fill(place).await;
+    Ok(deleted)
+}
+
+/// Names what is safe to remove without the lock: a backup's own files, which no other backup shares.
+async fn no_room(place: &Place, arguments: &DeleteArguments, cause: &str) -> CommandError {
+    let planned = delete(place, arguments, None).await;
+    let remedy = match planned
+        .ok()
+        .and_then(|planned| planned.backups.into_iter().next())
+    {
+        Some(id) => format!("remove the folder {}/{id} by hand", layout::BACKUPS),
+        None => "remove something else from it, or enlarge it".to_owned(),
+    };
+    CommandError::Full(format!(
+        "the store has no room for the lock that a deletion needs ({cause}); {remedy}, and repeat this command"
+    ))
 }
 
 /// What went, or would.
@@ -100,13 +138,16 @@ async fn delete(
     }
     let kept = all.into_iter().filter(|id| !backups.contains(id));
     let kept: Vec<String> = kept.collect();
+    if arguments.keep.is_some() && !backups.is_empty() {
+        require_restorable(place, &kept).await?;
+    }
     let mut lists = Lists::open(place, &kept).await?;
     if let Some(lock) = lock {
         lock.check().await?;
         for id in &backups {
             // One after the other: without the first there is no backup.
             for path in layout::paths(id) {
-                place.remove(&[path]).await?;
+                remove(place, &[path]).await?;
             }
             place.remove(&claim::paths(place, id).await?).await?;
         }
@@ -124,6 +165,35 @@ async fn delete(
         }
     }
     Ok(deleted)
+}
+
+/// A proxy may confirm deletes that it does not pass on, so the first is checked.
+async fn remove(place: &Place, paths: &[String]) -> Result<(), CommandError> {
+    place.remove(paths).await?;
+    match paths.first() {
+        Some(path) if place.size(path).await?.is_some() => Err(CommandError::Refused(format!(
+            "the store still has {path} after deleting it"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The last backup of each cluster must not displace the others if its state is damaged.
+async fn require_restorable(place: &Place, kept: &[String]) -> Result<(), CommandError> {
+    let mut summaries = Vec::new();
+    for id in kept {
+        summaries.extend(Summary::load(place, id).await?);
+    }
+    summaries.sort_by_key(|one| one.log_index);
+    let last = BTreeMap::from_iter(summaries.iter().map(|one| (&one.cluster_id, one)));
+    for Summary { id, state, .. } in last.into_values() {
+        if let Some(problem) = source::file_problem(place, &layout::state_path(id), state).await? {
+            return Err(CommandError::Refused(format!(
+                "nothing was deleted, because backup {id} is damaged: {problem}; create another, or delete that one by its ID"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// The backups that are named, each of which has to be there.
@@ -185,7 +255,7 @@ async fn delete_others(
     if let Some(lock) = lock {
         for paths in paths.chunks(BATCH) {
             lock.check().await?;
-            place.remove(paths).await?;
+            remove(place, paths).await?;
         }
     }
     Ok(())
@@ -246,183 +316,4 @@ impl Lists {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::task::Poll;
-
-    use super::super::claim::Claim;
-    use super::super::layout::tests::entry;
-    use super::*;
-
-    async fn write(place: &Place, path: &str, text: &str) {
-        let mut writer = place.writer(path, 0);
-        writer.write(text.as_bytes()).await.unwrap();
-        writer.finish().await.unwrap();
-    }
-
-    /// A backup of `cluster` with blobs of these contents.
-    async fn save(place: &Place, id: &str, cluster: &str, contents: &[&str], is_complete: bool) {
-        let mut entries: Vec<Entry> = contents.iter().map(|content| entry(content)).collect();
-        entries.sort();
-        let mut list = source::Measured::default();
-        let text: String = entries.iter().map(Entry::line).collect();
-        list.add(text.as_bytes());
-        write(place, &layout::list_path(id), &text).await;
-        write(place, &layout::state_path(id), "state").await;
-        for content in contents {
-            write(place, &layout::blob_path(&entry(content).digest), content).await;
-        }
-        if is_complete {
-            let mut summary = Summary::new(cluster.to_owned(), 1);
-            summary.id = id.to_owned();
-            summary.blob_list = list.summary();
-            summary.save(place).await.unwrap();
-        }
-    }
-
-    async fn blobs(place: &Place, contents: &[&str]) -> String {
-        let mut found = String::new();
-        for content in contents {
-            let path = layout::blob_path(&entry(content).digest);
-            if place.read(&path).await.unwrap().is_some() {
-                found += content;
-            }
-        }
-        found
-    }
-
-    fn arguments(place: &tempfile::TempDir, ids: &[&str], keep: Option<usize>) -> DeleteArguments {
-        DeleteArguments {
-            ids: ids.iter().map(ToString::to_string).collect(),
-            keep,
-            cluster: None,
-            from: place.path().to_str().unwrap().to_owned(),
-            dry_run: false,
-        }
-    }
-
-    /// The result of `work`, unless it is dropped before: after so many steps.
-    async fn interrupted<T>(work: impl Future<Output = T>, steps: usize) -> Option<T> {
-        let (mut work, mut left) = (std::pin::pin!(work), steps);
-        std::future::poll_fn(|context| match left {
-            0 => Poll::Ready(None),
-            _ => {
-                left -= 1;
-                work.as_mut().poll(context).map(Some)
-            }
-        })
-        .await
-    }
-
-    /// The lock is not renewed, so its time must not pass with that of a slow disk.
-    #[tokio::test(start_paused = true)]
-    async fn whenever_it_is_interrupted_every_backup_is_whole_and_the_next_run_ends_it() {
-        let elsewhere = tempfile::tempdir().unwrap();
-        let locked = Place::open(elsewhere.path().to_str().unwrap()).unwrap();
-        let lock = Lock::take(&locked).await.unwrap();
-        for steps in 1.. {
-            let directory = tempfile::tempdir().unwrap();
-            let place = Place::open(directory.path().to_str().unwrap()).unwrap();
-            save(&place, "1", "one", &["a", "b"], true).await;
-            save(&place, "2", "one", &["b", "c"], true).await;
-            let keeping = arguments(&directory, &[], Some(1));
-            let done = interrupted(delete(&place, &keeping, Some(&lock)), steps).await;
-            for (id, needed) in [("1", ["a", "b"]), ("2", ["b", "c"])] {
-                if Summary::load(&place, id).await.unwrap().is_some() {
-                    assert_eq!(blobs(&place, &needed).await, needed.concat(), "{steps}");
-                }
-            }
-            delete(&place, &keeping, Some(&lock)).await.unwrap();
-            assert_eq!(layout::backup_ids(&place).await.unwrap(), ["2"], "{steps}");
-            assert_eq!(blobs(&place, &["a", "b", "c"]).await, "bc", "{steps}");
-            if let Some(done) = done {
-                assert_eq!(done.unwrap().blobs, 1);
-                assert!(steps > 10, "it was never interrupted");
-                break;
-            }
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn what_is_being_made_or_restored_stays() {
-        let directory = tempfile::tempdir().unwrap();
-        let place = Place::open(directory.path().to_str().unwrap()).unwrap();
-        save(&place, "1", "one", &["a"], true).await;
-        save(&place, "2", "two", &["b"], false).await;
-        save(&place, "3", "one", &["c"], true).await;
-        let claims = [
-            Claim::begin(&place, "1").await.unwrap(),
-            Claim::begin(&place, "2").await.unwrap(),
-        ];
-        let keeping = arguments(&directory, &[], Some(1));
-        let lock = Lock::take(&place).await.unwrap();
-        let run = async |arguments: &DeleteArguments| {
-            let deleted = delete(&place, arguments, Some(&lock)).await;
-            deleted.map(|deleted| deleted.backups.concat())
-        };
-        assert_eq!(run(&keeping).await.unwrap(), "");
-        let named = arguments(&directory, &["2"], None);
-        let refused = run(&named).await.unwrap_err().to_string();
-        assert!(
-            refused.contains("is being created or restored"),
-            "{refused}"
-        );
-        assert_eq!(blobs(&place, &["a", "b", "c"]).await, "abc");
-        for claim in claims {
-            claim.end().await;
-        }
-        assert_eq!(run(&keeping).await.unwrap(), "12");
-        assert_eq!(layout::backup_ids(&place).await.unwrap(), ["3"]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn what_another_backup_needs_stays() {
-        let directory = tempfile::tempdir().unwrap();
-        let place = Place::create(directory.path().to_str().unwrap())
-            .await
-            .unwrap();
-        let all = ["a", "b", "c", "d", "e", "f"];
-        save(&place, "1", "one", &["a", "b"], true).await;
-        save(&place, "2", "one", &["b", "f"], false).await;
-        save(&place, "3", "two", &["c"], true).await;
-        save(&place, "4", "one", &["c", "d"], true).await;
-        save(&place, "5", "one", &["e"], false).await;
-        write(&place, "blobs/sha256/aa/README", "of somebody else").await;
-
-        let keeping = arguments(&directory, &[], Some(1));
-        let counted = delete(&place, &keeping, None).await.unwrap();
-        assert_eq!((counted.blobs, counted.bytes), (3, 3));
-        assert_eq!(blobs(&place, &all).await, "abcdef", "only counted");
-
-        let lock = Lock::take(&place).await.unwrap();
-        let deleted = delete(&place, &keeping, Some(&lock)).await.unwrap();
-        assert_eq!(deleted.backups, ["1", "2"]);
-        assert_eq!(layout::backup_ids(&place).await.unwrap(), ["3", "4", "5"]);
-        assert_eq!(blobs(&place, &all).await, "cde", "one is being made");
-        assert!(
-            place
-                .read("blobs/sha256/aa/README")
-                .await
-                .unwrap()
-                .is_some()
-        );
-
-        let unknown = delete(&place, &arguments(&directory, &["1"], None), Some(&lock)).await;
-        assert!(
-            unknown
-                .unwrap_err()
-                .to_string()
-                .contains("there is no backup 1")
-        );
-        write(&place, &layout::list_path("4"), "").await;
-        let named = arguments(&directory, &["5"], None);
-        let refused = delete(&place, &named, Some(&lock)).await.unwrap_err();
-        assert!(
-            refused.to_string().contains("blob list of backup 4"),
-            "{refused}"
-        );
-        assert_eq!(blobs(&place, &all).await, "cde", "nothing was deleted");
-        let both = arguments(&directory, &["4", "5"], None);
-        delete(&place, &both, Some(&lock)).await.unwrap();
-        assert_eq!(blobs(&place, &all).await, "c");
-    }
-}
+mod tests;

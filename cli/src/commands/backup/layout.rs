@@ -37,7 +37,7 @@ pub(super) struct Summary {
     /// Blobs of the cluster of which no node had a copy.
     #[serde(default)]
     pub(super) missing: Vec<String>,
-    /// The rules of placement. Not part of the state, because they name regions that another cluster may not have.
+    /// The placement rules. They are not part of the state, so that a restore can check them first, or drop them.
     #[serde(default)]
     pub(super) rules: RulesFile,
     /// Absent before version 0.4.0.
@@ -46,6 +46,21 @@ pub(super) struct Summary {
     /// The clusters that this one descends from, the parent last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) ancestors: Vec<Ancestor>,
+    /// Absent before version 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) secrets: Option<Secrets>,
+}
+
+/// The cluster secret that a restore needs, and what for. It reveals neither.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Secrets {
+    /// Any one of them will do.
+    pub(super) key_ids: Vec<String>,
+    /// Stored passwords.
+    pub(super) names: Vec<String>,
+    /// The fingerprint of the CA that clients trust; empty if the cluster has none.
+    pub(super) ca_sha256: String,
 }
 
 /// A cluster whose history its successors have through `log_index`.
@@ -84,6 +99,7 @@ impl Summary {
             rules: RulesFile::default(),
             registry_id: None,
             ancestors: Vec::new(),
+            secrets: None,
         }
     }
 
@@ -94,7 +110,11 @@ impl Summary {
         let Some(bytes) = place.read_small(&path, SUMMARY_MAX_BYTES).await? else {
             return Ok(None);
         };
-        let damaged = |why: String| CommandError::Refused(format!("{path} is damaged: {why}"));
+        let damaged = |why: String| {
+            CommandError::Refused(format!(
+                "{path} is damaged: {why}; name another backup by its ID, or remove this one with `clusterctl backup delete {id} --from STORE`"
+            ))
+        };
         let Format { format } =
             serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
         if format != FORMAT {

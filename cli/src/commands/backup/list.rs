@@ -4,7 +4,6 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
-use super::descent;
 use super::layout::{self, Summary};
 use super::place::Place;
 use crate::client::CommandError;
@@ -28,32 +27,18 @@ pub(super) async fn run(format: Format, from: &str) -> Result<(), CommandError> 
     Ok(())
 }
 
-/// The ID of the last complete backup. It never chooses between histories.
-pub(super) async fn latest(place: &Place) -> Result<String, CommandError> {
-    let complete = Summary::load_all(place).await?;
-    match &descent::tips(&complete)[..] {
-        [] => Err(CommandError::Refused(
-            "the backup store has no complete backup".to_owned(),
-        )),
-        [only] => Ok(only.id.clone()),
-        several => {
-            eprintln!(
-                "{}",
-                table(
-                    several
-                        .iter()
-                        .map(|tip| row(&tip.id, &Ok(Some((*tip).clone()))))
-                )
-            );
-            Err(CommandError::Refused(
-                "several clusters write to this backup store, and none continues all others; choose one of their last backups by its ID".to_owned(),
-            ))
-        }
-    }
+/// The last backups of several histories, as a table.
+pub(super) fn choices(tips: &[&Summary]) -> comfy_table::Table {
+    table(
+        tips.iter()
+            .map(|tip| row(&tip.id, &Ok(Some((*tip).clone())))),
+    )
 }
 
 fn table(rows: impl Iterator<Item = Vec<String>>) -> comfy_table::Table {
-    let mut table = output::table(&["ID", "TIME", "CLUSTER", "INDEX", "BLOBS", "BYTES"]);
+    let mut table = output::table(&[
+        "ID", "TIME", "CLUSTER", "INDEX", "BLOBS", "BYTES", "SECRET", "CA",
+    ]);
     table.add_rows(rows);
     table
 }
@@ -74,6 +59,11 @@ fn sort(found: &mut [(Loaded, String)]) {
 
 type Loaded = Result<Option<Summary>, CommandError>;
 
+fn short(id: Option<&String>) -> String {
+    let id = id.filter(|id| !id.is_empty());
+    id.map_or_else(|| "-".to_owned(), |id| format!("{id:.8}"))
+}
+
 fn row(id: &str, summary: &Loaded) -> Vec<String> {
     match summary {
         Ok(Some(summary)) => vec![
@@ -86,6 +76,8 @@ fn row(id: &str, summary: &Loaded) -> Vec<String> {
                 missing => format!("{} ({missing} missing)", summary.blobs),
             },
             output::size(summary.blob_bytes),
+            short(summary.secrets.as_ref().and_then(|one| one.key_ids.first())),
+            short(summary.secrets.as_ref().map(|one| &one.ca_sha256)),
         ],
         Ok(None) => vec![id.to_owned(), "incomplete".to_owned()],
         Err(error) => vec![id.to_owned(), error.to_string()],
@@ -99,6 +91,7 @@ fn as_json((summary, id): &(Loaded, String)) -> Value {
             "cluster_id": summary.cluster_id, "log_index": summary.log_index, "blobs": summary.blobs,
             "blob_bytes": summary.blob_bytes, "state_bytes": summary.state.bytes,
             "missing_blobs": summary.missing.len(), "registry_id": summary.registry(), "parent": summary.ancestors.last(),
+            "secrets": summary.secrets,
         }),
         Ok(None) => json!({ "id": id, "complete": false }),
         Err(error) => json!({ "id": id, "complete": false, "problem": error.to_string() }),

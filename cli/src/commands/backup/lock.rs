@@ -5,7 +5,7 @@
 //! waits then until nobody deletes. Whichever came first, the other one knows of it.
 //!
 //! The lock is an object that its owner writes again and again. Left by a process that died, it stays as it is, and is
-//! removed by whoever waits. No clock is compared with another one.
+//! removed by whoever waits, or ignored if that one may not delete. No clock is compared with another one.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -28,6 +28,9 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// So long after writing the lock it is read again: of two who wrote it at once the later one has it.
 const SETTLING: Duration = Duration::from_secs(1);
 
+/// A store may take a moment to notice the space that the reserve has freed.
+const FULL_ATTEMPTS: u32 = 3;
+
 /// The right to delete.
 pub(super) struct Lock {
     place: Place,
@@ -45,10 +48,17 @@ impl Lock {
             owner: format!("{:032x}", rand::random::<u128>()),
             renewed: Mutex::new(Instant::now()),
         };
+        let mut full_times = 0;
         loop {
             wait_until_free(place).await?;
             lock.note(Instant::now());
-            lock.write(0).await?;
+            match lock.write(0).await {
+                Err(CommandError::Full(_)) if full_times < FULL_ATTEMPTS => {
+                    super::reserve::spend(place).await?;
+                    full_times += 1;
+                }
+                written => written?,
+            }
             tokio::time::sleep(SETTLING).await;
             if lock.check().await.is_ok() {
                 return Ok(lock);
@@ -140,7 +150,11 @@ async fn wait(place: &Place, patience: Duration) -> Result<(), CommandError> {
         if found != last {
             (last, since) = (found, Instant::now());
         } else if since.elapsed() > patience {
-            return place.remove(&[PATH.to_owned()]).await;
+            // Its owner knows by its own clock that it has lost the lock.
+            return match place.remove(&[PATH.to_owned()]).await {
+                Err(CommandError::Denied(_)) => Ok(()),
+                removed => removed,
+            };
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -7,6 +7,7 @@
 //! backups/<id>/backup.json                        what it is, and the checksums of the other two; written last
 //! backups/<id>/used-…                             there while somebody makes the backup, or restores it
 //! deleting                                        there while somebody deletes from the place
+//! reserve                                         space for that lock in a full store
 //! ```
 //! A backup without its `backup.json` does not exist yet, or no more. Nothing is ever changed in place.
 
@@ -21,7 +22,8 @@ mod list;
 mod lock;
 mod owner;
 mod place;
-
+mod preflight;
+mod reserve;
 mod restore;
 mod schedule;
 mod send;
@@ -53,8 +55,7 @@ pub(crate) enum Command {
     /// Copy the blobs that a running cluster has lost from a backup store. Changes no tag. Exits with 1 if some remain
     /// lost.
     Fill(FillArguments),
-    /// Print a backup's placement rules as a file for `placement set`. A restore does not apply them, because the new
-    /// cluster may have different regions.
+    /// Print a backup's placement rules as a file for `placement set`.
     Rules(RulesArguments),
     /// Delete backups and the blobs that no other backup references. Safe to retry if interrupted.
     Delete(DeleteArguments),
@@ -95,6 +96,12 @@ pub(crate) struct VerifyArguments {
     /// Also have a node load each backup's metadata into a scratch database, and check its invariants.
     #[arg(long)]
     load: bool,
+    /// Replace missing and corrupt blobs with the cluster's copies.
+    #[arg(long)]
+    repair: bool,
+    /// For the schedule: read on from this digest for some minutes, and report every outcome as JSON.
+    #[arg(long, hide = true, value_name = "DIGEST")]
+    resume_after: Option<String>,
     /// Number of blobs to verify in parallel.
     #[arg(long, value_name = "N", default_value_t = PARALLEL, value_parser = parse_parallel)]
     parallel: usize,
@@ -114,6 +121,15 @@ pub(crate) struct RestoreArguments {
     /// Skip and list missing or corrupt blobs instead of failing.
     #[arg(long)]
     allow_missing: bool,
+    /// Restore without the placement rules, as for a drill. Blobs then leave the regions that the rules kept them in.
+    #[arg(long)]
+    drop_placement_rules: bool,
+    /// For `argosy init --restore`: only list what would stop a node in this region.
+    #[arg(long, hide = true, value_name = "REGION")]
+    check_for: Option<String>,
+    /// With `--check-for`.
+    #[arg(long, hide = true)]
+    new_ca: bool,
     /// Number of blobs to copy in parallel.
     #[arg(long, value_name = "N", default_value_t = PARALLEL, value_parser = parse_parallel)]
     parallel: usize,
@@ -164,6 +180,9 @@ pub(crate) struct DeleteArguments {
     /// Show what would be deleted without deleting it.
     #[arg(long)]
     dry_run: bool,
+    /// For the schedule: a store that denies deletes is no failure.
+    #[arg(long, hide = true)]
+    if_allowed: bool,
 }
 
 fn parse_count(text: &str) -> Result<usize, String> {
@@ -192,8 +211,13 @@ pub(crate) async fn run(
         Command::Schedule(command) => schedule::run(&endpoints()?, format, command).await,
         Command::List(arguments) => list::run(format, &arguments.from).await,
         Command::Verify(arguments) => {
-            let endpoints = arguments.load.then(endpoints).transpose()?;
+            let endpoints = (arguments.load || arguments.repair)
+                .then(endpoints)
+                .transpose()?;
             verify::run(endpoints.as_ref(), format, arguments).await
+        }
+        Command::Restore(arguments) if arguments.check_for.is_some() => {
+            preflight::for_init(&arguments).await
         }
         Command::Restore(arguments) => restore::run(&endpoints()?, format, arguments).await,
         Command::Fill(arguments) => fill::run(&endpoints()?, format, arguments).await,

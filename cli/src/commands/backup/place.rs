@@ -1,6 +1,7 @@
 //! Where backups are kept: a directory, or a bucket of an S3-compatible store.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -53,7 +54,8 @@ impl Place {
 
     /// Opens a place that is there. Whether a store answers is seen with the first use.
     pub(super) fn open(url: &str) -> Result<Place, CommandError> {
-        let failed = |error: Error| CommandError::Refused(format!("{url}: {}", describe(&error)));
+        let shown = input::without_logins(url);
+        let failed = |error: Error| CommandError::Refused(format!("{shown}: {}", describe(&error)));
         let (store, client): (Arc<dyn ObjectStore>, _) = match directory_of(url) {
             Some(directory) => {
                 std::fs::metadata(directory)
@@ -126,14 +128,20 @@ impl Place {
         Ok(Some((size_bytes, bytes)))
     }
 
+    /// `None` when there is no such object.
+    pub(super) async fn size(&self, path: &str) -> Result<Option<u64>, CommandError> {
+        match self.store.head(&self.path(path)).await {
+            Ok(found) => Ok(Some(found.size)),
+            Err(Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.failed("read", &error)),
+        }
+    }
+
     /// The bytes of an object that is read for hours, while something is done with what it says: a request for each piece, as
     /// stores end connections that stand still. `None` when there is none.
     pub(super) async fn read_slowly(&self, path: &str) -> Result<Option<ByteStream>, CommandError> {
-        let location = self.path(path);
-        let size_bytes = match self.store.head(&location).await {
-            Ok(found) => found.size,
-            Err(Error::NotFound { .. }) => return Ok(None),
-            Err(error) => return Err(self.failed("read", &error)),
+        let (location, Some(size_bytes)) = (self.path(path), self.size(path).await?) else {
+            return Ok(None);
         };
         let place = self.clone();
         let pieces = futures::stream::try_unfold(0, move |from| {
@@ -272,10 +280,15 @@ impl Place {
 
     fn failed(&self, action: &str, error: &Error) -> CommandError {
         let hint = directory_of(&self.name).map(|directory| permission_hint(directory, error));
+        let is_full = [ErrorKind::StorageFull, ErrorKind::QuotaExceeded]
+            .iter()
+            .any(|kind| has_kind(error, *kind));
         let (name, hint) = (&self.name, hint.unwrap_or_default());
         let message = format!("cannot {action} {name}: {}{hint}", describe(error));
         match Failure::of(error) {
+            _ if is_full || objects::is_full(error) => CommandError::Full(message),
             Failure::Unreadable => CommandError::Unreadable(message),
+            Failure::Denied => CommandError::Denied(message),
             _ => CommandError::Refused(message),
         }
     }
@@ -348,12 +361,15 @@ impl Writer {
     }
 }
 
+fn has_kind(error: &(dyn std::error::Error + 'static), kind: ErrorKind) -> bool {
+    std::iter::successors(Some(error), |error| error.source())
+        .filter_map(|error| error.downcast_ref::<std::io::Error>())
+        .any(|error| error.kind() == kind)
+}
+
 /// The schedule runs as the service's user, in a directory that root has often made.
 fn permission_hint(directory: &str, error: &(dyn std::error::Error + 'static)) -> String {
-    let is_denied = std::iter::successors(Some(error), |error| error.source())
-        .filter_map(|error| error.downcast_ref::<std::io::Error>())
-        .any(|error| error.kind() == std::io::ErrorKind::PermissionDenied);
-    if !is_denied {
+    if !has_kind(error, ErrorKind::PermissionDenied) {
         return String::new();
     }
     format!(

@@ -2,17 +2,19 @@
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use input::{counted, plural};
-use proto::admin::PrepareRestoreRequest;
+use proto::admin::{PrepareRestoreReply, PrepareRestoreRequest, RestoreStateReply};
 use serde_json::json;
 
 use super::RestoreArguments;
 use super::claim::Claim;
 use super::layout::{Entry, Summary};
 use super::place::Place;
+use super::preflight::Target;
 use super::send::{self, Sender, Sent};
 use super::source::{self, Entries};
 use super::verify::{self, Findings};
 use crate::client::{self, CommandError, Endpoints};
+use crate::commands::placement;
 use crate::holders::Holders;
 use crate::output::{self, Format};
 use crate::progress::Progress;
@@ -27,11 +29,13 @@ pub(super) async fn run(
     mut arguments: RestoreArguments,
 ) -> Result<(), CommandError> {
     let place = Place::open(&arguments.from)?;
-    if arguments.id.eq_ignore_ascii_case("latest") {
-        arguments.id = super::list::latest(&place).await?;
-        eprintln!("clusterctl: the latest backup is {}", arguments.id);
+    let target = target(endpoints, &arguments).await?;
+    let (backup, problems) = target.choose(&place, &arguments.id).await?;
+    if arguments.id != backup.id {
+        eprintln!("clusterctl: the latest backup is {}", backup.id);
     }
-    let id = &verify::complete(&place, &arguments.id).await?.id;
+    arguments.id = backup.id;
+    let id = &arguments.id;
     // The place may be one that this operator can only read.
     let claim = Claim::begin(&place, id).await;
     if let Err(error) = &claim {
@@ -39,11 +43,41 @@ pub(super) async fn run(
             "clusterctl: {error}; this backup is not protected from deletion during the restore"
         );
     }
-    let done = restore(endpoints, format, &arguments, &place).await;
+    let done = restore(endpoints, format, &arguments, &place, (target, problems)).await;
     if let Ok(claim) = claim {
         claim.end().await;
     }
     done
+}
+
+/// Asks the node where it is and which secret it has.
+async fn target(
+    endpoints: &Endpoints,
+    arguments: &RestoreArguments,
+) -> Result<Target, CommandError> {
+    let secret = arguments.old_secret.load()?;
+    // An empty ID only describes the node. One older than 0.5.0 refuses it, and restores no rules.
+    let request = client::request(PrepareRestoreRequest::default());
+    let node = match client::backup(endpoints)
+        .await?
+        .prepare_restore(request)
+        .await
+    {
+        Err(status) if status.code() == tonic::Code::InvalidArgument => {
+            PrepareRestoreReply::default()
+        }
+        reply => reply?.into_inner(),
+    };
+    let given = secret.iter().flat_map(trust::ClusterSecret::key_ids);
+    Ok(Target {
+        key_ids: given.chain(node.key_ids).collect(),
+        is_secret_given: secret.is_some(),
+        earlier: arguments.old_secret.earlier(),
+        accepts_loss: secret.is_none(),
+        region: node.region.filter(|_| !arguments.drop_placement_rules),
+        allows_missing: arguments.allow_missing,
+        is_init: false,
+    })
 }
 
 async fn restore(
@@ -51,6 +85,7 @@ async fn restore(
     format: Format,
     arguments: &RestoreArguments,
     place: &Place,
+    (target, mut problems): (Target, Vec<String>),
 ) -> Result<(), CommandError> {
     let old_secret = arguments.old_secret.read()?;
     // Read again: it may have been deleted just before.
@@ -61,6 +96,17 @@ async fn restore(
     });
     let prepared = client.prepare_restore(request).await?.into_inner();
     let is_resumed = !prepared.cluster_id.is_empty();
+    // `init` has made these checks, and discards its node if a blob turns out to be corrupt.
+    let is_checked = arguments.old_secret.is_for_init();
+    if !is_checked && !is_resumed {
+        problems.extend(target.blob_problems(place, &summary).await?);
+    }
+    if let Some(last) = problems.pop() {
+        problems
+            .iter()
+            .for_each(|problem| eprintln!("clusterctl: {problem}"));
+        return Err(CommandError::Refused(last));
+    }
     let restore = Restore {
         sender: Sender {
             client: client.clone(),
@@ -70,24 +116,27 @@ async fn restore(
         summary,
         parallel: arguments.parallel,
     };
-    let damage = restore.verify(is_resumed).await?;
-    restore.check(&damage, arguments.allow_missing)?;
-    let cluster_id = match is_resumed {
-        true => prepared.cluster_id,
-        false => restore.state().await?,
+    if !is_checked {
+        restore.check(&restore.verify(is_resumed).await?, arguments.allow_missing)?;
+    }
+    let mut state = RestoreStateReply {
+        cluster_id: prepared.cluster_id,
+        ..RestoreStateReply::default()
     };
-    let done = restore.blobs().await?;
-    report(format, &restore.summary, &cluster_id, &done);
+    if !is_resumed {
+        state = restore.state(target.region.is_some()).await?;
+    }
+    let rules_restored = placement::await_recount(endpoints).await?;
+    let done = Done {
+        rules_restored,
+        ..restore.blobs().await?
+    };
+    report(format, &restore.summary, &state, &done);
     if format == Format::Table {
-        let rules = restore.summary.rules.rules.len();
-        if rules > 0 {
-            println!(
-                "{rules} placement rules were not restored; print them with `clusterctl backup rules` and set \
-                 them before adding nodes"
-            );
-        }
-        let add = endpoints.command("member add ID=HOST:PORT");
-        println!("add the other nodes: {add}");
+        println!(
+            "add the other nodes: {}",
+            endpoints.command("member add ID=HOST:PORT")
+        );
     }
     crate::old_secret::adopt(endpoints, old_secret).await?;
     crate::commands::bucket::require_unfenced(endpoints).await?;
@@ -109,6 +158,8 @@ struct Done {
     present: u64,
     /// Blobs of the cluster that are nowhere, with the reason.
     missing: Vec<String>,
+    /// The placement rules that the new cluster has.
+    rules_restored: usize,
 }
 
 struct Restore {
@@ -122,7 +173,11 @@ impl Restore {
     /// Reads what will be sent. A node that has the state already lacks only some of the blobs.
     async fn verify(&self, is_resumed: bool) -> Result<Findings, CommandError> {
         let id = &self.summary.id;
-        let problems = verify::file_problems(&self.sender.place, &self.summary).await?;
+        let problems = if is_resumed {
+            verify::file_problems(&self.sender.place, &self.summary).await?
+        } else {
+            Vec::new()
+        };
         if !problems.is_empty() {
             return Err(CommandError::Refused(format!(
                 "backup {id} is damaged: {}",
@@ -196,12 +251,13 @@ impl Restore {
         Ok(batch)
     }
 
-    /// Sends the state. Returns the name of the new cluster.
-    async fn state(&self) -> Result<String, CommandError> {
-        let (requests, failure) = send::state(&self.sender.place, &self.summary.id).await?;
+    async fn state(&self, has_rules: bool) -> Result<RestoreStateReply, CommandError> {
+        let rules = self.summary.rules.rules.iter().filter(|_| has_rules);
+        let rules = rules.cloned().map(Into::into).collect();
+        let (requests, failure) = send::state(&self.sender.place, &self.summary.id, rules).await?;
         let reply = self.sender.client.clone().restore_state(requests).await;
         failure.check()?;
-        Ok(reply?.into_inner().cluster_id)
+        Ok(reply?.into_inner())
     }
 
     /// Sends the blobs that the node lacks.
@@ -240,13 +296,20 @@ impl Restore {
     }
 }
 
-fn report(format: Format, summary: &Summary, cluster_id: &str, done: &Done) {
+fn report(format: Format, summary: &Summary, state: &RestoreStateReply, done: &Done) {
+    let cluster_id = &state.cluster_id;
+    let rules_left_out = summary
+        .rules
+        .rules
+        .len()
+        .saturating_sub(done.rules_restored);
     match format {
         Format::Json => {
             let document = json!({
                 "id": summary.id, "cluster_id": cluster_id, "log_index": summary.log_index,
                 "restored_blobs": done.restored, "restored_bytes": done.bytes,
-                "present_blobs": done.present, "missing": done.missing, "rules_left_out": summary.rules.rules.len(),
+                "present_blobs": done.present, "missing": done.missing, "rules_left_out": rules_left_out,
+                "rules_restored": done.rules_restored,
             });
             println!("{document:#}");
         }
@@ -264,6 +327,20 @@ fn report(format: Format, summary: &Summary, cluster_id: &str, done: &Done) {
                 done.present,
                 done.missing.len()
             );
+            if rules_left_out > 0 {
+                println!(
+                    "{rules_left_out} placement rules were not restored; print them with `clusterctl backup rules` and set \
+                     them before adding nodes"
+                );
+            } else if done.rules_restored > 0 {
+                println!(
+                    "{} restored",
+                    counted(done.rules_restored, "placement rule")
+                );
+            }
+            if state.is_retention_paused {
+                println!("retention is paused until `clusterctl retention resume`");
+            }
         }
     }
 }

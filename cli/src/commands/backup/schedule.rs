@@ -93,6 +93,8 @@ async fn set(
     endpoints: &Endpoints,
     arguments: SetArguments,
 ) -> Result<BackupScheduleStatus, CommandError> {
+    objects::require_no_login(&arguments.to)
+        .map_err(|error| CommandError::Usage(objects::describe(&error)))?;
     let scheme = arguments
         .to
         .split_once("://")
@@ -195,6 +197,10 @@ fn print(format: Format, status: BackupScheduleStatus) {
             "last verified: {}",
             output::moment(progress.verified_unix_ms)
         );
+    }
+    if progress.unpruned_backups > 0 {
+        let count = counted(progress.unpruned_backups, "old backup");
+        println!("not pruned: {count}, because the store denies deletes");
     }
     if !progress.error.is_empty() {
         println!("FAILING: {}", output::printable(&progress.error));

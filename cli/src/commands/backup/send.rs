@@ -8,7 +8,7 @@ use futures::{Stream, StreamExt as _};
 use proto::admin::backup_client::BackupClient;
 use proto::admin::restore_blob_request::Part as BlobPart;
 use proto::admin::restore_state_request::Part as StatePart;
-use proto::admin::{BlobEntry, RestoreBlobRequest, RestoreStateRequest, StateEnd};
+use proto::admin::{BlobEntry, PlacementRule, RestoreBlobRequest, RestoreStateRequest, StateEnd};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -101,6 +101,7 @@ impl Sender {
 pub(super) async fn state(
     place: &Place,
     id: &str,
+    mut rules: Vec<PlacementRule>,
 ) -> Result<
     (
         impl Stream<Item = RestoreStateRequest> + Send + use<>,
@@ -119,7 +120,10 @@ pub(super) async fn state(
             size_bytes,
         })]));
     Ok((
-        parts.map(|part| RestoreStateRequest { part: Some(part) }),
+        parts.map(move |part| RestoreStateRequest {
+            part: Some(part),
+            rules: std::mem::take(&mut rules),
+        }),
         failure,
     ))
 }

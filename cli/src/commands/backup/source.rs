@@ -1,5 +1,6 @@
 //! Reading what a backup consists of, checked as it is read.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::pin::Pin;
 
@@ -82,6 +83,30 @@ impl Entries {
 
     fn damaged(&self) -> CommandError {
         CommandError::Refused(format!("{} is not a sorted list of blobs", self.path))
+    }
+}
+
+/// The blobs that are at the place, looked up folder by folder: the list is sorted, so each is looked at once.
+#[derive(Default)]
+pub(super) struct Present {
+    folder: String,
+    sizes: BTreeMap<String, u64>,
+}
+
+impl Present {
+    /// A blob of another size does not count.
+    pub(super) async fn contains(
+        &mut self,
+        place: &Place,
+        entry: &Entry,
+    ) -> Result<bool, CommandError> {
+        let folder = layout::blob_folder(&entry.digest);
+        if folder != self.folder {
+            self.sizes = place.sizes(&folder).await?;
+            self.folder = folder;
+        }
+        let found = self.sizes.get(&layout::blob_name(&entry.digest));
+        Ok(found == Some(&entry.size_bytes))
     }
 }
 

@@ -1,25 +1,31 @@
 //! `clusterctl backup verify`.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use input::{counted, plural};
+use oci::Digest;
 use serde_json::json;
 
 use super::VerifyArguments;
+use super::create::BlobCopy;
 use super::layout::{self, Entry, Summary};
 use super::place::Place;
 use super::source::{self, Entries};
 use crate::client::{self, CommandError, Endpoints};
+use crate::holders::{Fetched, Holders};
 use crate::output::{self, Format};
 use crate::progress::Progress;
 
 /// Problems that are told; the others are counted.
 const TOLD: usize = 1000;
+/// After this the schedule records how far it has come.
+const SLICE_TIME: Duration = Duration::from_secs(300);
 
 /// Reads backups again and says what is wrong.
 pub(super) async fn run(
-    loader: Option<&Endpoints>,
+    endpoints: Option<&Endpoints>,
     format: Format,
     arguments: VerifyArguments,
 ) -> Result<(), CommandError> {
@@ -29,22 +35,65 @@ pub(super) async fn run(
         Some(id) => vec![complete(&place, id).await?],
         None => all(&place, &mut findings).await?,
     };
+    let after = arguments
+        .resume_after
+        .as_deref()
+        .and_then(|text| Digest::parse(text).ok());
     let mut whole = Vec::new();
     for summary in &chosen {
-        let mut problems = file_problems(&place, summary).await?;
-        if problems.is_empty() {
-            whole.push(summary.clone());
-            if let Some(endpoints) = loader {
-                problems = load_problems(endpoints, &place, &summary.id).await?;
+        let problems = match after {
+            Some(_) => Vec::new(),
+            None => {
+                own_problems(
+                    &place,
+                    summary,
+                    endpoints.filter(|_| arguments.load),
+                    &mut whole,
+                )
+                .await?
             }
-        }
-        let id = &summary.id;
+        };
         for problem in problems {
-            findings.add(format!("{id}: {problem}"));
+            findings.add(format!("{}: {problem}", summary.id));
         }
     }
-    let read = blobs(&place, &whole, arguments.parallel, &mut findings).await?;
+    let holders = match endpoints.filter(|_| arguments.repair) {
+        Some(endpoints) => Some(Holders::new(endpoints, client::backup(endpoints).await?)),
+        None => None,
+    };
+    let reader = Reader {
+        place: &place,
+        holders,
+        parallel: arguments.parallel,
+        until: arguments
+            .resume_after
+            .as_ref()
+            .map(|_| Instant::now() + SLICE_TIME),
+    };
+    let mut read = Read {
+        last: after,
+        ..Read::default()
+    };
+    let outcome = reader
+        .blobs(after.map_or(&whole, |_| &chosen), &mut read, &mut findings)
+        .await;
+    if arguments.resume_after.is_some() {
+        let error = outcome.err().map(|error| error.to_string());
+        let document =
+            json!({ "problems": findings.problems, "resume_after": read.last, "error": error });
+        println!("{document:#}");
+        return Ok(());
+    }
+    outcome?;
     report(format, &chosen, &read, &findings);
+    verdict(&arguments, &chosen, &findings)
+}
+
+fn verdict(
+    arguments: &VerifyArguments,
+    chosen: &[Summary],
+    findings: &Findings,
+) -> Result<(), CommandError> {
     match findings.count {
         0 if chosen.is_empty() => Err(CommandError::Refused(format!(
             "{} has no complete backup",
@@ -121,57 +170,140 @@ pub(super) async fn file_problems(
     Ok(problems)
 }
 
+/// Adds the backup to `whole` if its list of blobs can be used.
+async fn own_problems(
+    place: &Place,
+    summary: &Summary,
+    loader: Option<&Endpoints>,
+    whole: &mut Vec<Summary>,
+) -> Result<Vec<String>, CommandError> {
+    let problems = file_problems(place, summary).await?;
+    whole.extend(problems.is_empty().then(|| summary.clone()));
+    match loader.filter(|_| problems.is_empty()) {
+        Some(endpoints) => load_problems(endpoints, place, &summary.id).await,
+        None => Ok(problems),
+    }
+}
+
 /// Checksums show only that the state is as it was written.
 async fn load_problems(
     endpoints: &Endpoints,
     place: &Place,
     id: &str,
 ) -> Result<Vec<String>, CommandError> {
-    let (requests, failure) = super::send::state(place, id).await?;
+    let (requests, failure) = super::send::state(place, id, Vec::new()).await?;
     let reply = client::backup(endpoints).await?.check_state(requests).await;
     failure.check()?;
     Ok(reply?.into_inner().problems)
 }
 
-/// Reads the blobs of all these backups, each once.
-async fn blobs(
-    place: &Place,
-    summaries: &[Summary],
+struct Reader<'a> {
+    place: &'a Place,
+    /// With `--repair`.
+    holders: Option<Holders>,
     parallel: usize,
-    findings: &mut Findings,
-) -> Result<Read, CommandError> {
-    let mut merged = Merged::open(place, summaries).await?;
-    let most = summaries.iter().map(|summary| summary.blobs).max();
-    let progress = Progress::new("verified", most.unwrap_or_default());
-    let mut read = Read::default();
-    loop {
-        let mut batch = Vec::new();
-        while batch.len() < parallel * 16 {
-            match merged.next().await? {
-                Some(found) => batch.push(found),
-                None => break,
+    until: Option<Instant>,
+}
+
+impl Reader<'_> {
+    /// Reads the blobs of all these backups after `read.last`, each once.
+    async fn blobs(
+        &self,
+        summaries: &[Summary],
+        read: &mut Read,
+        findings: &mut Findings,
+    ) -> Result<(), CommandError> {
+        let mut merged = Merged::open(self.place, summaries).await?;
+        let most = summaries.iter().map(|summary| summary.blobs).max();
+        let progress = Progress::new("verified", most.unwrap_or_default());
+        loop {
+            let mut batch = Vec::new();
+            while batch.len() < self.parallel * 16 {
+                match merged.next().await? {
+                    Some((entry, _)) if Some(entry.digest) <= read.last => {}
+                    Some(found) => batch.push(found),
+                    None => break,
+                }
             }
-        }
-        if batch.is_empty() {
-            return Ok(read);
-        }
-        let checks = futures::stream::iter(&batch).map(|(entry, ids)| {
-            let progress = &progress;
-            async move {
-                let problem = source::blob_problem(place, entry, progress).await;
-                progress.add_blob();
-                (problem, ids, entry)
+            if batch.is_empty() {
+                read.last = None;
+                return Ok(());
             }
-        });
-        let mut checks = checks.buffer_unordered(parallel);
-        while let Some((problem, ids, entry)) = checks.next().await {
-            read.blobs += 1;
-            read.bytes += entry.size_bytes;
-            if let Some(problem) = problem? {
-                findings.add(format!("{problem}; it belongs to {}", ids.join(", ")));
+            let checks = futures::stream::iter(&batch).map(|(entry, ids)| {
+                let progress = &progress;
+                async move { (self.check(entry, progress).await, ids, entry) }
+            });
+            let (mut checks, mut failure) = (checks.buffer_unordered(self.parallel), None);
+            let mut done = BTreeSet::new();
+            while let Some((checked, ids, entry)) = checks.next().await {
+                match checked {
+                    Ok(Checked::Intact) => {}
+                    Ok(Checked::Repaired) => read.repaired.push(entry.digest),
+                    Ok(Checked::Damaged(problem)) => {
+                        findings.add(format!("{problem}; it belongs to {}", ids.join(", ")))
+                    }
+                    Err(error) => {
+                        failure = Some(error);
+                        break;
+                    }
+                }
+                (read.blobs, read.bytes) = (read.blobs + 1, read.bytes + entry.size_bytes);
+                done.insert(entry.digest);
+            }
+            let through = batch
+                .iter()
+                .map(|(entry, _)| entry.digest)
+                .take_while(|one| done.contains(one));
+            read.last = through.last().or(read.last);
+            if failure.is_some() || self.until.is_some_and(|until| Instant::now() >= until) {
+                return failure.map_or(Ok(()), Err);
             }
         }
     }
+
+    async fn check(&self, entry: &Entry, progress: &Progress) -> Result<Checked, CommandError> {
+        let (place, found) = (
+            self.place,
+            source::blob_problem(self.place, entry, progress).await?,
+        );
+        progress.add_blob();
+        let (Some(problem), Some(holders)) = (&found, &self.holders) else {
+            return Ok(found.map_or(Checked::Intact, Checked::Damaged));
+        };
+        let located = holders
+            .locate(&[entry.digest])
+            .await?
+            .pop()
+            .unwrap_or_default();
+        if !located.is_known {
+            return Ok(Checked::Damaged(format!(
+                "{problem}, and the cluster has deleted it"
+            )));
+        }
+        let mut copy = BlobCopy {
+            entry,
+            place,
+            progress,
+        };
+        Ok(
+            match holders.copy(&entry.digest, located, &mut copy).await {
+                Ok(Fetched::Copied) => {
+                    let again = source::blob_problem(place, entry, progress).await?;
+                    again.map_or(Checked::Repaired, Checked::Damaged)
+                }
+                Ok(_) => Checked::Damaged(format!("{problem}, and no node supplies it")),
+                Err(error) => {
+                    Checked::Damaged(format!("{problem}, and its repair failed: {error}"))
+                }
+            },
+        )
+    }
+}
+
+enum Checked {
+    Intact,
+    Repaired,
+    Damaged(String),
 }
 
 /// What was read.
@@ -179,6 +311,9 @@ async fn blobs(
 struct Read {
     blobs: u64,
     bytes: u64,
+    repaired: Vec<Digest>,
+    /// All blobs up to this one are checked. `None` before the first and after the last.
+    last: Option<Digest>,
 }
 
 /// The blobs of several backups, ascending, with the backups that each belongs to.
@@ -229,13 +364,16 @@ fn report(format: Format, chosen: &[Summary], read: &Read, findings: &Findings) 
             let document = json!({
                 "backups": ids, "blobs": read.blobs, "bytes": read.bytes, "problems": findings.problems,
                 "problem_count": findings.count, "incomplete": findings.incomplete,
-                "known_missing_blobs": missing,
+                "known_missing_blobs": missing, "repaired": read.repaired,
             });
             println!("{document:#}");
         }
         Format::Table => {
             for problem in &findings.problems {
                 println!("{problem}");
+            }
+            for digest in &read.repaired {
+                println!("blob {digest} was damaged, and is replaced");
             }
             for id in &findings.incomplete {
                 println!("{id} is incomplete and can be deleted");

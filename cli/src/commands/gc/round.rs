@@ -8,6 +8,7 @@ use proto::admin::{
 };
 use serde_json::{Value, json};
 
+use super::objects::InBucket;
 use crate::client::{self, CommandError, Endpoints};
 use crate::confirm::confirm;
 use crate::output::{self, Format};
@@ -29,6 +30,19 @@ pub(crate) struct Arguments {
     yes: bool,
 }
 
+fn ask(deleted_manifests: u64, abandons_pushes: bool) -> Result<(), CommandError> {
+    let deleted = counted(deleted_manifests, "deleted manifest");
+    let pushes = if abandons_pushes {
+        ", and pushes in progress fail"
+    } else {
+        ""
+    };
+    confirm(
+        &format!("{deleted} can no longer be restored after this{pushes}; continue?"),
+        "nothing was collected; confirm, or pass --yes",
+    )
+}
+
 pub(super) async fn run(
     endpoints: &Endpoints,
     format: Format,
@@ -44,16 +58,7 @@ pub(super) async fn run(
         )
     };
     if arguments.now && !arguments.yes {
-        let deleted = counted(status().await?.deleted_manifests, "deleted manifest");
-        let pushes = if arguments.abandon_pushes {
-            ", and pushes in progress fail"
-        } else {
-            ""
-        };
-        confirm(
-            &format!("{deleted} can no longer be restored after this{pushes}; continue?"),
-            "nothing was collected; confirm, or pass --yes",
-        )?;
+        ask(status().await?.deleted_manifests, arguments.abandon_pushes)?;
     }
     let attempt = async || {
         let mut request = tonic::Request::new(GcRunRequest {
@@ -74,8 +79,12 @@ pub(super) async fn run(
         done.round.take().unwrap_or_default(),
         waiting(&client::insist_through_election(endpoints, status).await?),
     );
+    let bucket = InBucket::after(endpoints, arguments.now).await;
     if format == Format::Json {
         let mut document = round_as_json(&round);
+        if let InBucket::Swept(sweep) = &bucket {
+            document["bucket"] = json!(sweep);
+        }
         document["kept_for_pushes"] = done.kept_for_pushes.into();
         document["unfinished"] = json!(done.unfinished);
         document["waiting"] = waiting
@@ -83,14 +92,17 @@ pub(super) async fn run(
             .map(|(what, ms)| json!({ "what": what, "first_freed_in_ms": ms }))
             .collect();
         println!("{document:#}");
-    } else if arguments.now {
-        print_round(&round);
-        print_unfinished(&done);
-        print_untagged(endpoints).await;
     } else {
         print_round(&round);
-        print_waiting(&waiting);
+        bucket.print(&round);
+        if arguments.now {
+            print_unfinished(&done);
+            print_untagged(endpoints).await;
+        } else {
+            print_waiting(&waiting);
+        }
     }
+    bucket.require_freed()?;
     round.disagreement.map_or(Ok(()), |reason| {
         Err(CommandError::Refused(format!(
             "garbage collection is paused: {reason}"

@@ -1,20 +1,23 @@
-//! What a copy of a data directory must stop before it stands on its own.
+//! What a copy of a data directory must stop before it stands on its own, or in the place of its original.
 
+use metadata::command::Command;
 use metadata::resource::{self, SINGLETON};
+use metadata::view::MetadataView;
 use mirror::sync;
 
 use crate::{Admin, Principal, Result, backups};
+
+fn pause_sync_rules(view: &dyn MetadataView) -> Result<Vec<Command>> {
+    let rules = resource::list::<sync::Progress>(view, "", None, usize::MAX)?;
+    let pause = |rule: &resource::Stored<_>| resource::delete::<sync::Progress>(&rule.name, None);
+    Ok(rules.iter().map(pause).collect())
+}
 
 impl Admin {
     /// Pauses the sync rules and stops the backup schedule, whose destinations belong to the original.
     pub async fn detach_copy(&self, principal: &Principal) -> Result<()> {
         let change = self.change(principal, |view| {
-            let rules = resource::list::<sync::Progress>(view, "", None, usize::MAX)?;
-            let mut commands = Vec::from_iter(
-                rules
-                    .iter()
-                    .map(|rule| resource::delete::<sync::Progress>(&rule.name, None)),
-            );
+            let mut commands = pause_sync_rules(view)?;
             if let Some(mut progress) = backups::status(view)?.progress {
                 progress.is_copy = true;
                 commands.push(resource::put::<backups::Progress>(
@@ -24,5 +27,18 @@ impl Admin {
             Ok(commands.into())
         });
         change.await.map(drop)
+    }
+
+    /// Pauses what a restore pauses: a state that has gone back in time would overwrite or delete what came later.
+    pub async fn pause_after_rollback(&self, principal: &Principal) -> Result<()> {
+        let change = self.change(principal, |view| {
+            let mut commands = pause_sync_rules(view)?;
+            let progress = backups::status(view)?.progress;
+            commands
+                .extend(progress.map(|_| resource::delete::<backups::Progress>(SINGLETON, None)));
+            Ok(commands.into())
+        });
+        change.await?;
+        self.pause_retention(principal).await.map(drop)
     }
 }

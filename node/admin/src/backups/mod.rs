@@ -115,6 +115,19 @@ pub(crate) fn note_overdue(findings: &mut Findings, status: &BackupScheduleStatu
                 format!(
                     "backup {} lacks {} that no node could supply, such as {}; see `clusterctl repair status`", progress.last_id, counted(progress.missing_blobs, "blob"), progress.missing_example)
             }));
+            findings
+                .cluster_problems
+                .extend((!progress.damage.is_empty()).then(|| {
+                    format!(
+                        "verification found {}; no old backup is deleted until one passes",
+                        progress.damage
+                    )
+                }));
+            findings.cluster_warnings.extend((progress.unpruned_backups > 0).then(|| {
+                format!(
+                    "{} denies deletes, and has {} more than the schedule keeps; run `clusterctl backup delete --keep` with other credentials, or raise --keep",
+                    schedule.store, counted(progress.unpruned_backups, "backup"))
+            }));
             let age_ms = now_ms.saturating_sub(progress.last_unix_ms.max(progress.since_unix_ms));
             if age_ms.saturating_sub(schedule.interval_ms)
                 > LATE_MIN_MS.max(schedule.interval_ms / 2)

@@ -59,7 +59,10 @@ fn due(
     if progress.last_id.is_empty() || (is_old && (progress.is_pruned || !progress.error.is_empty()))
     {
         Some(Step::Create)
-    } else if progress.is_pruned {
+    } else if progress.is_pruned
+        || (!progress.damage.is_empty() && progress.error == progress.damage)
+    {
+        // Reading a damaged backup again would find the same.
         None
     } else if now_ms.abs_diff(progress.verified_unix_ms) >= VERIFY_INTERVAL_MS {
         Some(Step::Verify)
@@ -82,6 +85,7 @@ fn note_backup(progress: &mut BackupProgress, made: &serde_json::Value, now_ms: 
         id.ok_or_else(|| AdminError::Internal("clusterctl printed no backup ID".to_owned()))?;
     progress.good_unix_ms = last_good_ms(progress);
     (progress.last_id, progress.last_unix_ms, progress.is_pruned) = (id.to_owned(), now_ms, false);
+    progress.verified_through.clear();
     progress.missing_blobs = made["missing"].as_array().map_or(0, Vec::len) as u64;
     if progress.missing_blobs == 0 {
         progress.incomplete_since_unix_ms = 0;
@@ -89,6 +93,29 @@ fn note_backup(progress: &mut BackupProgress, made: &serde_json::Value, now_ms: 
         progress.incomplete_since_unix_ms = now_ms;
     }
     progress.missing_example = made["missing"][0].as_str().unwrap_or_default().to_owned();
+    Ok(())
+}
+
+/// From the JSON of `backup verify --resume-after`, which reads for some minutes at a time.
+fn note_verification(
+    progress: &mut BackupProgress,
+    found: &serde_json::Value,
+    now_ms: u64,
+) -> Result<()> {
+    let text = |key: &str| found[key].as_str().unwrap_or_default().to_owned();
+    progress.verified_through = text("resume_after");
+    if let Some(first) = found["problems"][0].as_str() {
+        progress.damage = format!("damage in backup {}: {first:.500}", progress.last_id);
+        return Err(AdminError::Precondition(progress.damage.clone()));
+    } else if !text("error").is_empty() {
+        return Err(AdminError::Precondition(format!(
+            "backup verify: {:.500}",
+            text("error")
+        )));
+    } else if progress.verified_through.is_empty() {
+        progress.verified_unix_ms = now_ms;
+        progress.damage.clear();
+    }
     Ok(())
 }
 
@@ -194,6 +221,29 @@ impl Admin {
         }
     }
 
+    /// Judges by the store's list of backups.
+    async fn is_copy(
+        &self,
+        step: &Step,
+        store: &str,
+        listed: std::io::Result<serde_json::Value>,
+    ) -> Result<bool> {
+        match listed {
+            listed if has_vanished(store, &listed) => {
+                let cause = listed.err().map(|error| format!(" ({error})"));
+                Err(AdminError::Precondition(format!(
+                    "the directory {store} has none of the earlier backups{}; mount it again, or start anew with `clusterctl \
+                     backup create --to {store}`",
+                    cause.unwrap_or_default()
+                )))
+            }
+            Ok(listed) => self.is_behind(&listed).await,
+            // An emptied bucket must not stop new backups.
+            Err(_) if *step == Step::Create => Ok(false),
+            Err(error) => Err(AdminError::Precondition(error.to_string())),
+        }
+    }
+
     async fn take_step(
         &self,
         runner: &dyn Runner,
@@ -204,20 +254,8 @@ impl Admin {
         let (variables, store, now_ms) = (self.store_variables()?, &*schedule.store, self.now_ms());
         let failed = |error: std::io::Error| AdminError::Precondition(error.to_string());
         if !progress.is_copy && has_backups(progress) {
-            match runner.run(&["list", "--from", store], &variables).await {
-                listed if has_vanished(store, &listed) => {
-                    let cause = listed.err().map(|error| format!(" ({error})"));
-                    return Err(AdminError::Precondition(format!(
-                        "the directory {store} has none of the earlier backups{}; mount it again, or start anew with `clusterctl \
-                         backup create --to {store}`",
-                        cause.unwrap_or_default()
-                    )));
-                }
-                Ok(listed) => progress.is_copy = self.is_behind(&listed).await?,
-                // An emptied bucket must not stop new backups.
-                Err(_) if step == Step::Create => {}
-                Err(error) => return Err(failed(error)),
-            }
+            let listed = runner.run(&["list", "--from", store], &variables).await;
+            progress.is_copy = self.is_copy(&step, store, listed).await?;
         }
         if progress.is_copy {
             return Err(AdminError::Precondition(format!(
@@ -237,21 +275,36 @@ impl Admin {
                 tracing::info!(id = progress.last_id, store, "made a backup");
             }
             Step::Verify => {
-                runner
-                    .run(
-                        &["verify", &progress.last_id, "--from", store, "--load"],
-                        &variables,
-                    )
-                    .await
-                    .map_err(failed)?;
-                progress.verified_unix_ms = now_ms;
+                let (id, after) = (&*progress.last_id, &*progress.verified_through);
+                let words = [
+                    "verify",
+                    id,
+                    "--from",
+                    store,
+                    "--load",
+                    "--repair",
+                    "--resume-after",
+                    after,
+                ];
+                let found = runner.run(&words, &variables).await.map_err(failed)?;
+                note_verification(progress, &found, now_ms)?;
             }
             Step::Prune => {
                 let cluster = self.look(|view| Ok(query::cluster(view)?))?;
                 let id = cluster.map(|one| one.cluster_id).unwrap_or_default();
                 let keep = schedule.keep.to_string();
-                let words = ["delete", "--keep", &keep, "--cluster", &id, "--from", store];
-                runner.run(&words, &variables).await.map_err(failed)?;
+                let words = [
+                    "delete",
+                    "--keep",
+                    &keep,
+                    "--cluster",
+                    &id,
+                    "--from",
+                    store,
+                    "--if-allowed",
+                ];
+                let done = runner.run(&words, &variables).await.map_err(failed)?;
+                progress.unpruned_backups = done["denied_backups"].as_u64().unwrap_or(0);
                 progress.is_pruned = true;
             }
         }
@@ -316,6 +369,44 @@ mod tests {
         progress.awaits_blobs = true;
         assert_eq!(steps(&progress), [Some(Step::Create), Some(Step::Create)]);
         assert_eq!(due(&schedule, &progress, false, now), None);
+    }
+
+    #[test]
+    fn a_verification_resumes_and_does_not_read_a_damaged_backup_again() {
+        let (now, schedule) = (
+            VERIFY_INTERVAL_MS,
+            BackupSchedule {
+                interval_ms: 1000,
+                ..BackupSchedule::default()
+            },
+        );
+        let mut progress = BackupProgress::default();
+        let made = serde_json::json!({"id": "b"});
+        note_backup(&mut progress, &made, now).unwrap();
+        let verify = |progress: &mut BackupProgress, found: &str| {
+            let outcome = note_verification(progress, &found.parse().unwrap(), now);
+            progress.error = outcome
+                .err()
+                .map(|error| error.to_string())
+                .unwrap_or_default();
+            due(&schedule, progress, true, now)
+        };
+        let interrupted = r#"{"resume_after": "sha256:a", "error": "down"}"#;
+        assert_eq!(verify(&mut progress, interrupted), Some(Step::Verify));
+        assert_eq!(progress.verified_through, "sha256:a");
+        assert_eq!(verify(&mut progress, r#"{"problems": ["rot"]}"#), None);
+        assert_eq!(
+            due(&schedule, &progress, true, now + 1000),
+            Some(Step::Create)
+        );
+        note_backup(&mut progress, &made, now).unwrap();
+        assert_eq!(
+            verify(&mut progress, r#"{"resume_after": "sha256:a"}"#),
+            Some(Step::Verify)
+        );
+        assert!(!progress.damage.is_empty());
+        assert_eq!(verify(&mut progress, "{}"), Some(Step::Prune));
+        assert!(progress.damage.is_empty());
     }
 
     #[test]

@@ -138,6 +138,7 @@ impl Bucket {
             kept.flat_map(|one| [Some(one.clone()), one.fallback()])
                 .flatten(),
         );
+        let mut deleted = Ok(());
         // Beside a journal that does not restore, the other objects may be all there is.
         if kept
             .first()
@@ -146,8 +147,9 @@ impl Bucket {
             let unneeded = listed
                 .iter()
                 .filter(|one| !kept.iter().any(|journal| one.is_part_of(journal)));
-            self.delete_all(unneeded.map(|one| one.key.clone()).collect())
-                .await?;
+            // What cannot be deleted must not hold up the next checkpoint.
+            let keys = Vec::from_iter(unneeded.map(|one| one.key.clone()));
+            deleted = self.delete_each(keys, false).await.1;
         } else {
             // Whatever took them may have taken blobs too.
             self.wants_walk.store(true, Ordering::Relaxed);
@@ -155,14 +157,15 @@ impl Bucket {
         drop(turn);
         let (journal, now_ms) = (self.own_journal(&before)?, self.clock.unix_ms());
         let Some(replica) = self.replica() else {
-            return Ok(());
+            return deleted;
         };
-        match journal.filter(|journal| !is_due(journal, &listed, now_ms)) {
+        let kept_up = match journal.filter(|journal| !is_due(journal, &listed, now_ms)) {
             Some(journal) => {
                 self.verify_log(&Chain::of(&journal, &listed).segments)
                     .await
             }
             None => self.checkpoint_with_log(replica).await,
-        }
+        };
+        kept_up.and(deleted)
     }
 }

@@ -117,15 +117,7 @@ impl Bucket {
                 .await
                 .is_some()
             {
-                self.hold(
-                    &self
-                        .store
-                        .owner()
-                        .await?
-                        .filter(|read| read.owner.is_held_by(&self.session))
-                        .ok_or(BucketError::Contested)?,
-                )
-                .await?;
+                self.renew_hold().await?;
             }
             Ok(())
         };
@@ -135,10 +127,9 @@ impl Bucket {
             Ok(outcome)
         };
         let outcome = tokio::try_join!(Box::pin(loading), renew).and_then(|(outcome, ())| outcome);
-        if outcome.is_err()
-            && let Ok(Some(held)) = self.store.owner().await
-            && held.owner.is_held_by(&self.session)
-        {
+        if outcome.is_ok() {
+            self.hold.before.get_or_init(|| read.owner.clone());
+        } else if let Ok(held) = self.store.held_by(&self.session).await {
             // The owner may come back, and nothing else has changed.
             drop(self.store.replace_owner(Some(&held), &read.owner).await);
         }
@@ -146,7 +137,7 @@ impl Bucket {
     }
 
     /// A heartbeat that no state knows.
-    async fn hold(&self, read: &Read) -> Result<()> {
+    pub(crate) async fn hold(&self, read: &Read) -> Result<()> {
         self.write_owner(
             read,
             &Owner {

@@ -15,6 +15,7 @@ use runtime::{Job, Shutdown};
 
 use super::Replica;
 use super::layout::{self, Chain};
+use crate::failures::Folder;
 use crate::owner::{Head, Journal};
 use crate::{Bucket, BucketError, Result};
 
@@ -29,7 +30,7 @@ impl Bucket {
         self.upkeep
             .replica
             .as_deref()
-            .filter(|_| self.is_in_use() && !self.is_leaving())
+            .filter(|_| self.is_in_use() && !self.is_leaving() && !self.is_only_holding())
     }
 
     /// Not a predecessor's, nor one that `bucket claim` found. Those stay restorable until a checkpoint replaces them.
@@ -155,12 +156,9 @@ impl Bucket {
                 beat: self.last_beat.load(Ordering::Relaxed),
             },
         );
-        self.store
-            .client
-            .objects
-            .put(&self.store.path(&key), bytes.into())
-            .await
-            .inspect_err(|_| self.note_failed_write())?;
+        let (size_bytes, path) = (bytes.len() as u64, self.store.path(&key));
+        let put = self.store.client.objects.put(&path, bytes.into()).await;
+        self.written(Folder::Metadata, size_bytes, put.map_err(Into::into))?;
         // A successor writes the owner object before it lists the segments, so it has this one unless it shows here.
         let head = self.own().await?.0.owner.head.unwrap_or_default();
         let is_listed = self

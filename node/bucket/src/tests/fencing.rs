@@ -95,3 +95,37 @@ async fn a_claim_has_taken_effect_when_it_returns() {
         assert!(node.holds_lease().await && node.status().waiting_nodes.is_empty());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_that_only_holds_the_lease_changes_nothing_else_and_can_give_it_back() {
+    let fixture = Fixture::default();
+    Node::start(&fixture, fixture.log()).await.stop().await;
+    let (keys, owner) = (
+        fixture.objects.keys("").await,
+        read(&fixture, "argosy/owner").await,
+    );
+    let (restoring, work) = (
+        bucket(&fixture, Fixture::default().log(), Upkeep::default()),
+        Shutdown::new(),
+    );
+    restoring.start_holding(&work);
+    Box::pin(restoring.load(Load::Complete, &mut Loaded(0)))
+        .await
+        .unwrap();
+    let second = load(&fixture, Load::Complete).await;
+    assert!(matches!(second, Err(BucketError::Live(_))), "{second:?}");
+    work.close_and_wait(Duration::from_secs(1)).await.unwrap();
+    restoring
+        .take_hold()
+        .await
+        .unwrap()
+        .give_back()
+        .await
+        .unwrap();
+    assert_eq!(fixture.objects.keys("").await, keys);
+    assert_eq!(read(&fixture, "argosy/owner").await, owner);
+    assert_eq!(
+        Node::start(&fixture, fixture.log()).await.ownership(),
+        Ownership::Own
+    );
+}

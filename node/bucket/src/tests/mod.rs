@@ -1,8 +1,11 @@
 //! Nodes on a log and a store in memory, under a paused clock.
 
 mod blobs;
+mod faults;
 mod fencing;
 mod journal;
+mod live;
+mod room;
 
 use std::io;
 

@@ -1,0 +1,309 @@
+//! All that would stop a restore, found before anything is written and without reading a blob.
+
+use std::path::PathBuf;
+
+use input::{counted, plural};
+use serde_json::json;
+
+use super::layout::Summary;
+use super::place::Place;
+use super::source::{Entries, Present};
+use super::{RestoreArguments, descent, list, verify};
+use crate::client::CommandError;
+use crate::output;
+
+/// The node that is to be restored, and what its operator accepts.
+#[derive(Default)]
+pub(super) struct Target {
+    /// Of the secrets at hand.
+    pub(super) key_ids: Vec<String>,
+    pub(super) is_secret_given: bool,
+    /// The earlier secrets beside the given one, with their IDs.
+    pub(super) earlier: Vec<(PathBuf, Vec<String>)>,
+    /// The operator does without the CA and the passwords.
+    pub(super) accepts_loss: bool,
+    /// `None` if no placement rules are restored.
+    pub(super) region: Option<String>,
+    pub(super) allows_missing: bool,
+    /// `argosy init` has other flags than `backup restore`.
+    pub(super) is_init: bool,
+}
+
+impl Target {
+    fn opens(&self, backup: &Summary) -> bool {
+        let mut ids = backup.secrets.iter().flat_map(|secrets| &secrets.key_ids);
+        ids.any(|id| self.key_ids.contains(id))
+    }
+
+    /// Names the latest backup that the secret opens, and how to choose it.
+    fn alternative(&self, all: &[Summary]) -> Option<String> {
+        let opened = all.iter().filter(|one| self.opens(one));
+        let Summary {
+            id,
+            created_at_unix_ms,
+            ..
+        } = opened.max_by_key(|one| (one.log_index, &one.id))?;
+        let how = if self.is_init {
+            format!("pass --backup {id}")
+        } else {
+            "pass that ID in place of `latest`".to_owned()
+        };
+        Some(format!(
+            "The latest backup that this secret opens is {id}, of {} UTC; to restore it, {how}",
+            output::moment(*created_at_unix_ms)
+        ))
+    }
+
+    /// `others` are the store's backups if the operator has named none.
+    fn secret_problem(&self, backup: &Summary, others: &[Summary]) -> Option<String> {
+        let (id, secrets) = (&backup.id, backup.secrets.as_ref()?);
+        if self.opens(backup) || secrets.key_ids.is_empty() {
+            return None;
+        } else if let Some(alternative) = self.alternative(others) {
+            return Some(format!(
+                "the latest backup, {id}, needs another cluster secret, as after a drill or a rotation. {alternative}"
+            ));
+        }
+        let authority = (!secrets.ca_sha256.is_empty()).then_some("the CA that clients trust");
+        let lost = Vec::from_iter(
+            authority
+                .into_iter()
+                .chain(secrets.names.iter().map(String::as_str)),
+        );
+        let cause = if self.is_secret_given {
+            "--old-secret-file is not the secret of that time"
+        } else {
+            "--old-secret-file is missing"
+        };
+        let opens = |ids: &[String]| ids.iter().any(|id| secrets.key_ids.contains(id));
+        let file = match self.earlier.iter().find(|(_, ids)| opens(ids)) {
+            Some((file, _)) => format!("it is {}", file.display()),
+            None => "`certs rotate` keeps earlier ones as FILE.old-*".to_owned(),
+        };
+        let how = if self.is_init {
+            "with --new-ca"
+        } else {
+            "and without that flag"
+        };
+        (!lost.is_empty() && !self.accepts_loss).then(|| {
+            format!(
+                "backup {id} was not restored, because {cause}. These would be lost: {}. Pass the cluster secret as it was \
+                 then ({file}), or go on without them {how}",
+                lost.join(", ")
+            )
+        })
+    }
+
+    fn rules_problem(&self, backup: &Summary) -> Option<String> {
+        let region = self.region.as_deref().filter(|_| !self.allows_missing)?;
+        let rules = backup.rules.rules.iter();
+        let excluding = Vec::from_iter(rules.filter_map(|rule| rule.excluding(region)));
+        let place = match region {
+            "" => "has no region".to_owned(),
+            _ => format!("is in the region {region}"),
+        };
+        let setting = if self.is_init {
+            "--region"
+        } else {
+            "node.region"
+        };
+        (!excluding.is_empty()).then(|| {
+            format!(
+                "this node {place}, so the placement rules do not let it hold the blobs of {}. Restore in such a region \
+                 ({setting}), or pass --drop-placement-rules, as for a drill. --allow-missing keeps the rules and leaves those \
+                 blobs out, for `clusterctl backup fill` through a node that may hold them",
+                excluding.join(", ")
+            )
+        })
+    }
+
+    /// The backup of this ID, or the latest, with the problems that its description shows. It never chooses between histories.
+    pub(super) async fn choose(
+        &self,
+        place: &Place,
+        id: &str,
+    ) -> Result<(Summary, Vec<String>), CommandError> {
+        let mut all = Vec::new();
+        let backup = if id.eq_ignore_ascii_case("latest") {
+            all = Summary::load_all(place).await?;
+            self.latest(&all)?
+        } else {
+            verify::complete(place, id).await?
+        };
+        let problems = [
+            self.secret_problem(&backup, &all),
+            self.rules_problem(&backup),
+        ];
+        Ok((backup, problems.into_iter().flatten().collect()))
+    }
+
+    fn latest(&self, all: &[Summary]) -> Result<Summary, CommandError> {
+        match &descent::tips(all)[..] {
+            [] => Err(CommandError::Refused(
+                "the backup store has no complete backup; name the store itself, which has the folder backups, or argosy if it \
+                 is a registry's bucket"
+                    .to_owned(),
+            )),
+            [only] => Ok((*only).clone()),
+            several => {
+                eprintln!("{}", list::choices(several));
+                let how = if self.is_init {
+                    "with --backup"
+                } else {
+                    "by its ID"
+                };
+                let alternative =
+                    String::from_iter(self.alternative(all).map(|text| format!(". {text}")));
+                Err(CommandError::Refused(format!(
+                    "several clusters write to this backup store, and none continues all others; choose one of their last \
+                     backups {how}{alternative}"
+                )))
+            }
+        }
+    }
+
+    /// Compares the backup's list of blobs with a listing of the store.
+    pub(super) async fn blob_problems(
+        &self,
+        place: &Place,
+        backup: &Summary,
+    ) -> Result<Vec<String>, CommandError> {
+        let (id, files) = (&backup.id, verify::file_problems(place, backup).await?);
+        if !files.is_empty() {
+            return Ok(vec![format!(
+                "backup {id} is damaged: {}; name another backup by its ID",
+                files.join("; ")
+            )]);
+        } else if self.allows_missing {
+            return Ok(Vec::new());
+        }
+        let (mut entries, mut present) = (Entries::open(place, id).await?, Present::default());
+        let (mut count, mut first) = (0, None);
+        while let Some(entry) = entries.next().await? {
+            if backup.missing.contains(&entry.digest.to_string())
+                || !present.contains(place, &entry).await?
+            {
+                count += 1;
+                first.get_or_insert(entry.digest);
+            }
+        }
+        let known = match backup.missing.len() {
+            0 => String::new(),
+            known => format!(" ({} lost before the backup)", plural(known, "was", "were")),
+        };
+        Ok(Vec::from_iter(first.map(|digest| {
+            format!(
+                "backup {id} lacks {}{known}, and nothing was restored: blob {digest} is missing or has the wrong size; use \
+                 --allow-missing to restore the rest",
+                counted(count, "blob")
+            )
+        })))
+    }
+}
+
+/// Prints the backup's ID and the problems, for `argosy init --restore` to report with its own.
+pub(super) async fn for_init(arguments: &RestoreArguments) -> Result<(), CommandError> {
+    let secret = arguments.old_secret.load()?;
+    let target = Target {
+        is_secret_given: secret.is_some(),
+        earlier: arguments.old_secret.earlier(),
+        key_ids: secret.map(|secret| secret.key_ids()).unwrap_or_default(),
+        accepts_loss: arguments.new_ca,
+        region: arguments
+            .check_for
+            .clone()
+            .filter(|_| !arguments.drop_placement_rules),
+        allows_missing: arguments.allow_missing,
+        is_init: true,
+    };
+    let (mut id, mut blob_bytes, mut problems) = (None, 0, Vec::new());
+    let check = async {
+        let (place, backup);
+        place = Place::open(&arguments.from)?;
+        (backup, problems) = target.choose(&place, &arguments.id).await?;
+        problems.extend(target.blob_problems(&place, &backup).await?);
+        (id, blob_bytes) = (Some(backup.id), backup.blob_bytes);
+        Ok::<_, CommandError>(())
+    };
+    let failure = check.await.err();
+    problems.extend(failure.map(|error| error.to_string()));
+    println!(
+        "{:#}",
+        json!({ "id": id, "blob_bytes": blob_bytes, "problems": problems })
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::layout::Secrets;
+    use super::*;
+
+    fn backup(id: &str, log_index: u64, key: &str, has_authority: bool) -> Summary {
+        Summary {
+            id: id.to_owned(),
+            secrets: Some(Secrets {
+                key_ids: vec![key.to_owned()],
+                ca_sha256: String::from_iter(has_authority.then_some("ca")),
+                ..Secrets::default()
+            }),
+            ..Summary::new("cluster".to_owned(), log_index)
+        }
+    }
+
+    #[test]
+    fn another_secret_never_falls_back_silently() {
+        for (key, has_authority, is_latest, accepts_loss, expected) in [
+            ("drill", true, true, false, None),
+            ("own", true, true, false, Some("--backup second")),
+            ("own", false, true, true, Some("--backup second")),
+            ("own", true, false, false, Some("--new-ca")),
+            ("own", true, false, true, None),
+            ("other", true, true, false, Some("--new-ca")),
+            ("other", false, true, false, None),
+        ] {
+            let all = [
+                ("first", 1, "own"),
+                ("second", 2, "own"),
+                ("third", 3, "drill"),
+            ]
+            .map(|(id, index, key)| backup(id, index, key, has_authority));
+            let target = Target {
+                key_ids: vec![key.to_owned()],
+                accepts_loss,
+                is_init: true,
+                ..Target::default()
+            };
+            let problem = target.secret_problem(&all[2], if is_latest { &all } else { &[] });
+            assert_eq!(problem.is_some(), expected.is_some(), "{key}: {problem:?}");
+            assert!(
+                problem
+                    .unwrap_or_default()
+                    .ends_with(expected.unwrap_or_default())
+            );
+        }
+    }
+
+    #[test]
+    fn a_node_outside_a_rules_regions_is_refused() {
+        let rules = "[[rule]]\nrepositories = 'eu/*'\nregions = ['eu']\n[[rule]]\nrepositories = '*'\ncopies = 3";
+        let mut backup = backup("one", 1, "own", false);
+        backup.rules = toml::from_str(rules).unwrap();
+        for (region, is_refused) in [
+            (Some("eu"), false),
+            (Some("us"), true),
+            (Some(""), true),
+            (None, false),
+        ] {
+            let target = Target {
+                region: region.map(str::to_owned),
+                ..Target::default()
+            };
+            let problem = target.rules_problem(&backup);
+            assert_eq!(
+                problem.is_some_and(|text| text.contains("blobs of eu/* (eu).")),
+                is_refused
+            );
+        }
+    }
+}

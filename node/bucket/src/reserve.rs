@@ -1,0 +1,131 @@
+//! Space for heartbeats and the journal. Nothing is deleted without them, so a full bucket could not be freed otherwise.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use metadata::feature_level::BUCKET_PROOFS_LEVEL;
+use metadata::log;
+use metadata::resource::{self, SINGLETON};
+use object_store::ObjectStoreExt as _;
+use proto::resource::BucketReserve;
+use runtime::{Job, Shutdown};
+use tokio::sync::{Mutex, Notify};
+
+use crate::failures::{Folder, filler};
+use crate::{Bucket, BucketError, Result, promptly};
+
+const RESERVE: &str = "argosy/reserve";
+const RESERVE_BYTES: u64 = 4 << 20;
+const INTERVAL: Duration = Duration::from_secs(5);
+const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
+
+metadata::plain_kind! {
+    Reserve(BucketReserve) = "bucket-reserve",
+    const IS_BOOKKEEPING: bool = true;
+    const FEATURE_LEVEL: u32 = BUCKET_PROOFS_LEVEL;
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    is_needed: AtomicBool,
+    /// This process has seen the object.
+    is_known: AtomicBool,
+    wake: Arc<Notify>,
+    turn: Mutex<()>,
+}
+
+impl State {
+    /// A heartbeat or the journal found the bucket full.
+    pub(crate) fn ask_for_room(&self) {
+        self.is_needed.store(true, Ordering::Relaxed);
+        self.wake.notify_one();
+    }
+
+    /// The object may be gone, or there may be room for it again.
+    pub(crate) fn look_again(&self) {
+        self.is_known.store(false, Ordering::Relaxed);
+        self.wake.notify_one();
+    }
+}
+
+impl Bucket {
+    fn is_reserve_spent(&self) -> Result<Option<bool>> {
+        let stored = self.look(|view| resource::get::<Reserve>(view, SINGLETON))?;
+        Ok(stored.map(|stored| stored.body.is_spent))
+    }
+
+    /// Blobs would take the space that the reserve has freed.
+    pub(crate) fn require_room(&self) -> Result<()> {
+        if self.is_reserve_spent()? == Some(true) && !self.is_leaving() {
+            return Err(BucketError::Full);
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn spend_reserve(&self) -> Result<()> {
+        let _turn = self.reserve.turn.lock().await;
+        let Some(is_spent) = self.is_reserve_spent()? else {
+            return Ok(());
+        };
+        if !is_spent {
+            tracing::error!("the bucket is full; giving up its reserve, and refusing blobs");
+            self.record_reserve(true).await?;
+        }
+        self.delete(RESERVE).await
+    }
+
+    async fn record_reserve(&self, is_spent: bool) -> Result<()> {
+        let put = resource::put::<Reserve>(SINGLETON, BucketReserve { is_spent }, None)?;
+        self.propose(put).await.map(drop)
+    }
+
+    pub(crate) async fn keep_reserve(self: Arc<Self>, work: Shutdown) {
+        let mut job = Job::new(
+            &work,
+            "bucket-reserve",
+            "reserve space in the bucket",
+            INTERVAL,
+        )
+        .on_leader(log::leading_original(&self.log))
+        .woken_by(self.reserve.wake.clone())
+        .retrying(RETRY.0, RETRY.1)
+        // The job `bucket` reports a spent one.
+        .advisory(true);
+        loop {
+            let step = async {
+                if self.reserve.is_needed.swap(false, Ordering::Relaxed) {
+                    self.spend_reserve().await
+                } else {
+                    self.fill_reserve().await
+                }
+            };
+            job.run(step).await;
+        }
+    }
+
+    pub(crate) async fn fill_reserve(&self) -> Result<()> {
+        let _turn = self.reserve.turn.lock().await;
+        let is_spent = self.is_reserve_spent()?;
+        let is_known = is_spent == Some(false) && self.reserve.is_known.load(Ordering::Relaxed);
+        if is_known || !self.has_proofs() || self.is_leaving() {
+            return Ok(());
+        }
+        self.claim().await?;
+        let (objects, path) = (&self.store.client.objects, self.store.path(RESERVE));
+        if is_spent == Some(true) {
+            // The space that it has freed itself is not enough.
+            self.probe(Folder::Owner, 2 * RESERVE_BYTES).await?;
+        }
+        let found = promptly(objects.head(&path)).await;
+        if !found.is_ok_and(|found| found.size == RESERVE_BYTES) {
+            objects.put(&path, filler(RESERVE_BYTES)).await?;
+        }
+        if is_spent != Some(false) {
+            self.record_reserve(false).await?;
+            self.check_now.notify_one();
+        }
+        self.reserve.is_known.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}

@@ -1,0 +1,207 @@
+//! The settings as a debug bundle shows them. Any text may be a secret, unless its key is listed here.
+
+use toml::{Table, Value};
+
+use super::RawConfig;
+
+const HIDDEN: &str = "(hidden)";
+/// Shorter texts also occur in messages by chance.
+const SECRET_MIN_BYTES: usize = 6;
+
+/// Addresses, names that `status` shows anyway, and choices among fixed words. So is every path, whose key ends in `_file`.
+const HARMLESS: &[&str] = &[
+    "acme.challenge",
+    "acme.domains",
+    "auth.challenge",
+    "auth.htpasswd_role",
+    "cluster.members.grpc",
+    "edge.prefetch",
+    "edge.prefetch_platforms",
+    "gc.untagged.pattern",
+    "grpc.advertise",
+    "grpc.listen",
+    "http.advertise",
+    "http.listen",
+    "http.trusted_proxies",
+    "kubernetes.node_name",
+    "kubernetes.stateful_set",
+    "mirror.name",
+    "node.blobs",
+    "node.data_dir",
+    "node.pod_name",
+    "node.region",
+    "node.zone",
+    "notifications.endpoints.actions",
+    "notifications.endpoints.name",
+    "registry.read_level",
+    "scan.database",
+    "telemetry.access_log",
+    "telemetry.format",
+    "telemetry.level",
+    "telemetry.metrics_listen",
+    "telemetry.otlp_protocol",
+    "tls.hosts",
+];
+
+/// Shown without their logins, queries and paths.
+const URLS: &[&str] = &[
+    "acme.directory_url",
+    "backup.to",
+    "bucket.endpoint",
+    "bucket.url",
+    "http.external_url",
+    "ldap.url",
+    "mirror.url",
+    "oidc.issuer",
+    "telemetry.otlp_endpoint",
+];
+
+/// One node's settings, and the texts that were left out of them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Harmless {
+    pub(crate) settings: String,
+    hidden: Vec<String>,
+}
+
+impl Harmless {
+    pub(crate) fn of(raw: &RawConfig) -> Harmless {
+        let [own, defaults] =
+            [raw, &RawConfig::default()].map(|raw| Table::try_from(raw).unwrap_or_default());
+        let (mut harmless, mut all) = (Harmless::default(), Value::Table(own));
+        harmless.hide("", &mut all, Some(&Value::Table(defaults)));
+        // They are hidden when they are serialised.
+        let endpoints = raw.notifications.endpoints.iter();
+        let secrets = endpoints.flat_map(|one| one.headers.iter().chain([&one.url]));
+        let own = [&raw.bucket.secret_access_key, &raw.mirror.password];
+        for secret in secrets.chain(own).chain(&raw.bucket.options) {
+            harmless.note(&secret.0);
+        }
+        harmless
+            .hidden
+            .sort_by_key(|text| std::cmp::Reverse(text.len()));
+        harmless.settings = all.as_table().map(Table::to_string).unwrap_or_default();
+        harmless
+    }
+
+    fn hide(&mut self, key: &str, value: &mut Value, default: Option<&Value>) {
+        match value {
+            _ if default == Some(value) || HARMLESS.contains(&key) || key.ends_with("_file") => {}
+            Value::Table(table) => {
+                for (name, value) in table {
+                    let default = default.and_then(|default| default.get(name));
+                    self.hide(
+                        format!("{key}.{name}").trim_start_matches('.'),
+                        value,
+                        default,
+                    );
+                }
+            }
+            Value::Array(items) => items.iter_mut().for_each(|item| self.hide(key, item, None)),
+            Value::String(text)
+                if URLS.contains(&key) && text.contains("://") && !text.contains(' ') =>
+            {
+                *text = input::scrubbed(text);
+            }
+            Value::String(text) if !text.is_empty() => {
+                self.note(text);
+                HIDDEN.clone_into(text);
+            }
+            _ => {}
+        }
+    }
+
+    /// Also what follows the name in `--token=VALUE` or `Header: Bearer VALUE`. A flag alone is no secret.
+    fn note(&mut self, text: &str) {
+        let value = text.split_once(['=', ':']).map(|(_, value)| value.trim());
+        let parts = [Some(text), value, text.split(' ').next_back()]
+            .into_iter()
+            .flatten();
+        let is_secret = |part: &&str| {
+            part.len() >= SECRET_MIN_BYTES
+                && *part != HIDDEN
+                && (!part.starts_with("--") || part.contains('='))
+        };
+        self.hidden
+            .extend(parts.filter(is_secret).map(str::to_owned));
+    }
+
+    /// A message without the hidden settings, and without the secrets of URLs and arguments.
+    pub(crate) fn scrub(&self, text: &str) -> String {
+        let without = |text: String, secret: &String| text.replace(secret, HIDDEN);
+        input::scrubbed(&self.hidden.iter().fold(text.to_owned(), without))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every list of tables, so that their keys are found too.
+    const LISTS: &str = "[[cluster.members]]\nid = 1\ngrpc = 'a:1'\n[[gc.untagged]]\npattern = '*'\nmin_age_ms = 1\n\
+                         [[notifications.endpoints]]\nname = 'a'\nurl = 'http://a'";
+
+    /// The document once for each text and list of texts in it, with `secret` in its place.
+    fn planted(key: &str, value: &Value, secret: &str) -> Vec<(String, Value)> {
+        match value {
+            Value::String(_) => vec![(key.to_owned(), secret.into())],
+            Value::Array(items) if items.first().is_some_and(Value::is_table) => {
+                let all = planted(key, &items[0], secret).into_iter();
+                all.map(|(key, item)| (key, vec![item].into())).collect()
+            }
+            Value::Array(_) => vec![(key.to_owned(), vec![secret].into())],
+            Value::Table(table) => Vec::from_iter(table.iter().flat_map(|(name, value)| {
+                let all = planted(
+                    format!("{key}.{name}").trim_start_matches('.'),
+                    value,
+                    secret,
+                );
+                all.into_iter().map(|(key, value)| {
+                    let mut table = table.clone();
+                    table.insert(name.clone(), value);
+                    (key, table.into())
+                })
+            })),
+            _ => Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_secret_in_any_free_text_stays_out_of_settings_and_messages() {
+        let all = Value::try_from(toml::from_str::<RawConfig>(LISTS).unwrap()).unwrap();
+        let mut checked = 0;
+        for secret in [
+            "PLANTED",
+            "--token=PLANTED",
+            "Authorization: Bearer PLANTED",
+            "https://user:PLANTED@host/",
+            "https://host/PLANTED?key=PLANTED",
+        ] {
+            let settings = planted("", &all, secret);
+            for key in HARMLESS.iter().chain(URLS) {
+                assert!(settings.iter().any(|(known, _)| known == key), "{key}");
+            }
+            for (key, document) in settings {
+                if HARMLESS.contains(&&*key) || key.ends_with("_file") {
+                    continue;
+                }
+                let harmless = Harmless::of(&document.try_into().expect(&key));
+                let message = harmless.scrub(&format!("failed to use {secret}: refused"));
+                assert!(!harmless.settings.contains("PLANTED"), "{key} = {secret}");
+                assert!(!message.contains("PLANTED"), "{key}: {message}");
+                checked += 1;
+            }
+        }
+        assert!(checked > 150, "{checked}");
+    }
+
+    #[test]
+    fn numbers_addresses_and_defaults_are_shown() {
+        let text =
+            "[http]\nlisten = '10.0.0.1:1'\n[bucket]\nurl = 's3://images/a'\nheartbeat_ms = 700";
+        let shown = Harmless::of(&toml::from_str(text).unwrap()).settings;
+        for part in ["10.0.0.1:1", "s3://images/a", "heartbeat_ms = 700"] {
+            assert!(shown.contains(part), "{part}");
+        }
+        assert!(!shown.contains(HIDDEN), "{shown}");
+    }
+}

@@ -1,0 +1,102 @@
+//! After `argosy accept-copy`: pauses sync rules, backups and retention, unless the copy proves to be current.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use admin::{Admin, AdminError, Principal};
+use consensus::RaftNode;
+use metadata::ids::NodeId;
+use metadata::log::{LogError, MetadataLog as _};
+use runtime::{Job, Shutdown};
+use storage::error::StorageError;
+use storage::layout::rollback;
+use tokio::time::Instant;
+
+use crate::config::Config;
+use crate::journal::restore::Restorer;
+
+const INTERVAL: Duration = Duration::from_millis(200);
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
+/// A leader that is a copy itself has committed its pause by then.
+const FOLLOW_TIME: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+enum RollbackError {
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Admin(#[from] AdminError),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+struct Check {
+    root: PathBuf,
+    raft: Arc<RaftNode>,
+    admin: Admin,
+    bucket: Option<Arc<Restorer>>,
+    /// The leader that this node follows, and since when.
+    following: Option<(NodeId, Instant)>,
+}
+
+/// Until it is done, the node is held back from those jobs.
+pub(crate) fn start(
+    config: &Config,
+    raft: &Arc<RaftNode>,
+    admin: &Admin,
+    bucket: Option<Arc<Restorer>>,
+    work: &Shutdown,
+) {
+    let root = config.raw.node.data_dir.clone();
+    if !rollback::is_marked(&root) {
+        return;
+    }
+    let mut check = Check {
+        root,
+        raft: raft.clone(),
+        admin: admin.clone(),
+        bucket,
+        following: None,
+    };
+    let mut job = Job::new(work, "accepted-copy", "check the accepted copy", INTERVAL).steady();
+    work.background("check the accepted copy", async move {
+        while !matches!(job.run(check.step()).await, Some(Ok(true))) {}
+    });
+}
+
+impl Check {
+    /// True once the mark is gone.
+    async fn step(&mut self) -> Result<bool, RollbackError> {
+        let Some(leader) = self.raft.status().leader.filter(|_| self.raft.has_quorum()) else {
+            self.following = None;
+            return Ok(false);
+        };
+        self.following.take_if(|(known, _)| *known != leader);
+        let (_, since) = *self.following.get_or_insert((leader, Instant::now()));
+        let leads = leader == self.raft.node_id();
+        if !leads && since.elapsed() < FOLLOW_TIME {
+            return Ok(false);
+        }
+        self.raft.barrier(runtime::now() + BARRIER_TIMEOUT).await?;
+        if leads {
+            let bucket = self.bucket.as_ref();
+            match bucket.map_or(Some(false), |one| one.bucket.proves_current()) {
+                None => return Ok(false),
+                Some(true) => {}
+                Some(false) => {
+                    self.admin
+                        .pause_after_rollback(&Principal::Operator)
+                        .await?;
+                    tracing::warn!(
+                        "this data directory is a copy that may be out of date; any sync rules, backup schedule and \
+                         retention are paused, and `clusterctl health` says how to resume them"
+                    );
+                }
+            }
+        }
+        rollback::clear(&self.root)?;
+        self.raft.hold_back(false);
+        Ok(true)
+    }
+}
