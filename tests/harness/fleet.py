@@ -29,10 +29,13 @@ class Member(Node):
     def config(self) -> Path:
         return Path(self.directory) / "config.toml"
 
-    def set_up(self, *words: object, **options: Any) -> Any:
+    def setup_command(self, *words: object) -> list[str]:
         places = ["--config", self.config, "--data", self.directory / "data", "--http", self.host]
         places += ["--grpc", self.listen, *(["--advertise", self.grpc] if self.grpc != self.listen else [])]
-        return run(binary(), *words, *places, **options)
+        return [str(word) for word in (binary(), *words, *places)]
+
+    def set_up(self, *words: object, **options: Any) -> Any:
+        return run(*self.setup_command(*words), **options)
 
     def argosy(self, *words: object) -> Any:
         return run(binary(), *words, "--config", self.config)

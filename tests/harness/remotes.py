@@ -60,6 +60,11 @@ class Store:
             f'access_key_id = "{KEY}"\nsecret_access_key = "{SECRET}"\n'
         )
 
+    def reach(self, endpoint: str = "") -> dict[str, str]:
+        """For `clusterctl backup` and `argosy init --restore`."""
+        keys = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
+        return keys | {"AWS_ENDPOINT_URL": endpoint or self.url, "AWS_REGION": "us-east-1"}
+
     def variables(self) -> dict[str, str]:
         """For Docker's registry."""
         given = {"ACCESSKEY": KEY, "SECRETKEY": SECRET, "REGION": "us-east-1", "BUCKET": BUCKET}

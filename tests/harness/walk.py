@@ -7,6 +7,7 @@ every ready node with the model meanwhile.
 import random
 import re
 import shutil
+import subprocess
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -19,7 +20,8 @@ from .contents import HOST, Contents, WrongContentError
 from .fleet import Fleet, Member
 from .ports import free_ports
 from .probes import readyz
-from .shell import run
+from .remotes import BUCKET, Store
+from .shell import environment, run
 from .world import World
 
 NODES_MAX = 5
@@ -35,9 +37,12 @@ class Backup:
 
 
 class Walk:
-    def __init__(self, fleet: Fleet, seed: int) -> None:
+    def __init__(self, fleet: Fleet, seed: int, objects: Store | None = None) -> None:
         self.fleet, self.random, self.store = fleet, random.Random(seed), fleet.directory / "store"
         self.steps: list[str] = []
+        self.objects = objects
+        # Of the bucket, while the cluster has one.
+        self.prefix = ""
         self.backups: list[Backup] = []
         self.edges: list[Member] = []
         self.world = fleet if isinstance(fleet, World) else None
@@ -75,7 +80,7 @@ class Walk:
             self.drain: size > 1,
             self.wipe: has_expendable,
             self.lose: has_expendable,
-            self.revert: 3 * (size in (3, 4)),
+            self.revert: 3 * (size in (3, 4) and not self.prefix),
             self.readdress_one: size > 2,
             self.readdress_all: 1,
             self.rotate_secret: 1,
@@ -83,7 +88,9 @@ class Walk:
             self.skew: 1,
             self.back_up: 2,
             self.restore: self.is_current and bool(self.backups),
-            self.restore_in_place: bool(self.backups),
+            self.restore_in_place: bool(self.backups) and not self.prefix,
+            self.use_bucket: 3 * (self.is_current and self.objects is not None and not self.prefix),
+            self.restore_from_bucket: 3 * bool(self.prefix),
             self.recover: size > 1,
             self.lose_region: 4 * self.can_lose_a_region(),
             self.cut_link: 2 * (self.world is not None and len(self.voters()) > 2),
@@ -169,9 +176,34 @@ class Walk:
         place = self.place()
         node = self.fleet.machine()
         node.set_up("join", self.admin("member", "token")["token"], *flags, *place)
+        if self.prefix:
+            self.configure_bucket(node)
         self.start(node)
         node.wait_ready()
         return node
+
+    def configure_bucket(self, node: Member) -> None:
+        assert self.objects
+        node.config.write_text(f"{node.config.read_text()}\n{self.objects.settings(prefix=self.prefix)}")
+
+    def init_from(self, *flags: object) -> None:
+        """Every machine is lost. On a new one, `init --restore` is killed at any moment, and typed again."""
+        for node in self.machines:
+            node.kill()
+        place, reach = self.place(), self.objects.reach() if self.objects else {}
+        self.nodes, self.edges = [self.fleet.machine()], []
+        (node,), words = self.nodes, ("init", "--host", HOST, "--restore", *flags, *place)
+        # A bucket's lease has to run out first.
+        seconds = self.random.uniform(0, 1.5) + 15 * bool(self.prefix)
+        with subprocess.Popen(node.setup_command(*words), env=environment(**reach), stdout=subprocess.DEVNULL) as first:
+            time.sleep(seconds)
+            first.kill()
+        is_finished = node.config.exists() and not (node.directory / "data/unfinished").exists()
+        self.steps[-1] += "" if is_finished else "interrupted"
+        if not is_finished:
+            node.set_up(*words, **reach)
+        self.start(node)
+        node.wait_ready()
 
     def rejoin_empty(self, node: Member) -> None:
         node.wipe()
@@ -348,17 +380,30 @@ class Walk:
         return file
 
     def restore(self) -> None:
-        """Every machine is lost, and new ones take their place."""
-        backup = self.random.choice(self.backups)
-        for node in self.machines:
-            node.kill()
-        place = self.place()
-        self.nodes, self.edges = [self.fleet.machine()], []
-        flags = ["--restore", self.store, "--backup", backup.id, "--old-secret-file", self.old_secret(backup)]
-        self.nodes[0].set_up("init", "--host", HOST, *flags, *place)
+        backup, self.prefix = self.random.choice(self.backups), ""
+        self.init_from(self.store, "--backup", backup.id, "--old-secret-file", self.old_secret(backup))
         self.return_to(backup)
-        self.start(self.nodes[0])
-        self.nodes[0].wait_ready()
+
+    def use_bucket(self) -> None:
+        self.prefix = f"step-{len(self.steps)}"
+        for node in self.machines:
+            self.configure_bucket(node)
+            assert node.stop() == 0
+            self.start(node)
+            node.wait_ready()
+
+        def has_moved() -> bool:
+            status = self.admin("bucket", "status")
+            return bool(status["is_in_use"] and not status["blobs_to_move"])
+
+        wait_for(has_moved, "the blobs are in the bucket", 20)
+
+    def restore_from_bucket(self) -> None:
+        self.push()
+        # With several voters, changes reach the bucket within about a second, or ten after a change of leader.
+        time.sleep(12)
+        secret = self.nodes[0].config.with_suffix(".secret")
+        self.init_from(f"s3://{BUCKET}/{self.prefix}", "--old-secret-file", secret)
 
     def restore_in_place(self) -> None:
         """Every disk but the edge's is lost. The machines keep their addresses and their secret."""
@@ -395,6 +440,10 @@ class Walk:
         survivor.wait_ready()
         for node in lost:
             node.argosy("salvage", "--to", survivor.grpc)
+        if self.objects and self.prefix:
+            # An old cluster that returns while it still has the bucket's lease stays, and fences the new one.
+            objects, name = self.objects, self.admin("status")["cluster_id"].encode()
+            wait_for(lambda: name in objects.contents(f"{self.prefix}/argosy/owner")[0], "the bucket is taken over", 20)
         # One of the lost voters comes back, as after a reboot.
         returned = next(node for node in lost if members[node.grpc]["voter"])
         self.start(returned)

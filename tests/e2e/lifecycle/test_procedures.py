@@ -105,6 +105,37 @@ def test_commands_work_through_one_port_and_a_bundle_needs_no_quorum(fleet, tmp_
     assert not [name for name, text in files.items() if secret in text or fleet.password in text]
 
 
+def test_a_bundle_has_no_secret_and_comes_from_a_fenced_node_too(fleet, tmp_path, monkeypatch):
+    def bundle(node, name):
+        node.admin("debug", "bundle", "--out", tmp_path / name)
+        with tarfile.open(tmp_path / name) as archive:
+            return {one.name.split("/", 1)[1]: archive.extractfile(one).read().decode() for one in archive}
+
+    node = fleet.init()
+    node.config.write_text(node.config.read_text() + '[scan]\ntrivy = "true"\narguments = ["--token", "PLANTED"]\n')
+    node.start()
+    node.wait_ready()
+    given = {"ACCESS_KEY_ID": "id", "SECRET_ACCESS_KEY": "PLANTED", "ENDPOINT_URL": "http://user:PLANTED@127.0.0.1:1"}
+    for name, value in given.items():
+        monkeypatch.setenv(f"AWS_{name}", value)
+    failed = node.attempt("backup", "schedule", "set", "--to", "s3://backups/a", "--store-credentials")
+    assert "(hidden)@127.0.0.1:1" in failed.stderr
+    node.admin("webhook", "add", "chat", "http://127.0.0.1:1/PLANTED?key=PLANTED")
+    fleet.push(node)
+    files = bundle(node, "running.tar.gz")
+    assert "backup" in files["node-1/warnings.log"]
+    assert json.loads(files["health.json"])["jobs"]
+    assert not [name for name, text in files.items() if "PLANTED" in text]
+
+    node.stop()
+    (node.directory / "data/fenced").write_text("a test\n")
+    node.start()
+    node.says("fenced: a test", "status")
+    files = bundle(node, "fenced.tar.gz")
+    assert "fenced: a test" in files["missing.txt"]
+    assert [name for name, text in files.items() if "this node is fenced" in text and name.endswith("warnings.log")]
+
+
 def test_a_node_with_another_secret_is_named_as_such(fleet):
     first = fleet.init()
     first.start()

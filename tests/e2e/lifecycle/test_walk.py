@@ -7,6 +7,7 @@ import pytest
 
 from harness.cluster import build_directory
 from harness.fleet import Fleet
+from harness.remotes import object_store
 from harness.walk import Walk
 from harness.world import World
 
@@ -21,12 +22,13 @@ def walk(tmp_path, monkeypatch, seed):
     monkeypatch.setenv("ARGOSY_BIN_DIR", os.environ.get("WALK_BIN_DIR") or str(build_directory() / "local/debug"))
     for name, value in {"HEARTBEAT_MS": 300, "ELECTION_MIN_MS": 1200, "ELECTION_MAX_MS": 2400}.items():
         monkeypatch.setenv(f"ARGOSY__RAFT__{name}", str(value))
-    with (Fleet if seed % 2 else World)(tmp_path) as fleet:
-        walk = Walk(fleet, seed)
+    with (Fleet if seed % 2 else World)(tmp_path) as fleet, object_store(tmp_path, "minio") as objects:
+        walk = Walk(fleet, seed, objects)
         try:
             walk.take(STEPS)
         except Exception as error:
             raise AssertionError(f"WALK_SEEDS={seed}: {' '.join(walk.steps)}: {error}") from error
+        print(f"WALK_SEEDS={seed}: {' '.join(walk.steps)}")
 
 
 @pytest.mark.parametrize("seed", GIVEN)
