@@ -6,6 +6,7 @@ import http.client
 import os
 import re
 import statistics
+import subprocess
 import tempfile
 import time
 from collections.abc import Callable
@@ -15,8 +16,9 @@ from typing import Any
 from benches.servers import Place, start_argosy, start_peer
 from benches.tending import argosy, ask, say
 from harness.network import Network
+from harness.ports import free_ports
 from harness.registry import expect, in_parallel
-from harness.remotes import client, object_store, tap
+from harness.remotes import BUCKET, client, object_store, tap
 
 MIB, ROUNDS = 1 << 20, 3
 
@@ -126,4 +128,40 @@ def stores(bench: Any) -> None:
         say("peak memory", f"{ours.memory_mib('VmHWM'):.0f} MiB")
 
 
-PARTS: dict[str, Callable[[Any], None]] = {"mirror": cache, "bucket": bucket, "stores": stores}
+def backups(bench: Any) -> None:
+    """A backup to MinIO and `init --restore` from it, in turn with the last release."""
+    if not bench.options.previous:
+        raise SystemExit("backups needs --previous")
+    with contextlib.ExitStack() as stack:
+        home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=bench.options.dir)))
+        reach, sides = os.environ | stack.enter_context(object_store(home, "minio")).reach(), {}
+        for name, programs in [("old", Path(bench.options.previous).parent), ("new", Path(bench.options.binaries))]:
+            server = start_argosy(f"{home}/{name}", f"{programs}/argosy", 1)
+            stack.callback(server.stop)
+            bench.load(server, "images", clients=8, count=200)
+            for number in range(8):
+                client(f"http://{server.endpoints[0]}").image("bench/large", f"v{number}", [os.urandom(32 * MIB)])
+            sides[name] = (programs, server.grpc[0])
+
+        def seconds(*command: object) -> float:
+            started = time.monotonic()
+            subprocess.run([str(word) for word in command], env=reach, check=True, capture_output=True)
+            return time.monotonic() - started
+
+        def there_and_back(name: str, number: int) -> tuple[float, float]:
+            (programs, grpc), url = sides[name], f"s3://{BUCKET}/{name}-{number}"
+            machine = home / f"machine-{name}-{number}"
+            machine.mkdir()
+            places = ["--config", machine / "argosy.toml", "--data", machine / "data"]
+            for flag, port in zip(("--http", "--grpc"), free_ports(2), strict=True):
+                places += [flag, f"127.0.0.1:{port}"]
+            there = seconds(programs / "clusterctl", "--endpoints", grpc, "backup", "create", "--to", url)
+            return there, seconds(programs / "argosy", "init", "--host", "localhost", "--restore", url, *places)
+
+        rounds = [{name: there_and_back(name, number) for name in sides} for number in range(5)]
+        for column, title in enumerate(("backup", "init --restore")):
+            old, new = (statistics.median(times[name][column] for times in rounds) for name in sides)
+            say(f"{title}, 208 images", f"last release {old:.2f} s, now {new:.2f} s ({old / new:.2f}x the speed)")
+
+
+PARTS: dict[str, Callable[[Any], None]] = {"mirror": cache, "bucket": bucket, "stores": stores, "backups": backups}

@@ -179,7 +179,7 @@ def main():
     parser.add_argument("--all", action="store_true",
                         help=f"take every part; without it and --only these: {', '.join(PARTS)}")
     parser.add_argument("--nodes", default="0,1,3", help="0: docker-registry; 1, 3: Argosy of that many nodes")
-    parser.add_argument("--previous", help="argosy of the last release, for `table`, `previous`, `plans`, `regions`, `failover` and `stores`")
+    parser.add_argument("--previous", help="argosy of the last release, for `table`, `previous`, `plans`, `regions`, `failover`, `stores` and `backups`")
     parser.add_argument("--columns", type=lambda text: text.split(","), help="of `table`, such as argosy-1,argosy-3")
     parser.add_argument("--rounds", type=int, default=3, help="of `table`, `previous` and `plans`")
     parser.add_argument("--size-mib", type=int, default=256)
