@@ -180,20 +180,23 @@ impl Target {
         let (mut entries, mut present) = (Entries::open(place, id).await?, Present::default());
         let (mut count, mut first) = (0, None);
         while let Some(entry) = entries.next().await? {
-            if backup.missing.contains(&entry.digest.to_string())
-                || !present.contains(place, &entry).await?
-            {
-                count += 1;
-                first.get_or_insert(entry.digest);
-            }
+            let found = present.size(place, &entry).await?;
+            let problem =
+                match found.filter(|_| !backup.missing.contains(&entry.digest.to_string())) {
+                    Some(bytes) if bytes == entry.size_bytes => continue,
+                    Some(bytes) => format!("has {bytes} bytes instead of {}", entry.size_bytes),
+                    None => "is missing".to_owned(),
+                };
+            count += 1;
+            first.get_or_insert((entry.digest, problem));
         }
         let known = match backup.missing.len() {
             0 => String::new(),
             known => format!(" ({} lost before the backup)", plural(known, "was", "were")),
         };
-        Ok(Vec::from_iter(first.map(|digest| {
+        Ok(Vec::from_iter(first.map(|(digest, problem)| {
             format!(
-                "backup {id} lacks {}{known}, and nothing was restored: blob {digest} is missing or has the wrong size; use \
+                "backup {id} lacks {}{known}, and nothing was restored: blob {digest} {problem}; use \
                  --allow-missing to restore the rest",
                 counted(count, "blob")
             )

@@ -100,13 +100,21 @@ impl Present {
         place: &Place,
         entry: &Entry,
     ) -> Result<bool, CommandError> {
+        Ok(self.size(place, entry).await? == Some(entry.size_bytes))
+    }
+
+    /// As the listing has it.
+    pub(super) async fn size(
+        &mut self,
+        place: &Place,
+        entry: &Entry,
+    ) -> Result<Option<u64>, CommandError> {
         let folder = layout::blob_folder(&entry.digest);
         if folder != self.folder {
             self.sizes = place.sizes(&folder).await?;
             self.folder = folder;
         }
-        let found = self.sizes.get(&layout::blob_name(&entry.digest));
-        Ok(found == Some(&entry.size_bytes))
+        Ok(self.sizes.get(&layout::blob_name(&entry.digest)).copied())
     }
 }
 
