@@ -16,7 +16,8 @@ use crate::failures::{Folder, filler};
 use crate::{Bucket, BucketError, Result, promptly};
 
 const RESERVE: &str = "argosy/reserve";
-const RESERVE_BYTES: u64 = 4 << 20;
+/// Small, because its upload competes with the first pushes on a thin link.
+const RESERVE_BYTES: u64 = 1 << 20;
 const INTERVAL: Duration = Duration::from_secs(5);
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
 
