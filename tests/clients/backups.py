@@ -281,9 +281,9 @@ def incremental():
         # The first one is still what it was.
         with fresh() as new:
             done = restore(new.nodes[0], first["id"], directory)
-            check((done["restored_blobs"], done["rules_left_out"]) == (15, 1), f"{done}")
+            check((done["restored_blobs"], done["rules_restored"], done["rules_left_out"]) == (15, 1, 0), f"{done}")
             new.nodes[0].wait_ready()
-            check(ask(new.nodes[0], "placement", "rules")["rule"] == [], "regions of the old cluster have rules here")
+            check(len(ask(new.nodes[0], "placement", "rules")["rule"]) == 1, "the rule did not come back")
             rules.write_text(run(binary("clusterctl"), "backup", "rules", first["id"], "--from", directory))
             clusterctl(new.nodes[0], "placement", "set", str(rules))
             kept = [ask(one.nodes[0], "placement", "rules")["rule"] for one in (cluster, new)]
