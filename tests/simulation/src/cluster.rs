@@ -46,7 +46,10 @@ impl Cluster {
     pub fn new(plan: &Plan, settings: Vec<(&'static str, String)>) -> anyhow::Result<Cluster> {
         plan.check()?;
         // Identities and fences are real files, and syncing them to a disk would be most of a run.
-        let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?;
+        // All runs draw the same random names, and after three collisions `tempfile` would draw from the run's seed.
+        let prefix = format!("simulation-{:010}-", std::process::id());
+        let directory = tempfile::TempDir::with_prefix_in(&prefix, "/dev/shm")
+            .or_else(|_| tempfile::TempDir::with_prefix(&prefix))?;
         let secret = ClusterSecret::generate();
         secret.save(&directory.path().join("secret"))?;
         let mut rng = Rng::new(plan.seed, 1);

@@ -27,7 +27,7 @@ fn plan(keys: &str) -> String {
 }
 
 #[test]
-fn two_runs_of_a_plan_send_the_same_number_of_bytes() -> Result<()> {
+fn all_runs_of_a_plan_send_the_same_number_of_bytes() -> Result<()> {
     let stored = plan(
         r#""machines": [{}, {}, {}], "steps": [[0, {"kill": 0}], [3, {"start": 0}], [3, {"burst": 1}]]"#,
     );
@@ -39,9 +39,14 @@ fn two_runs_of_a_plan_send_the_same_number_of_bytes() -> Result<()> {
                 .map(str::to_owned)
         })
     };
-    let first = counts()?;
-    assert!(first.is_some());
-    assert_eq!(first, counts()?);
+    // At once, since runs on one machine must not disturb each other.
+    let all = std::thread::scope(|scope| {
+        let runs = [(); 4].map(|()| scope.spawn(counts));
+        runs.map(|run| run.join().expect("the run ends"))
+    });
+    let all = all.into_iter().collect::<Result<Vec<_>>>()?;
+    assert!(all[0].is_some());
+    assert!(all.iter().all(|one| *one == all[0]), "{all:?}");
     Ok(())
 }
 
