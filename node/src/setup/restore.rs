@@ -3,7 +3,7 @@
 //! The restore is a transaction. Until its last step the node changes nothing outside this machine but the bucket's lease, so
 //! the same command can be repeated after any failure (decision 66).
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use bucket::Hold;
 use input::counted;
 use metadata::{log, query};
 use serde_json::Value;
+use tokio::net::TcpSocket;
 use tokio::runtime::Runtime;
 use trust::{ClusterSecret, LiveCredentials};
 
@@ -108,9 +109,16 @@ fn check_secret(node: &Node, source: &Source, checked: &Checked) -> Result<(), S
     )))
 }
 
+/// A free port that the kernel gives to no other program meanwhile. The node can bind it too, as this socket does not listen.
+fn reserve_port() -> std::io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+    Ok(socket)
+}
+
 /// The node as it runs during the restore: no client and no old peer reaches it, and it deletes no tag.
-fn secluded(config: &Config) -> Result<Config, SetupError> {
-    let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr());
+fn secluded(config: &Config, port: &TcpSocket) -> Result<Config, SetupError> {
     let mut config = Config {
         tls: None,
         is_secluded: true,
@@ -118,7 +126,7 @@ fn secluded(config: &Config) -> Result<Config, SetupError> {
     };
     let raw = &mut config.raw;
     (raw.grpc.listen, raw.http.listen) = (
-        port.map_err(failed)?.to_string(),
+        port.local_addr().map_err(failed)?.to_string(),
         format!("{}:0", Ipv4Addr::LOCALHOST),
     );
     (raw.cluster.enroll, raw.cluster.wait_for_init) = (false, true);
@@ -191,7 +199,8 @@ async fn run(
     source: &Source,
     checked: &Checked,
 ) -> Result<(Result<Outcome, SetupError>, Option<Hold>), SetupError> {
-    let secluded = secluded(config)?;
+    let port = reserve_port().map_err(failed)?;
+    let secluded = secluded(config, &port)?;
     let node = Box::pin(Node::start(&secluded)).await?;
     let restore = async {
         let report = load(&secluded, &node, source, checked).await?;
