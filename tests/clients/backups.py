@@ -48,10 +48,11 @@ def place():
 
 
 @contextlib.contextmanager
-def fresh(nodes=1):
+def fresh(nodes=1, environment=None):
     """New nodes that know nothing and wait; the first of them runs."""
     with Cluster(nodes, WAITING + REPAIRING, members=False, start=False) as cluster:
         first = cluster.nodes[0]
+        first.environment |= environment or {}
         first.start()
         first.wait_answers()
         yield cluster

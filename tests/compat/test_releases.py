@@ -178,12 +178,13 @@ def test_data_directories_open(release, expected, remote, snapshots):
 def test_backup_restores(release, expected, remote, snapshots, tmp_path):
     run("tar", "-xf", release / "backup.tar.gz", "-C", tmp_path)
     backup = (expected["backup"], "--from", tmp_path / "backups")
-    with fresh() as cluster:
+    with fresh(environment={"ARGOSY__NODE__REGION": "eu"}) as cluster:
         (node,) = cluster.nodes
         clusterctl(node, "backup", "verify", *backup)
         assert_same_rules(clusterctl(node, "backup", "rules", *backup))
         clusterctl(node, "backup", "restore", *backup)
         node.wait_ready()
+        assert_same_rules(clusterctl(node, "placement", "rules"))
         assert_intact_and_writable([node], expected)
         if release.name != FIRST:
             assert_governed([node], expected["governed"], remote, snapshots)
