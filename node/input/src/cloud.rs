@@ -12,6 +12,26 @@ pub struct SettingError {
     problem: &'static str,
 }
 
+/// A store's URL that holds a login or settings. The URL is left out: they may be secrets.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a store's URL takes no login and no settings; use the provider's variables")]
+pub struct LoginInUrl;
+
+/// Refuses a login in a store's URL before it is stored, or repeated in the library's error.
+pub fn require_no_login(url: &str) -> Result<(), LoginInUrl> {
+    let (_, path) = url.split_once("://").unwrap_or_default();
+    let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+    // Azure's `CONTAINER@ACCOUNT` is no login.
+    let has_login = bucket.contains(':') && (bucket.contains('@') || prefix.contains('@'));
+    let has_settings = path
+        .split_once('?')
+        .is_some_and(|(_, query)| query.contains('='));
+    if !url.starts_with("file:") && (has_login || has_settings) {
+        return Err(LoginInUrl);
+    }
+    Ok(())
+}
+
 /// The process's variables for the provider of a URL scheme, by the names of their settings.
 pub fn variables(scheme: &str) -> Vec<(String, String)> {
     let (prefix, other) = match scheme {

@@ -98,27 +98,10 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error 
     }
 }
 
-/// Refuses a login in a store's URL, without repeating it. The library's error would.
-pub fn require_no_login(url: &str) -> Result<()> {
-    let (_, path) = url.split_once("://").unwrap_or_default();
-    let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-    // Azure's `CONTAINER@ACCOUNT` is no login.
-    let has_login = bucket.contains(':') && (bucket.contains('@') || prefix.contains('@'));
-    let has_settings = path
-        .split_once('?')
-        .is_some_and(|(_, query)| query.contains('='));
-    if !url.starts_with("file:") && (has_login || has_settings) {
-        return Err(invalid(
-            "a store's URL takes no login and no settings; use the provider's variables",
-        ));
-    }
-    Ok(())
-}
-
 impl Client {
     /// Checks the settings. Sends nothing.
     pub fn open(options: &Options) -> Result<Client> {
-        require_no_login(&options.url)?;
+        input::cloud::require_no_login(&options.url).map_err(invalid)?;
         let (scheme, path) = options.url.split_once("://").unwrap_or_default();
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
         let variables = input::cloud::variables(scheme);

@@ -321,5 +321,5 @@ fn a_login_in_the_url_is_refused_and_not_repeated() {
         let text = describe(&Client::open(&options).err().unwrap());
         assert!(text.contains("no login") && !text.contains("SEC"), "{text}");
     }
-    require_no_login("s3://images/a@b").unwrap();
+    input::cloud::require_no_login("s3://images/a@b").unwrap();
 }

@@ -39,9 +39,6 @@ impl BackupSection {
     }
 
     pub(super) fn check(&self) -> Result<(), ConfigError> {
-        if let Err(error) = objects::require_no_login(&self.to) {
-            return invalid("backup", "to", objects::describe(&error));
-        }
         self.schedule()
             .iter()
             .try_for_each(admin::backups::validate)

@@ -93,8 +93,9 @@ async fn set(
     endpoints: &Endpoints,
     arguments: SetArguments,
 ) -> Result<BackupScheduleStatus, CommandError> {
-    objects::require_no_login(&arguments.to)
-        .map_err(|error| CommandError::Usage(objects::describe(&error)))?;
+    // A node of version 0.4.0 would store it.
+    input::cloud::require_no_login(&arguments.to)
+        .map_err(|error| CommandError::Usage(error.to_string()))?;
     let scheme = arguments
         .to
         .split_once("://")

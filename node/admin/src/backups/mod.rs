@@ -40,6 +40,7 @@ metadata::plain_kind! {
 /// Checks a schedule from a command or a configuration.
 pub fn validate(schedule: &BackupSchedule) -> std::result::Result<(), Invalid> {
     let store = &schedule.store;
+    input::cloud::require_no_login(store).map_err(|error| Invalid(error.to_string()))?;
     let is_store = ["/", "file:///", "s3://", "gs://", "az://"]
         .iter()
         .any(|start| store.starts_with(start));
