@@ -217,6 +217,7 @@ async fn older(
             "there is no complete backup of cluster {id}"
         )));
     }
+    let summaries = with_state(place, summaries).await?;
     let pruning = descent::prune(&summaries, count, cluster);
     for id in pruning.spared {
         eprintln!(
@@ -232,6 +233,30 @@ async fn older(
         false => oldest.is_some_and(|oldest| *id < oldest),
     };
     Ok(all.iter().filter(goes).cloned().collect())
+}
+
+/// Leaves out the earlier backups whose state is missing or has the wrong size. Reading every state would cost too much;
+/// [`require_restorable`] reads the last.
+async fn with_state(place: &Place, summaries: Vec<Summary>) -> Result<Vec<Summary>, CommandError> {
+    let mut damaged = BTreeSet::new();
+    for one in &summaries {
+        let mut later = summaries
+            .iter()
+            .filter(|other| other.log_index > one.log_index);
+        if later.any(|other| other.cluster_id == one.cluster_id)
+            && place.size(&layout::state_path(&one.id)).await? != Some(one.state.bytes)
+        {
+            eprintln!(
+                "clusterctl: the state of backup {} is damaged, so it does not count",
+                one.id
+            );
+            damaged.insert(one.id.clone());
+        }
+    }
+    let intact = summaries
+        .into_iter()
+        .filter(|one| !damaged.contains(&one.id));
+    Ok(intact.collect())
 }
 
 /// Deletes from a folder the blobs that nobody needs.

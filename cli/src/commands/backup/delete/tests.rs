@@ -113,6 +113,22 @@ async fn a_damaged_backup_displaces_no_intact_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_earlier_backup_with_a_cut_state_does_not_count() {
+    let directory = tempfile::tempdir().unwrap();
+    let place = Place::open(directory.path().to_str().unwrap()).unwrap();
+    for (log_index, id) in (1..).zip(["1", "2", "3", "4"]) {
+        save(&place, id, "one", &[id], true).await;
+        let mut summary = Summary::load(&place, id).await.unwrap().unwrap();
+        summary.log_index = log_index;
+        summary.save(&place).await.unwrap();
+    }
+    write(&place, &layout::state_path("3"), "sta").await;
+    let lock = Lock::take(&place).await.unwrap();
+    let deleted = delete(&place, &arguments(&directory, &[], Some(2)), Some(&lock)).await;
+    assert_eq!(deleted.unwrap().backups, ["1"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_is_being_made_or_restored_stays() {
     let directory = tempfile::tempdir().unwrap();
     let place = Place::open(directory.path().to_str().unwrap()).unwrap();
