@@ -276,6 +276,14 @@ impl Loaded {
 
 fn without_passwords(value: Value) -> Value {
     match value {
+        // The query of a store's URL can only be keys.
+        Value::String(text)
+            if ["s3://", "gs://", "az://"]
+                .iter()
+                .any(|scheme| text.starts_with(scheme)) =>
+        {
+            input::without_logins(&text).into()
+        }
         Value::String(text) => input::without_password(&text).into_owned().into(),
         Value::Array(items) => Value::Array(items.into_iter().map(without_passwords).collect()),
         Value::Table(table) => Value::Table(
@@ -285,5 +293,21 @@ fn without_passwords(value: Value) -> Value {
                 .collect(),
         ),
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_in_a_stores_url_are_not_shown() {
+        for url in ["s3://KEY:SECRET@b/p", "s3://b/p?secret_access_key=SECRET"] {
+            let shown = without_passwords(url.into()).to_string();
+            assert!(
+                shown.contains("b/p") && !shown.contains("SECRET"),
+                "{shown}"
+            );
+        }
     }
 }

@@ -380,6 +380,13 @@ fn permission_hint(directory: &str, error: &(dyn std::error::Error + 'static)) -
 /// The directory, when it is one.
 pub(super) fn directory_of(url: &str) -> Option<&str> {
     match url.split_once("://") {
+        // A bucket's URL that lacks a slash must not become a local directory.
+        None if ["s3:", "gs:", "az:"]
+            .iter()
+            .any(|scheme| url.starts_with(scheme)) =>
+        {
+            None
+        }
         None => Some(url),
         Some(("file", path)) => Some(path),
         Some(_) => None,
@@ -392,7 +399,10 @@ fn options(url: &str) -> Result<objects::Options, CommandError> {
         .any(|scheme| url.starts_with(scheme))
     {
         return Err(CommandError::Usage(format!(
-            "{url:?} is neither a directory nor s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
+            "{:?} is neither a directory nor s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
+            // The rest may hold a login.
+            url.split_once(':')
+                .map_or(url.to_owned(), |(scheme, _)| format!("{scheme}:..."))
         )));
     }
     Ok(objects::Options {
@@ -474,6 +484,9 @@ mod tests {
         let prefix_of = |url| Place::open(url).map(|place| place.prefix);
         assert_eq!(prefix_of("s3://bucket/a/b/").unwrap(), Path::from("a/b"));
         assert_eq!(prefix_of("s3://bucket").unwrap(), Path::default());
-        assert!(matches!(prefix_of("ftp://a"), Err(CommandError::Usage(_))));
+        for url in ["http://KEY:SECRET@a/b", "s3:/KEY:SECRET@a/b"] {
+            let refused = prefix_of(url);
+            assert!(matches!(refused, Err(CommandError::Usage(text)) if !text.contains("SECRET")));
+        }
     }
 }
