@@ -219,7 +219,7 @@ impl OpenBlob {
             let piece = if sends_files {
                 self.piece_at(start, limit_bytes).await?
             } else {
-                Piece::Bytes(self.read_at(start, limit_bytes).await?)
+                Piece::Bytes(self.read_at(start, limit_bytes, true).await?)
             };
             rest.push(Segment::Blob(start + piece.len_bytes() as u64..end));
             return Ok(Some(piece));
@@ -242,14 +242,23 @@ impl OpenBlob {
             });
         }
         // Not in a file, or damaged: the ordinary way reports the damage and finds another holder.
-        self.read_at(offset, limit_bytes).await.map(Piece::Bytes)
+        self.read_at(offset, limit_bytes, false)
+            .await
+            .map(Piece::Bytes)
     }
 
     /// At least one byte, or an error: a source that ends early must not become a loop.
-    async fn read_at(&mut self, offset: u64, limit_bytes: usize) -> Result<Bytes> {
+    async fn read_at(
+        &mut self,
+        offset: u64,
+        limit_bytes: usize,
+        tries_cache: bool,
+    ) -> Result<Bytes> {
         let transfer = self.transfer(runtime::now() + MEMORY_WAIT).await?;
         let allowance = transfer.next(limit_bytes).await;
-        let mut bytes = self.read_some(offset, allowance.max_bytes).await?;
+        let mut bytes = self
+            .read_some(offset, allowance.max_bytes, tries_cache)
+            .await?;
         if bytes.len() < CHUNK_BYTES && (bytes.len() as u64) < self.info.size_bytes {
             // A slice would keep its whole chunk in memory.
             bytes = Bytes::copy_from_slice(&bytes);
@@ -261,13 +270,18 @@ impl OpenBlob {
         Ok(allowance.attach(bytes))
     }
 
-    async fn read_some(&mut self, offset: u64, limit_bytes: usize) -> Result<Bytes> {
+    async fn read_some(
+        &mut self,
+        offset: u64,
+        limit_bytes: usize,
+        tries_cache: bool,
+    ) -> Result<Bytes> {
         if let BlobSource::Local(reader) = &self.source {
             let join = || self.registry.memory.chunks_of(self.info.digest);
             let chunks = reader
                 .file()
                 .map(|_| &*self.chunks.get_or_insert_with(join));
-            match read_local(reader, chunks, offset, limit_bytes).await {
+            match read_local(reader, chunks, offset, limit_bytes, tries_cache).await {
                 Ok(bytes) => return Ok(bytes),
                 Err(error) => {
                     self.registry.damaged(&self.info, &error).await;
@@ -292,14 +306,23 @@ async fn read_local(
     chunks: Option<&ChunkReader>,
     offset: u64,
     limit_bytes: usize,
+    tries_cache: bool,
 ) -> std::result::Result<Bytes, BlobError> {
+    let read = async |offset, limit_bytes| match tries_cache
+        .then(|| reader.read_cached(offset, limit_bytes))
+        .flatten()
+    {
+        Some(bytes) => Ok(bytes),
+        None => reader.read_at(offset, limit_bytes).await,
+    };
     let (number, within) = (offset / CHUNK_BYTES as u64, offset % CHUNK_BYTES as u64);
     let Some(chunk) = chunks.and_then(|chunks| chunks.chunk(number, limit_bytes < CHUNK_BYTES))
     else {
-        return reader.read_at(offset, limit_bytes).await;
+        return read(offset, limit_bytes).await;
     };
-    let read = || reader.read_at(offset - within, CHUNK_BYTES);
-    let chunk = chunk.get_or_try_init(read).await?;
+    let chunk = chunk
+        .get_or_try_init(|| read(offset - within, CHUNK_BYTES))
+        .await?;
     let start = usize::try_from(within)
         .unwrap_or(usize::MAX)
         .min(chunk.len());

@@ -18,6 +18,7 @@ mod memory;
 mod names;
 pub mod offline;
 mod options;
+mod page_cache;
 mod quarantine;
 pub mod reader;
 mod recent_checks;

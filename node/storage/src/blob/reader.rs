@@ -12,7 +12,7 @@ use oci::Digest;
 use super::CHUNK_BYTES;
 use super::checksum::{Crc, chunk_len};
 use super::recent_checks::Check;
-use super::threads;
+use super::{page_cache, threads};
 use crate::error::BlobError;
 use crate::failpoints;
 
@@ -108,6 +108,20 @@ impl BlobReader {
                 read.await.unwrap_or(Err(self.corrupt(first)))
             }
         }
+    }
+
+    /// [`BlobReader::read_at`] within one chunk, on this thread. `None` unless the page cache has the chunk intact.
+    pub fn read_cached(&self, offset: u64, limit_bytes: usize) -> Option<Bytes> {
+        let Source::File(file) = &self.source else {
+            return None;
+        };
+        let chunk = offset / CHUNK_BYTES as u64;
+        let len = chunk_len(self.size_bytes, chunk);
+        let start = usize::try_from(offset % CHUNK_BYTES as u64).ok();
+        let start = start.filter(|start| *start < len)?;
+        let bytes = page_cache::read(file, chunk * CHUNK_BYTES as u64, len)?;
+        self.expect(chunk, crc_fast::crc32_iscsi(&bytes)).ok()?;
+        Some(bytes.slice(start..len.min(start.saturating_add(limit_bytes))))
     }
 
     /// Checks the chunks that cover `range` (cut to the blob) without returning them: for a front that sends the
@@ -285,4 +299,36 @@ pub(super) fn read_full(file: &File, offset: u64, buffer: &mut [u8]) -> io::Resu
         }
     }
     Ok(len)
+}
+
+#[cfg(test)]
+mod tests {
+    use oci::Algorithm;
+
+    use super::*;
+    use crate::blob::checksum::checksums;
+
+    #[test]
+    fn a_cached_read_returns_only_intact_bytes_of_one_chunk() {
+        let body = Vec::from_iter((0u8..251).cycle().take(2 * CHUNK_BYTES + 10));
+        // Beside the test binary, since a tmpfs cannot read without waiting.
+        let directory = std::env::current_exe().unwrap();
+        let file = tempfile::tempfile_in(directory.parent().unwrap()).unwrap();
+        file.write_all_at(&body, 0).unwrap();
+        let (digest, size) = (Digest::of(Algorithm::Sha256, &body), body.len());
+        let copy = file.try_clone().unwrap();
+        let reader = BlobReader::file_of(digest, size as u64, copy, checksums(&body).into());
+        let read = |offset: usize, limit| reader.read_cached(offset as u64, limit);
+        assert_eq!(read(5, usize::MAX).unwrap(), body[5..CHUNK_BYTES]);
+        assert_eq!(read(CHUNK_BYTES, 7).unwrap(), body[CHUNK_BYTES..][..7]);
+        assert_eq!(read(size - 3, 7).unwrap(), body[size - 3..]);
+        assert_eq!(read(size, 7), None);
+
+        file.write_all_at(b"rot", 1000).unwrap();
+        assert_eq!(read(0, 7), None);
+        // A reused buffer still has the bytes that the file has lost.
+        drop(read(CHUNK_BYTES, 7));
+        file.set_len(CHUNK_BYTES as u64 + 7).unwrap();
+        assert_eq!(read(CHUNK_BYTES, 7), None);
+    }
 }

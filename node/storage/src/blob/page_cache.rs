@@ -1,0 +1,48 @@
+//! Reads what the page cache has, without blocking. That needs no other thread, so the bytes stay in this core's cache until
+//! they are encrypted.
+
+use std::fs::File;
+use std::io::IoSliceMut;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use rustix::io::{ReadWriteFlags, preadv2};
+
+use super::CHUNK_BYTES;
+
+/// 4 MiB. A new buffer would have to be zeroed first.
+const SPARES_MAX: usize = 16;
+
+static SPARES: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
+
+fn spares() -> MutexGuard<'static, Vec<Vec<u8>>> {
+    SPARES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+struct Buffer(Vec<u8>);
+
+impl AsRef<[u8]> for Buffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Buffer {
+    fn drop(&mut self) {
+        if self.0.len() == CHUNK_BYTES {
+            let mut spares = spares();
+            if spares.len() < SPARES_MAX {
+                spares.push(std::mem::take(&mut self.0));
+            }
+        }
+    }
+}
+
+/// `None` unless all of these bytes are cached, and the file system can tell that without waiting.
+pub(super) fn read(file: &File, offset: u64, len: usize) -> Option<Bytes> {
+    let spare = (len == CHUNK_BYTES).then(|| spares().pop()).flatten();
+    let mut buffer = Buffer(spare.unwrap_or_else(|| vec![0; len]));
+    let slices = &mut [IoSliceMut::new(&mut buffer.0)];
+    let read = preadv2(file, slices, offset, ReadWriteFlags::NOWAIT).ok()?;
+    (read == len).then(|| Bytes::from_owner(buffer))
+}
