@@ -117,6 +117,16 @@ pub trait MetadataLog: Send + Sync + 'static {
     /// A hint for workers; safety never depends on it.
     fn is_leader(&self) -> bool;
 
+    /// The leader, as far as this node knows. A hint, like [`MetadataLog::is_leader`].
+    fn known_leader(&self) -> Option<NodeId> {
+        None
+    }
+
+    /// The voters. A hint, like [`MetadataLog::is_leader`].
+    fn known_voters(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
     /// The only voter, if there is only one. A hint, like [`MetadataLog::is_leader`].
     fn sole_voter(&self) -> Option<NodeId> {
         None
@@ -199,6 +209,12 @@ pub fn leading(log: &Arc<dyn MetadataLog>) -> impl Fn() -> bool + Send + Sync + 
 pub fn leading_original(log: &Arc<dyn MetadataLog>) -> impl Fn() -> bool + Send + Sync + use<> {
     let (leads, log) = (leading(log), log.clone());
     move || leads() && log.ownership() == Ownership::Own
+}
+
+/// The number of applied entries besides the ticks of log time. It stays the same while a cluster is idle.
+pub fn activity(view: &dyn MetadataView) -> Result<u64, ViewError> {
+    let (_, ticks) = crate::query::time(view)?;
+    Ok(view.applied().0.saturating_sub(ticks))
 }
 
 /// [`MetadataLog::read`] with a result.

@@ -20,10 +20,12 @@ use oci::{Algorithm, Hasher, ImageName, Platforms, glob_matches};
 use proto::resource::{ImageSet, SetMember, SetProgress};
 use runtime::Age as _;
 use runtime::Job;
+use tokio::sync::watch;
 
 use super::{Cache, Location, Reach};
 use crate::{Local, MirrorError, Result};
 
+/// The shortest pause. A set's jobs then sleep until the state changes or a retry is due.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Counting finds what was deleted since. A large set is counted for at most one part in `DUTY` of the time.
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
@@ -57,8 +59,11 @@ pub(super) fn start(cache: &Arc<Cache>) {
         Derived::<Vec<String>>::default(),
         cache.clone(),
     );
+    let (announcer, activity) = watch::channel(0);
     let wanted = move || {
         let names = |view: &dyn MetadataView| {
+            let now = log::activity(view)?;
+            announcer.send_if_modified(|seen| std::mem::replace(seen, now) != now);
             let mut names = sets.get(view, || {
                 resource::select::<SetVersions, _>(view, None, usize::MAX, |set| Some(set.name))
             })?;
@@ -89,7 +94,7 @@ pub(super) fn start(cache: &Arc<Cache>) {
             set: Derived::default(),
             counting: tokio::sync::Mutex::default(),
         }
-        .work()
+        .work(activity.clone())
     };
     runtime::try_supervise(&cache.work, "watch-imagesets", wanted, run);
 }
@@ -242,8 +247,16 @@ fn count(cache: &Cache, view: &dyn MetadataView, set: &Stored<ImageSet>) -> Resu
     })
 }
 
+/// Completes when the state has changed since `activity` was last marked, or at `due`.
+async fn changed_or_due(activity: &mut watch::Receiver<u64>, due: Option<Instant>) {
+    match due {
+        Some(due) => drop(tokio::time::timeout_at(due.into(), activity.changed()).await),
+        None => drop(activity.changed().await),
+    }
+}
+
 impl Worker {
-    async fn work(self) {
+    async fn work(self, activity: watch::Receiver<u64>) {
         let job = |name: String, action| {
             Job::new(&self.cache.work, name, action, INTERVAL)
                 .on_leader(log::leading(&self.local.log))
@@ -256,8 +269,14 @@ impl Worker {
                 ),
                 runtime::now(),
             );
+            let mut activity = activity.clone();
             loop {
-                job.run(self.keep(&mut count_at)).await;
+                let before = count_at;
+                activity.mark_unchanged();
+                if let Some(Ok(())) = job.run(self.keep(&mut count_at)).await {
+                    let is_count_owed = count_at == before;
+                    changed_or_due(&mut activity, is_count_owed.then_some(count_at)).await;
+                }
             }
         };
         let fetching = async {
@@ -268,8 +287,14 @@ impl Worker {
                 ),
                 fetch::Retry::default(),
             );
+            let mut activity = activity.clone();
             loop {
-                job.run(self.fetch(&mut retry)).await;
+                let started = runtime::now();
+                activity.mark_unchanged();
+                if let Some(Ok(())) = job.run(self.fetch(&mut retry)).await {
+                    let due = Some(retry.due).filter(|due| *due > started);
+                    changed_or_due(&mut activity, due).await;
+                }
             }
         };
         tokio::join!(Box::pin(keeping), Box::pin(fetching));

@@ -9,7 +9,7 @@ use metadata::ids::{LogIndex, NodeId};
 use metadata::imageset::{self, ImageSets, Keepers, Progress, Reports, Standing};
 use metadata::profile::BlobDuty;
 use metadata::view::{MetadataView, ViewError};
-use metadata::{query, resource};
+use metadata::{log, query, resource};
 use oci::{Digest, Platforms, Reference, RepositoryName, Tag};
 use proto::resource::SetReport;
 use proto::resource::set_report::State;
@@ -203,10 +203,14 @@ pub(super) fn start(registry: &Arc<Registry>) {
                 tokio::time::sleep(interval).await;
             };
             let changed = async {
-                while owner
-                    .upgrade()
-                    .is_some_and(|edge| edge.sets_version() == seen)
-                {
+                let mut checked = None;
+                let mut is_same = |edge: Arc<Registry>| {
+                    let activity = log::read(&*edge.log, log::activity).ok();
+                    let is_idle = activity.is_some() && checked == activity;
+                    checked = activity;
+                    is_idle || edge.sets_version() == seen
+                };
+                while owner.upgrade().is_some_and(&mut is_same) {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             };

@@ -27,7 +27,7 @@ const STALL_INTERVAL: Duration = Duration::from_secs(1);
 /// When the failed images are tried again.
 pub(super) struct Retry {
     backoff: Backoff,
-    due: Instant,
+    pub(super) due: Instant,
     /// The fingerprint at which no moved tag lacked a platform.
     completed: String,
 }
