@@ -5,7 +5,7 @@ use metadata::command::{ChangeResources, Command};
 use metadata::ids::{LogIndex, NodeId};
 use metadata::resource;
 use metadata::response::{Rejection, Response};
-use metadata::view::MetadataView;
+use metadata::view::{MetadataView, Stopped};
 
 use crate::plan::{self, Planner};
 use crate::{Admin, AdminError, Principal, Result, deadline, documents};
@@ -218,6 +218,10 @@ impl Admin {
         &self,
         task: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
+        // Its reads have been failing since, so its plan may be incomplete.
+        if runtime::offload::abandonment()() {
+            return Err(AdminError::Unavailable(Stopped.to_string()));
+        }
         let done = self.work.spawn("administrative change", task).await;
         done.map_err(|error| AdminError::Unavailable(error.to_string()))?
     }

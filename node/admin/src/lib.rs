@@ -55,8 +55,8 @@ use async_trait::async_trait;
 use metadata::ids::{LogIndex, NodeId};
 use metadata::log::{self, MetadataLog};
 use metadata::resource::{self, Kind, Stored};
-use metadata::view::MetadataView;
-use runtime::Shutdown;
+use metadata::view::{MetadataView, Stoppable};
+use runtime::{Shutdown, offload};
 
 pub use audit::{EventFilter, EventPage, Verified};
 pub use auth::{AuthStatus, ClusterSources, Decision};
@@ -189,9 +189,12 @@ impl Admin {
         self.look(query)
     }
 
-    /// A read of what this node has applied.
+    /// A read of what this node has applied. It fails once the caller has gone.
     fn look<T>(&self, query: impl FnOnce(&dyn MetadataView) -> Result<T>) -> Result<T> {
-        log::read(&*self.log, |view| Ok(query(view)))?
+        let is_stopped = &offload::abandonment();
+        log::read(&*self.log, |view| {
+            Ok(query(&Stoppable { view, is_stopped }))
+        })?
     }
 }
 
@@ -199,7 +202,7 @@ impl Admin {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    let done = runtime::blocking(work).await;
+    let done = offload::blocking(work).await;
     done.map_err(|error| AdminError::Internal(error.to_string()))?
 }
 

@@ -15,6 +15,7 @@ mod clock;
 mod dry_run;
 mod job;
 pub mod metrics;
+pub mod offload;
 mod pacer;
 mod request_scope;
 mod shutdown;

@@ -14,6 +14,7 @@ mod join;
 pub(crate) mod lobby;
 mod mirror;
 mod nodes;
+mod offload;
 mod overview;
 mod relay;
 pub(crate) mod server;
@@ -157,6 +158,10 @@ pub(crate) fn server(
         .add_service(services.admin.into_service())
         .into_axum_router()
         .layer(axum::Extension(administration))
+        .layer(axum::middleware::from_fn_with_state(
+            Arc::default(),
+            offload::offload,
+        ))
         .layer(axum::middleware::from_fn_with_state(
             stripes,
             stripes::attach,

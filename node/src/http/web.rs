@@ -1,15 +1,19 @@
 //! Admits the requests of the REST API, the web UI and `clusterctl login`: origin, login, body and concurrency limits.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use access::{AccessError, Credentials};
 use axum::body::Body;
 use axum::response::Response;
+use bytes::Bytes;
+use futures::future::OptionFuture;
 use http::Request;
 use http::request::Parts;
 use registry::{Caller, Freshness};
 use responses::HttpError;
+use runtime::offload::{PerCaller, Pool};
 use tokio::sync::Semaphore;
 use web::{Call, Routes, Server, WebServices};
 
@@ -24,6 +28,8 @@ use super::{Front, access as gate, browser};
 const QUORUM_WAIT: Duration = Duration::from_secs(1);
 /// Requests that build a response at once.
 const TURNS: usize = 16;
+/// Of one account, or of one address without a login.
+const OWN_TURNS: usize = 6;
 /// Of each kind that mostly waits: long polls, and what needs no quorum.
 const WAITERS: usize = 256;
 const BODY_MAX_BYTES: u32 = 64 << 10;
@@ -40,6 +46,10 @@ pub(super) struct Web {
     cors: Cors,
     routes: Routes,
     turns: Semaphore,
+    own_turns: PerCaller,
+    /// The threads of the requests that take turns, and those of the others.
+    heavy: Pool,
+    light: Pool,
     waiters: Semaphore,
     polls: Semaphore,
 }
@@ -52,6 +62,9 @@ impl Web {
             cors,
             routes: Routes::default(),
             turns: Semaphore::new(TURNS),
+            own_turns: PerCaller::new(OWN_TURNS),
+            heavy: Pool::new(4, 2),
+            light: Pool::new(8, 2),
             waiters: Semaphore::new(WAITERS),
             polls: Semaphore::new(WAITERS),
         })
@@ -78,7 +91,7 @@ impl Web {
     }
 
     async fn handle(
-        &self,
+        self: &Arc<Web>,
         head: &mut Head,
         call: &mut Call,
         body: Body,
@@ -107,10 +120,10 @@ impl Web {
         let needs_quorum = !(is_map
             || matches!(path, "/ui/logout" | "/api/v1/openapi.json")
             || path.starts_with("/ui/login"));
-        let pool = match path {
-            "/api/v1/events" => &self.polls,
-            _ if needs_quorum => &self.turns,
-            _ => &self.waiters,
+        let (pool, takes_turns) = match path {
+            "/api/v1/events" => (&self.polls, false),
+            _ if needs_quorum => (&self.turns, true),
+            _ => (&self.waiters, false),
         };
         call.identify(&head.parts, is_ui, needs_quorum).await?;
         head.session = call.who().session().cloned();
@@ -118,18 +131,60 @@ impl Web {
         if needs_quorum && body.is_some() && !call.who().is_known() {
             call.who().require_somewhere(access::Role::Push)?;
         }
-        let turn = tokio::time::timeout_at(head.caller.deadline.into(), pool.acquire()).await;
+        let caller = self.caller(&head.parts, call);
+        let own = takes_turns.then(|| self.own_turns.of(&caller));
+        let turn = async {
+            let own = OptionFuture::from(own.map(Semaphore::acquire_owned)).await;
+            (own, pool.acquire().await)
+        };
+        let turn = tokio::time::timeout_at(head.caller.deadline.into(), turn).await;
         let _turn = turn.map_err(|_| registry::RegistryError::Overloaded)?;
-        let body = body.unwrap_or_default();
+        let (web, parts, mut routed) = (self.clone(), head.parts.clone(), call.clone());
+        let work = async move {
+            let outcome = web
+                .route(&parts, body.unwrap_or_default(), &mut routed)
+                .await;
+            (outcome, routed)
+        };
+        let threads = if takes_turns {
+            &self.heavy
+        } else {
+            &self.light
+        };
+        let (outcome, routed) = threads.run(&caller, Box::pin(work)).await;
+        *call = routed;
+        outcome
+    }
+
+    /// The name under which the request counts towards a share.
+    fn caller(&self, parts: &Parts, call: &Call) -> String {
+        if call.who().is_known() {
+            call.who().name().to_owned()
+        } else {
+            self.client(parts).to_string()
+        }
+    }
+
+    fn client(&self, parts: &Parts) -> IpAddr {
+        let gate = self.front.gate.as_ref();
+        Peer::client(parts, gate.map_or(&[][..], |gate| &gate.trusted_proxies))
+    }
+
+    async fn route(
+        &self,
+        parts: &Parts,
+        body: Bytes,
+        call: &mut Call,
+    ) -> Result<Response, HttpError> {
         let Some(calls) = self
             .front
             .calls
             .get()
-            .filter(|_| path.starts_with(proto::GRPC_WEB_PREFIX))
+            .filter(|_| parts.uri.path().starts_with(proto::GRPC_WEB_PREFIX))
         else {
-            return self.routes.handle(&head.parts, body, call).await;
+            return self.routes.handle(parts, body, call).await;
         };
-        let (mut response, denial) = calls.serve(&head.parts, body, call.who().clone()).await;
+        let (mut response, denial) = calls.serve(parts, body, call.who().clone()).await;
         if let Some(reason) = denial {
             response.extensions_mut().insert(Denial(reason));
         }
@@ -139,14 +194,12 @@ impl Web {
     fn anonymous(&self, parts: &Parts) -> Call {
         let origin = self.front.options.locations.origin(parts);
         let origin = origin.or_else(|| Locations::OfRequest.origin(parts));
-        let gate = self.front.gate.as_ref();
-        let proxies = gate.map_or(&[][..], |gate| &gate.trusted_proxies);
         Call::anonymous(
             self.front.clone(),
             &self.services,
             parts,
             origin,
-            Peer::client(parts, proxies),
+            self.client(parts),
         )
     }
 

@@ -142,8 +142,8 @@ pub(crate) fn all() -> Vec<Point> {
         .lines()
         .skip_while(|line| !line.starts_with("| point |"));
     rows.filter_map(|row| row.strip_prefix("| `")?.split_once('`'))
-        // No running node passes those.
-        .filter(|(name, _)| !name.starts_with("setup_"))
+        // Those have tests of their own, and the work of a case does not pass them.
+        .filter(|(name, _)| !name.starts_with("setup_") && !name.starts_with("admin_"))
         .map(|(name, _)| plan(name))
         .collect()
 }

@@ -3,10 +3,14 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// How often the file is looked at.
 const PAUSE: Duration = Duration::from_millis(10);
+
+/// How often the file has changed.
+static CHANGES: AtomicU64 = AtomicU64::new(0);
 
 /// What is said here must be on disk before the process may die: one write, past every buffer and filter.
 fn say(text: &str) {
@@ -16,9 +20,16 @@ fn say(text: &str) {
 /// Carries out what `name` is set to.
 pub(super) fn perform(name: &str, action: Option<&str>) -> io::Result<()> {
     let action = action.unwrap_or("EIO");
+    let changes = CHANGES.load(Ordering::SeqCst);
     say(&format!("failpoint {name} fired: {action}"));
     match action {
         "ENOSPC" => Err(io::ErrorKind::StorageFull.into()),
+        "hold" => {
+            while CHANGES.load(Ordering::SeqCst) == changes {
+                std::thread::sleep(PAUSE);
+            }
+            Err(io::Error::other(format!("failpoint {name}")))
+        }
         "abort" => std::process::abort(),
         "panic" => panic!("failpoint {name}"),
         _ => match action.strip_prefix("delay ").map(str::parse) {
@@ -60,6 +71,7 @@ fn follow(path: &Path, seen: &mut String, set: &mut BTreeSet<String>) {
     if text == *seen {
         return;
     }
+    CHANGES.fetch_add(1, Ordering::SeqCst);
     let wanted = text.lines().filter_map(|line| line.split_once('='));
     let mut now = BTreeSet::new();
     for (name, action) in wanted {
