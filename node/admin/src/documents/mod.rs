@@ -255,6 +255,8 @@ fn plan<K: Described>(
         view, authority, ..
     } = target;
     authority.require_delegated(K::OWNER_MAX > 0)?;
+    authority.check_entries::<K>(view, entries.len())?;
+    check_count::<K>(entries.len())?;
     let (mut named, mut added) = (BTreeSet::new(), 0_usize);
     for entry in entries {
         let (doubt, place) = (K::doubt(&entry.fields), entry.place.clone());

@@ -227,7 +227,12 @@ fn a_second_team_with_the_same_prefix_draws_a_warning() {
 #[test]
 fn only_owners_are_limited_in_long_calls() {
     let ann = owner(&["shop/*"]);
-    let turns = [(); 4].map(|()| ann.long_call().unwrap());
+    let turns = [(); 2].map(|()| ann.long_call().unwrap());
+    let other = Authority::Owner {
+        name: "other".to_owned(),
+        patterns: Vec::new(),
+    };
+    assert!(other.long_call().is_ok());
     assert!(ann.long_call().is_err() && Authority::Admin.long_call().is_ok());
     drop(turns);
     assert!(ann.long_call().is_ok());

@@ -11,7 +11,8 @@ use access::{Role, Rule};
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, Invalid, Kind, Stored};
 use metadata::view::{MetadataView, ViewError};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use runtime::offload::PerCaller;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 pub(crate) use self::rules::overlapping;
 use crate::{AdminError, Principal, Result};
@@ -149,15 +150,22 @@ impl Authority {
         }
     }
 
-    /// Owners must not fill the web server's slots with calls that read whole namespaces.
-    pub(crate) fn long_call(&self) -> Result<Option<SemaphorePermit<'static>>> {
+    /// Owners must not fill the web server's slots with calls that read whole namespaces, nor one owner those of the others.
+    pub(crate) fn long_call(
+        &self,
+    ) -> Result<Option<(OwnedSemaphorePermit, SemaphorePermit<'static>)>> {
         static TURNS: Semaphore = Semaphore::const_new(4);
-        let turn = (!self.is_admin()).then(|| TURNS.try_acquire()).transpose();
-        turn.map_err(|_| {
+        static OWN_TURNS: PerCaller = PerCaller::new(2);
+        let Authority::Owner { name, .. } = self else {
+            return Ok(None);
+        };
+        let own = OWN_TURNS.of(name).try_acquire_owned().ok();
+        let turn = own.zip(TURNS.try_acquire().ok()).ok_or_else(|| {
             AdminError::Unavailable(
                 "this node is busy with other rewinds, previews or retention runs".to_owned(),
             )
-        })
+        });
+        turn.map(Some)
     }
 
     /// Refuses owners unless `is_delegated`.
@@ -264,6 +272,21 @@ impl Authority {
             )));
         }
         Ok(())
+    }
+
+    /// Refuses a document that must exceed [`Authority::check_room`], before its entries are planned.
+    pub(crate) fn check_entries<K: Delegated>(
+        &self,
+        view: &dyn MetadataView,
+        count: usize,
+    ) -> Result<()> {
+        if self.is_admin() || count <= K::OWNER_MAX {
+            return Ok(());
+        }
+        let stored = resource::select::<K, _>(view, None, count, |stored| {
+            self.manages::<K>(&stored).then_some(())
+        })?;
+        self.check_room::<K>(view, count - stored.len())
     }
 
     /// Without the patterns that an owner could have granted to themselves.
