@@ -71,6 +71,10 @@ pub const SELECTIONS_LEVEL: u32 = 6;
 /// From this level on every leader checks that the other nodes use its bucket, and keeps a reserve there.
 pub const BUCKET_PROOFS_LEVEL: u32 = 6;
 
+/// From this level on every leader records the absent edges and relays the offers of route targets, so nodes need not ping
+/// every edge.
+pub const EDGES_LEVEL: u32 = 6;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",

@@ -138,6 +138,7 @@ pub const KINDS: &[Declaration] = &[
     kind("backup-schedule", Backup::Settings, Restore::Paused, Readers::AuditLog, "the backup schedule"),
     // These keep their regions, as image sets do, although the placement rules are dropped.
     kind("route", Backup::Settings, Restore::Kept, Readers::Admins, "routes"),
+    kind("edge-policy", Backup::Settings, Restore::Kept, Readers::Admins, "how long edges may be absent"),
     kind("survival-goal", Backup::Settings, Restore::Kept, Readers::AuditLog, "the survival goal"),
     kind("autopilot", Backup::Settings, Restore::Kept, Readers::AuditLog, "autopilot's settings"),
     kind("upgrade-hold", Backup::Settings, Restore::Kept, Readers::AuditLog, "an upgrade hold"),
@@ -169,6 +170,7 @@ pub const KINDS: &[Declaration] = &[
     kind("user-removal", Backup::No, Restore::Dropped, Readers::AuditLog, "records of ended logins"),
     kind("acme-challenge", Backup::No, Restore::Dropped, Readers::AuditLog, "open ACME challenges"),
     kind("lost-regions", Backup::No, Restore::Dropped, Readers::AuditLog, "the state of the old nodes and regions"),
+    kind("edge-absences", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
     kind("autopilot-node", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
     kind("former-members", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
     kind("history-gaps", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),

@@ -39,6 +39,7 @@ pub mod codec;
 pub mod command;
 pub mod connectivity;
 pub mod difference;
+pub mod edges;
 pub mod entry;
 pub mod event;
 pub mod feature_level;

@@ -161,7 +161,7 @@ const fn codec<K: Described>() -> Codec {
     }
 }
 
-const CODECS: [Codec; 21] = [
+const CODECS: [Codec; 22] = [
     codec::<Immutables>(),
     codec::<Quotas>(),
     codec::<Retentions>(),
@@ -171,6 +171,7 @@ const CODECS: [Codec; 21] = [
     codec::<mirror::sync::Rules>(),
     codec::<metadata::imageset::ImageSets>(),
     codec::<registry::routes::Routes>(),
+    codec::<metadata::edges::EdgePolicies>(),
     codec::<TrustedKeys>(),
     codec::<Robots>(),
     codec::<Memberships>(),

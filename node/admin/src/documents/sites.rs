@@ -3,20 +3,36 @@
 use std::collections::BTreeSet;
 
 use access::Name;
+use metadata::edges::EdgePolicies;
 use metadata::imageset::{IMAGES_MAX, ImageSets};
 use metadata::pattern::RepositoryPattern;
 use metadata::profile::BlobDuty;
 use metadata::query;
-use metadata::resource::Invalid;
+use metadata::resource::{Invalid, SINGLETON};
 use metadata::view::{MetadataView, ViewError};
 use oci::{ImageName, Platforms};
-use proto::resource::{ImageSet, Route};
+use proto::resource::{EdgePolicy, ImageSet, Route};
 use registry::routes::{self, Routes};
 use serde_json::{Value, json};
 
 use super::Described;
-use super::fields::{Fields, Parsed};
+use super::fields::{Fields, Parsed, show_duration};
 use crate::teams::Delegated;
+
+impl Delegated for EdgePolicies {}
+
+impl Described for EdgePolicies {
+    fn read(fields: &mut Fields) -> Parsed<(String, EdgePolicy)> {
+        let max_absence_ms = fields.duration("max_absence")?;
+        let max_absence_ms =
+            max_absence_ms.ok_or_else(|| Invalid("max_absence is required".to_owned()))?;
+        Ok((SINGLETON.to_owned(), EdgePolicy { max_absence_ms }))
+    }
+
+    fn write(_: &str, policy: &EdgePolicy) -> Value {
+        json!({ "max_absence": show_duration(policy.max_absence_ms) })
+    }
+}
 
 impl Delegated for Routes {}
 

@@ -1,0 +1,50 @@
+//! Which edges are absent, and how long they may be. See decision 68.
+
+use std::collections::BTreeSet;
+
+use proto::resource::{EdgeAbsence, EdgeAbsences, EdgePolicy};
+
+use crate::feature_level::EDGES_LEVEL;
+use crate::ids::NodeId;
+use crate::profile::{BlobDuty, NodeProfile};
+use crate::resource::{self, SINGLETON};
+use crate::view::{MetadataView, ViewError};
+
+crate::plain_kind! {
+    /// The leader writes it.
+    pub Absences(EdgeAbsences) = "edge-absences",
+    const FEATURE_LEVEL: u32 = EDGES_LEVEL;
+    const IS_BOOKKEEPING: bool = true;
+}
+
+crate::plain_kind! {
+    /// An operator writes it.
+    pub EdgePolicies(EdgePolicy) = "edge-policy",
+    const FEATURE_LEVEL: u32 = EDGES_LEVEL;
+    fn summary(policy: &EdgePolicy) -> String {
+        format!("an edge may be absent for {} s", policy.max_absence_ms / 1000)
+    }
+}
+
+/// By ascending node ID.
+pub fn absences(view: &dyn MetadataView) -> Result<Vec<EdgeAbsence>, ViewError> {
+    let stored = resource::get::<Absences>(view, SINGLETON)?;
+    Ok(stored.map(|stored| stored.body.edges).unwrap_or_default())
+}
+
+/// The absent edges that do not respond to the leader.
+pub fn silent(view: &dyn MetadataView) -> Result<BTreeSet<NodeId>, ViewError> {
+    let silent = absences(view)?.into_iter().filter(|one| !one.is_back);
+    Ok(silent.map(|one| NodeId(one.node_id)).collect())
+}
+
+/// 0 unless an operator has set it.
+pub fn max_absence_ms(view: &dyn MetadataView) -> Result<u64, ViewError> {
+    let stored = resource::get::<EdgePolicies>(view, SINGLETON)?;
+    Ok(stored.map_or(0, |stored| stored.body.max_absence_ms))
+}
+
+/// Whether `peer` is an edge outside the region of `own`. Nodes without a region are near nobody.
+pub fn is_remote_edge(own: &NodeProfile, peer: &NodeProfile) -> bool {
+    peer.blobs == BlobDuty::Cache && (own.region.is_empty() || own.region != peer.region)
+}
