@@ -112,7 +112,9 @@ impl Membership {
         let is_member = members
             .iter()
             .any(|member| member.node == self.raft.node_id());
-        members.retain(|member| member.node != self.raft.node_id());
+        let unasked = self.raft.unasked_edges();
+        members
+            .retain(|member| member.node != self.raft.node_id() && !unasked.contains(&member.node));
         members.sort_by_key(|member| !member.is_voter);
         let peers = Vec::from_iter(members.into_iter().map(|member| member.grpc_address));
         if self.raft.is_removed() || !self.raft.has_quorum() {

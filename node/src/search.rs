@@ -173,8 +173,10 @@ impl Search {
                 .map(|member| (member.node, member.grpc_address)),
         );
         members.extend(registered.map(|known| (known.node, known.grpc_address)));
+        let unasked = self.raft.unasked_edges();
         members.retain(|(node, address)| {
-            *node != self.raft.node_id() && *address != self.config.grpc_advertise
+            let is_asked = !unasked.contains(node) || self.misses(*node);
+            is_asked && *node != self.raft.node_id() && *address != self.config.grpc_advertise
         });
         let mut addresses = seeds::read(&self.config).unwrap_or_default();
         if self.raft.has_quorum() && !self.is_only_voter() {

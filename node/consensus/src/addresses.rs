@@ -5,25 +5,31 @@
 //! without the node. Instead every node looks for itself:
 //!
 //! - A node registers where it is, and the others read that in the state.
-//! - A node that hears from no leader calls on all members it knows. They hear where it is, and say who leads, and where.
+//! - A node that hears from no leader calls on the members it knows. They hear where it is, and say who leads, and where.
 //! - An operator says it, by adding the member again.
 //!
 //! All this may be outdated, mistyped, or true only for whoever says it. So an address holds once the node has answered there:
 //! it proves who it is, and a call says which cluster and which disk are meant.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use metadata::edges::is_remote_edge;
 use metadata::ids::NodeId;
+use metadata::log::MetadataLog as _;
 use runtime::Job;
 
 use crate::facts;
+use crate::network::peers::Lane;
 use crate::node::RaftNode;
 use crate::options::Member;
 
 /// Between two looks at who moved.
 const REVIEW: Duration = Duration::from_secs(1);
+/// Edges of other regions that a node asks when it has lost the cluster. Any of them may know where the voters are now.
+const REMOTE_EDGES_ASKED: usize = 3;
 
 impl RaftNode {
     /// The gRPC address at which this node reaches a member.
@@ -34,6 +40,26 @@ impl RaftNode {
     /// Treats the links to these nodes as cut. A leader whose heartbeats pass while its entries do not would otherwise lead for ever.
     pub fn set_blocked(&self, nodes: Vec<NodeId>) {
         self.cluster.peers.set_blocked(nodes);
+    }
+
+    /// The edges of other regions that this node leaves out when it looks for the cluster: all but those with the next IDs.
+    pub fn unasked_edges(&self) -> BTreeSet<NodeId> {
+        let nodes = facts::nodes(&*self.state).unwrap_or_default().into_iter();
+        let remote = nodes.filter(|known| is_remote_edge(&self.options.profile, &known.profile));
+        let mut remote = Vec::from_iter(remote.map(|known| known.node));
+        remote.sort_by_key(|node| (*node <= self.options.node, *node));
+        remote.into_iter().skip(REMOTE_EDGES_ASKED).collect()
+    }
+
+    /// Elections and reads need the connections to the voters at once, and a leader those to every member.
+    fn close_idle_connections(&self) {
+        let (peers, voters) = (&self.cluster.peers, self.known_voters());
+        let (leads, is_edge) = (self.is_leader(), peers.is_edge(self.options.node));
+        peers.close_idle(|lane, node| match lane {
+            Lane::Control | Lane::Entries => leads || voters.contains(&node),
+            Lane::Proposals => !is_edge,
+            Lane::Snapshots => false,
+        });
     }
 
     pub(crate) async fn follow_members_forever(&self) {
@@ -51,6 +77,8 @@ impl RaftNode {
     async fn follow_members(&self) {
         match facts::nodes(&*self.state) {
             Ok(nodes) => {
+                self.cluster.peers.set_edges(&nodes);
+                self.close_idle_connections();
                 let registered = nodes.into_iter().map(|known| Member {
                     node: known.node,
                     grpc_address: known.grpc_address,
@@ -66,8 +94,9 @@ impl RaftNode {
 
     /// Nobody calls a node that was removed, or that moved, while it was away. So it calls them.
     async fn call_on_members(&self) {
-        let others = self.status().members.into_iter();
-        let others = others.filter(|member| member.node != self.options.node);
+        let (others, unasked) = (self.status().members.into_iter(), self.unasked_edges());
+        let others = others
+            .filter(|member| member.node != self.options.node && !unasked.contains(&member.node));
         let members: Vec<Member> = others
             .map(|member| Member {
                 node: member.node,

@@ -21,6 +21,8 @@ use crate::options::Member;
 use crate::standing::is_majority;
 use crate::types::{EntryBytes, Raft, StoredMembership, TypeConfig};
 
+const SMALL_ENTRY_BYTES: usize = 16 << 10;
+
 /// How one attempt to propose ended.
 pub(crate) enum Attempt {
     /// Applied by the leader.
@@ -199,9 +201,14 @@ impl Cluster {
     ) -> Attempt {
         let remaining = deadline.saturating_duration_since(runtime::now());
         let timeout_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
-        let client = self
-            .peers
-            .client(Lane::Proposals, leader.node, &leader.address);
+        // An edge keeps no connection for proposals, and most are too small to delay its reads.
+        let shares_lane = self.peers.is_edge(self.node) && entry.len() <= SMALL_ENTRY_BYTES;
+        let lane = if shares_lane {
+            Lane::Control
+        } else {
+            Lane::Proposals
+        };
+        let client = self.peers.client(lane, leader.node, &leader.address);
         let mut client = match client {
             Ok(client) => client,
             Err(_) => return Attempt::NotProposed(Obstacle::NoLeader),

@@ -95,6 +95,19 @@ impl RaftNode {
 }
 
 #[cfg(test)]
+impl RaftNode {
+    /// Last purged log index.
+    pub(crate) fn purged(&self) -> u64 {
+        use openraft::async_runtime::watch::WatchReceiver as _;
+        let metrics = self.cluster.raft.metrics();
+        metrics
+            .borrow_watched()
+            .purged
+            .map_or(0, |purged| purged.index)
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

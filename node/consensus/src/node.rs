@@ -429,6 +429,14 @@ impl MetadataLog for RaftNode {
         self.cluster.is_leader()
     }
 
+    fn known_leader(&self) -> Option<NodeId> {
+        self.leader()
+    }
+
+    fn known_voters(&self) -> Vec<NodeId> {
+        self.cluster.raft.voter_ids().map(NodeId).collect()
+    }
+
     fn sole_voter(&self) -> Option<NodeId> {
         let mut voters = self.cluster.raft.voter_ids();
         voters
@@ -469,16 +477,6 @@ impl MetadataLog for RaftNode {
 
 #[cfg(test)]
 impl RaftNode {
-    /// Last purged log index.
-    pub(crate) fn purged(&self) -> u64 {
-        use openraft::async_runtime::watch::WatchReceiver as _;
-        let metrics = self.cluster.raft.metrics();
-        metrics
-            .borrow_watched()
-            .purged
-            .map_or(0, |purged| purged.index)
-    }
-
     /// Applies a request that is as far ahead of this node's next one as answers are remembered.
     pub(crate) async fn overtake_next_request(&self, entry: impl Fn(Option<RequestId>) -> Bytes) {
         let sequence =

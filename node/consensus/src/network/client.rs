@@ -21,6 +21,7 @@ use tonic::{Response, Status};
 
 use crate::divergence::History;
 use crate::network::convert::{self, Malformed};
+use crate::network::edges::Heartbeats;
 use crate::network::pace::paced;
 use crate::network::peers::{Lane, Peers, Route};
 use crate::network::pipeline::Pipeline;
@@ -52,9 +53,10 @@ pub(crate) struct Connection {
     pub(super) peers: Arc<Peers>,
     pub(super) outgoing: Arc<Outgoing>,
     pub(super) target: NodeId,
-    quorum: Arc<QuorumContact>,
+    pub(super) quorum: Arc<QuorumContact>,
     history: History,
-    control_timeout: Duration,
+    pub(super) control_timeout: Duration,
+    pub(super) heartbeats: Heartbeats,
     in_membership: String,
     pub(super) lane: Lane,
     /// The peer was older than `AppendStream`, until a call failed.
@@ -73,6 +75,7 @@ impl Network {
             in_membership: node.grpc_address.clone(),
             lane,
             is_unary: false,
+            heartbeats: Heartbeats::default(),
         }
     }
 }
@@ -184,6 +187,22 @@ macro_rules! call {
     }};
 }
 
+impl Connection {
+    pub(super) async fn append_unary(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Rpc<AppendResult<TypeConfig>> {
+        let timeout = if self.lane == Lane::Control {
+            self.control_timeout
+        } else {
+            APPEND_TIMEOUT
+        };
+        let (message, sent) = self.prepare(request);
+        let response = call!(self, self.lane, append, message, timeout)?;
+        self.conclude(&sent, response)
+    }
+}
+
 fn answered<T>(answer: Result<Result<Response<T>, Status>, tokio::time::error::Elapsed>) -> Rpc<T> {
     match answer {
         Ok(Ok(response)) => Ok(response.into_inner()),
@@ -232,16 +251,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Rpc<AppendResult<TypeConfig>> {
-        let timeout = if self.lane == Lane::Control {
-            self.control_timeout
-        } else {
-            APPEND_TIMEOUT
-        };
-        let (message, sent) = self.prepare(request);
-        let response = call!(self, self.lane, append, message, timeout)?;
-        self.conclude(&sent, response)
+        if self.lane == Lane::Control && self.is_to_edge() {
+            // openraft allows a heartbeat its interval.
+            return self.send_edge_heartbeat(request, option.hard_ttl()).await;
+        }
+        self.append_unary(request).await
     }
 
     fn stream_append<'s, S>(

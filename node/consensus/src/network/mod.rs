@@ -2,6 +2,7 @@
 
 pub(crate) mod client;
 pub(crate) mod convert;
+mod edges;
 mod pace;
 pub(crate) mod peers;
 mod pipeline;

@@ -1,13 +1,15 @@
 //! Connections to the other nodes: made when first used, remade after a failure, one for each purpose.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::error::Error;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use metadata::ids::NodeId;
+use metadata::profile::BlobDuty;
 use metadata::query::NodeRecord;
 use proto::raft::raft_client::RaftClient;
+use runtime::Age as _;
 use runtime::Clock;
 use runtime::RequestScope;
 use striping::{Budget, Direction, Link, Striped};
@@ -18,6 +20,7 @@ use tonic::{ConnectError, Request, Status};
 use trust::{Bearer, Dialer, link};
 
 use crate::clock_skew::ClockSkew;
+use crate::network::edges::SnapshotTurns;
 use crate::network::pace::Waiting;
 use crate::network::reachability::Reachability;
 use crate::options::{MAX_MESSAGE_BYTES, Member, RaftOptions};
@@ -32,6 +35,8 @@ pub(crate) const CLUSTER_HEADER: &str = "argosy-cluster";
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Detects a stopped process. Nothing large is queued before a ping of the control lane.
 const CONTROL_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// After this time without a call, a connection that is not needed all the time is closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Lets an 8 MiB message pass without a round trip for each 64 KiB.
 const WINDOW_BYTES: u32 = 4 << 20;
 
@@ -50,6 +55,13 @@ pub(crate) enum Lane {
 
 /// To whom, where, and what for.
 type Way = (Lane, NodeId, String);
+
+struct Cached {
+    channel: Channel,
+    /// Of the credentials that it connects with.
+    edition: u64,
+    used_at: Instant,
+}
 
 /// What a call that stays open was made with. It is replaced when that changes.
 #[derive(PartialEq, Eq)]
@@ -74,8 +86,10 @@ pub(crate) struct Peers {
     disks: RwLock<HashMap<u64, MetadataValue<Ascii>>>,
     /// What each node has acknowledged to this one: a term and the last entry.
     acknowledged: Mutex<HashMap<u64, (u64, u64)>>,
-    /// With the edition of the credentials that they connect with.
-    channels: Mutex<HashMap<Way, (u64, Channel)>>,
+    /// As far as this node has looked.
+    edges: RwLock<HashSet<NodeId>>,
+    channels: Mutex<HashMap<Way, Cached>>,
+    pub(super) snapshot_turns: SnapshotTurns,
     pub(super) reachability: Reachability,
     pub(super) waiting: Arc<Waiting>,
     pub(crate) skew: ClockSkew,
@@ -107,7 +121,9 @@ impl Peers {
             cluster: OnceLock::new(),
             disks: RwLock::default(),
             acknowledged: Mutex::default(),
+            edges: RwLock::default(),
             channels: Mutex::default(),
+            snapshot_turns: SnapshotTurns::default(),
             reachability: Reachability::default(),
             waiting: Arc::default(),
             skew: ClockSkew::default(),
@@ -133,6 +149,27 @@ impl Peers {
             .iter()
             .filter_map(|known| Some((known.node.0, known.disk_id.parse().ok()?)));
         *self.disks.write().unwrap_or_else(PoisonError::into_inner) = disks.collect();
+    }
+
+    pub(crate) fn set_edges(&self, nodes: &[NodeRecord]) {
+        let edges = nodes
+            .iter()
+            .filter(|known| known.profile.blobs == BlobDuty::Cache);
+        *self.edges.write().unwrap_or_else(PoisonError::into_inner) =
+            edges.map(|known| known.node).collect();
+    }
+
+    pub(crate) fn is_edge(&self, node: NodeId) -> bool {
+        let edges = self.edges.read().unwrap_or_else(PoisonError::into_inner);
+        edges.contains(&node)
+    }
+
+    /// Closes the idle connections, except those that `stays` picks. Calls in progress complete first.
+    pub(crate) fn close_idle(&self, stays: impl Fn(Lane, NodeId) -> bool) {
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        channels.retain(|(lane, node, _), cached| {
+            cached.used_at.age() < IDLE_TIMEOUT || stays(*lane, *node)
+        });
     }
 
     /// The last entry that the node has acknowledged to this one in the term in which this one leads; 0: none.
@@ -217,12 +254,19 @@ impl Peers {
         }
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         let (key, edition) = ((lane, node, address.to_owned()), self.dialer.edition());
-        if let Some((_, channel)) = channels.get(&key).filter(|(made, _)| *made == edition) {
-            return Ok(channel.clone());
+        let used_at = runtime::now();
+        if let Some(cached) = channels.get_mut(&key).filter(|one| one.edition == edition) {
+            cached.used_at = used_at;
+            return Ok(cached.channel.clone());
         }
         let endpoint = self.endpoint(lane, node, address)?;
         let channel = self.dialer.connect_lazy(&endpoint);
-        channels.insert(key, (edition, channel.clone()));
+        let cached = Cached {
+            channel: channel.clone(),
+            edition,
+            used_at,
+        };
+        channels.insert(key, cached);
         Ok(channel)
     }
 

@@ -53,6 +53,19 @@ impl Connection {
             runtime::blocking(move || outgoing.arrived());
             return Ok(response);
         }
+        let transfer = Box::pin(self.transfer(vote, wanted, progress));
+        if self.is_to_edge() {
+            return self.peers.snapshot_turns.run(transfer).await;
+        }
+        transfer.await
+    }
+
+    async fn transfer(
+        &self,
+        vote: Vote,
+        wanted: Option<LogId>,
+        progress: wire::SnapshotProgressResponse,
+    ) -> Rpc<SnapshotResponse<TypeConfig>> {
         let (outgoing, index) = (self.outgoing.clone(), wanted.map_or(0, |last| last.index));
         let lent = blocking(move || outgoing.lend(LogIndex(index)))
             .await
