@@ -47,14 +47,13 @@ pub(crate) fn start(
 ) -> Result<Upper, StartupError> {
     let log: Arc<dyn MetadataLog> = raft.clone();
     let blobs = blobs.clone();
-    let node = NodeId(config.raw.node.id);
     // As consensus has it: what is configured here wins over what the nodes told the cluster.
     let configured = config.raw.cluster.members.iter();
     let configured = configured.map(|member| (NodeId(member.id), member.grpc.clone()));
     let directory = Directory::of(log.clone()).with_configured(configured.collect());
     let options = replication_options(config);
-    let peers: Arc<dyn BlobPeers> = GrpcPeers::with_budget(
-        node,
+    let peers: Arc<dyn BlobPeers> = GrpcPeers::of_cluster(
+        log.clone(),
         dialer.clone(),
         directory.clone(),
         clients.clone(),

@@ -151,7 +151,6 @@ impl Governance {
             }
             imagesets::complete(view, &self.cache, &authority, sets, &mut changes)?;
             remotes::complete_document(view, &self.cache, &mut changes)?;
-            self.check_routes(&mut changes)?;
             self.admin.check_disabling(view, &mut changes, is_command)?;
             let puts = |kind: &str| changes.command.puts.iter().any(|put| put.kind == kind);
             if !authority.is_admin() && puts(Retentions::NAME) {
@@ -172,6 +171,7 @@ impl Governance {
             })
         });
         let mut prepared = prepared.await?;
+        self.check_routes(&mut prepared).await?;
         prepared.planner.note(notes);
         Ok((prepared, listed))
     }

@@ -6,22 +6,26 @@ use proto::admin::RouteExplanation;
 use proto::resource::Route;
 use registry::routes::Routes;
 
-use crate::documents::Changes;
+use crate::change::Prepared;
 use crate::{Governance, Principal, Result};
 
 impl Governance {
     /// Warns of the routes of a document that would redirect nobody.
-    pub(crate) fn check_routes(&self, changes: &mut Changes) -> Result<()> {
-        for put in changes
-            .command
-            .puts
-            .iter()
-            .filter(|put| put.kind == Routes::NAME)
-        {
-            let route = Route::decode(put.body.clone()).unwrap_or_default();
-            changes
-                .warnings
-                .extend(self.registry.warnings_of_route(&put.name, &route)?);
+    pub(crate) async fn check_routes(&self, prepared: &mut Prepared) -> Result<()> {
+        let puts = prepared.resources.puts.iter();
+        let routes = Vec::from_iter(puts.filter(|put| put.kind == Routes::NAME).map(|put| {
+            (
+                &put.name,
+                Route::decode(put.body.clone()).unwrap_or_default(),
+            )
+        }));
+        let regions = Vec::from_iter(routes.iter().map(|(_, route)| route.region.clone()));
+        if !regions.is_empty() {
+            self.registry.refresh_route_targets(&regions).await?;
+        }
+        for (network, route) in routes {
+            let warnings = self.registry.warnings_of_route(network, &route)?;
+            prepared.planner.warn(warnings);
         }
         Ok(())
     }
@@ -29,6 +33,7 @@ impl Governance {
     /// Every route, as this node would decide.
     pub async fn routes(&self, principal: &Principal) -> Result<Vec<RouteExplanation>> {
         self.admin.read(principal, |_| Ok(())).await?;
+        self.registry.refresh_route_targets(&[]).await?;
         Ok(self.registry.explain_routes()?)
     }
 
@@ -39,6 +44,7 @@ impl Governance {
         address: &str,
     ) -> Result<RouteExplanation> {
         self.admin.read(principal, |_| Ok(())).await?;
+        self.registry.refresh_route_targets(&[]).await?;
         let client = address
             .trim()
             .parse()

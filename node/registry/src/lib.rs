@@ -39,6 +39,7 @@ use read_counts::ReadCounts;
 use sessions::Sessions;
 use tickets::Tickets;
 
+mod absences;
 mod append;
 mod backup;
 pub mod blobs;
@@ -227,6 +228,7 @@ impl Registry {
         tend::start(&registry);
         confirmed::start(&registry);
         heal::start(&registry);
+        absences::start(&registry);
         prefetch::start(&registry);
         gc::start(&registry, rounds);
         registry

@@ -137,9 +137,10 @@ impl Registry {
         node == self.log.node_id() || self.peers.is_heard(node)
     }
 
-    /// Whether a member is this node, or has responded to its pings for the last seconds.
+    /// Whether a member is this node, needs no pings from it, or has responded to them for the last seconds.
     pub fn responds(&self, node: NodeId) -> bool {
         node == self.log.node_id()
+            || !self.peers.is_pinged(node)
             || self
                 .peers
                 .contact(node)

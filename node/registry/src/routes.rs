@@ -3,6 +3,7 @@
 mod report;
 mod targets;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -155,6 +156,46 @@ impl Registry {
         });
     }
 
+    /// The nodes that serve blobs in the regions of all routes, and in `regions`.
+    fn targets_with(&self, regions: &[String]) -> Result<Vec<NodeId>> {
+        let table = self.route_table()?;
+        let routed = table.routes.iter().map(|(_, route)| &route.region);
+        let regions = BTreeSet::from_iter(routed.chain(regions));
+        if regions.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut nodes = self.look(query::nodes)?.value;
+        nodes.retain(|node| {
+            regions.contains(&node.profile.region) && node.profile.blobs != BlobDuty::None
+        });
+        Ok(nodes.into_iter().map(|known| known.node).collect())
+    }
+
+    /// Keeps the routes' targets pinged, unless this node is an edge, which asks the leader about them.
+    pub(crate) fn watch_route_targets(&self) -> Result<()> {
+        let own = self.look(|view| query::node(view, self.log.node_id()))?;
+        if own
+            .value
+            .is_some_and(|own| own.profile.blobs != BlobDuty::Cache)
+        {
+            for node in self.targets_with(&[])? {
+                self.peers.watch(node);
+            }
+        }
+        Ok(())
+    }
+
+    /// Call it before explaining the routes, or new ones to `regions`: this node may not have heard from their targets lately.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub async fn refresh_route_targets(&self, regions: &[String]) -> Result<()> {
+        self.peers
+            .refresh_offers(&self.targets_with(regions)?)
+            .await;
+        Ok(())
+    }
+
     fn own_offer(&self) -> Downloads {
         self.replication
             .downloads(self.log.node_id())
@@ -217,6 +258,7 @@ impl Registry {
         let rules = [blob.rule_ids(), vec![topology.rule_of(repository)]];
         nodes.retain(|node| rules.iter().all(|rules| topology.may_store(rules, *node)));
         nodes.sort_by_key(|node| !blob.holders.contains(node));
+        self.peers.refresh_offers(&nodes).await;
         let own = self.own_offer().certificate.unwrap_or_default();
         let routed = Routed {
             client,

@@ -7,10 +7,10 @@ use metadata::connectivity::{Connectivity, Contacts};
 use metadata::ids::NodeId;
 use metadata::profile::BlobDuty;
 use metadata::{log, query};
-use proto::blob::{Downloads, PingReply};
+use proto::blob::{Downloads, PingReply, RelayedOffer};
 use tokio::time::Instant;
 
-use crate::{Replication, convert};
+use crate::{Replication, convert, state};
 
 /// A longer silence interrupts a contact, and a contact is steady once it has lasted as long.
 const STEADY: Duration = Duration::from_secs(5);
@@ -88,7 +88,8 @@ impl Contact {
         &self.report
     }
 
-    pub(crate) fn is_current(&self) -> bool {
+    /// Whether it has responded in the last seconds.
+    pub fn is_current(&self) -> bool {
         self.since.is_some() && !self.is_blocked() && self.silence() < STEADY
     }
 
@@ -127,12 +128,32 @@ impl Replication {
                 .clone();
             return own.map(|own| (own, Duration::ZERO));
         }
-        let contact = self.peers.contact(node)?;
-        let silence = contact.silence();
-        contact
-            .report
-            .downloads
-            .map(|downloads| (downloads, silence))
+        let direct = self.peers.contact(node).and_then(|contact| {
+            let silence = contact.silence();
+            Some((contact.report.downloads?, silence))
+        });
+        let offers = direct.into_iter().chain(self.peers.relayed_offer(node));
+        offers.min_by_key(|(_, age)| *age)
+    }
+
+    /// The offers of route targets, for an edge that asks.
+    pub(crate) async fn relay_offers(&self, node_ids: &[u64]) -> Vec<RelayedOffer> {
+        let mut nodes = state::members(&*self.log);
+        nodes.retain(|node| node_ids.contains(&node.0));
+        self.peers.refresh_offers(&nodes).await;
+        let relay = |node: NodeId| {
+            let (downloads, age) = if node == self.log.node_id() {
+                (self.current_downloads()?, Duration::ZERO)
+            } else {
+                self.downloads(node)?
+            };
+            Some(RelayedOffer {
+                node_id: node.0,
+                downloads: Some(downloads),
+                age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
+            })
+        };
+        nodes.into_iter().filter_map(relay).collect()
     }
 
     /// The links among the voters and spares. An edge has no report of its own in it.

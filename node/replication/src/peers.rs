@@ -308,8 +308,27 @@ pub trait BlobPeers: Send + Sync + 'static {
     /// A transfer has stalled, so the link is worth a probe.
     fn suspect_link(&self, _node: NodeId) {}
 
-    /// What pings have shown of another node; `None` before the first.
+    /// What pings have shown of another node; `None` before the first, and while it is not pinged.
     fn contact(&self, _node: NodeId) -> Option<Contact> {
+        None
+    }
+
+    /// False for a peer in another region that this node has no use for, if one of the two is an edge.
+    fn is_pinged(&self, _node: NodeId) -> bool {
+        true
+    }
+
+    /// Has a node pinged for the next few seconds.
+    fn watch(&self, _node: NodeId) {}
+
+    /// Gets the offers of these route targets, unless this node has current ones. It waits for at most two seconds.
+    async fn refresh_offers(&self, _nodes: &[NodeId]) {}
+
+    /// On an edge: a node's offer as the leader has passed it on, and its age.
+    fn relayed_offer(
+        &self,
+        _node: NodeId,
+    ) -> Option<(proto::blob::Downloads, std::time::Duration)> {
         None
     }
 }

@@ -81,14 +81,15 @@ fn edges(
     set: &Stored<ImageSet>,
     progress: &SetProgress,
 ) -> Result<Vec<SetEdgeStatus>> {
-    let mut edges = Vec::new();
+    let (mut edges, silent) = (Vec::new(), metadata::edges::silent(view)?);
     for (node, region, report) in reports(view, &set.name, &set.body.regions, progress)? {
+        let is_unreachable = silent.contains(&node) || !registry.has_contact(node);
         let (state, detail) = match report.state() {
-            State::Ready if !registry.has_contact(node) => (
+            State::Ready if is_unreachable => (
                 "unreachable",
                 "it held the set when it last reported".to_owned(),
             ),
-            _ if !registry.has_contact(node) => ("unreachable", report.detail),
+            _ if is_unreachable => ("unreachable", report.detail),
             State::Ready => ("ready", report.detail),
             State::Fetching => ("fetching", report.detail),
             State::TooLarge => ("too large", report.detail),

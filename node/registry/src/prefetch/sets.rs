@@ -240,9 +240,10 @@ impl Registry {
         Ok(keeper?.value)
     }
 
-    /// Whether a node, this one or another, has responded lately.
+    /// False if this node pings another, which has not responded lately. See also [`metadata::edges::silent`].
     pub fn has_contact(&self, node: NodeId) -> bool {
         node == self.log.node_id()
+            || !self.peers.is_pinged(node)
             || self
                 .replication
                 .downloads(node)

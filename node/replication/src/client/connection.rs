@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use metadata::ids::NodeId;
 use striping::{Budget, Direction, Link, Striped};
+use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint, Uri};
 use trust::Dialer;
 
@@ -26,11 +27,7 @@ pub(super) struct Connection {
     pub(super) address: String,
     /// Of the credentials that it connects with.
     pub(super) edition: u64,
-    eager: Channel,
-    paced: Channel,
-    /// For short fetches, which must neither wait behind long ones nor delay pings.
-    short: Channel,
-    control: Channel,
+    channels: Mutex<Channels>,
     stripes: Arc<Link>,
     /// Bytes of fetches, over all channels.
     pub(super) received: Arc<AtomicU64>,
@@ -40,10 +37,27 @@ pub(super) struct Connection {
     detour: Mutex<Option<Arc<Connection>>>,
     dialer: Dialer,
     endpoint: Endpoint,
+    paced_endpoint: Endpoint,
+}
+
+/// Each is made on first use. Closing one lets its calls in progress complete.
+#[derive(Default)]
+struct Channels {
+    control: Option<Channel>,
+    bulk: Option<Bulk>,
+}
+
+#[derive(Clone)]
+struct Bulk {
+    eager: Channel,
+    paced: Channel,
+    /// For short fetches, which must neither wait behind long ones nor delay pings.
+    short: Channel,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Health {
+    pinged_at: Option<Instant>,
     smoothed_us: Option<u64>,
     /// Failures since the last answer.
     failures: u32,
@@ -103,10 +117,7 @@ impl Connection {
         Connection {
             node,
             edition,
-            eager: dialer.connect_lazy(&endpoint),
-            paced: dialer.connect_lazy(&paced),
-            short: dialer.connect_lazy(&paced),
-            control: dialer.connect_lazy(&endpoint),
+            channels: Mutex::default(),
             stripes: Link::new(budget, move || striping.connect_lazy(&stripe)),
             address,
             received: Arc::default(),
@@ -116,6 +127,49 @@ impl Connection {
             dialer: dialer.clone(),
             detour: Mutex::default(),
             endpoint,
+            paced_endpoint: paced,
+        }
+    }
+
+    fn channels(&self) -> MutexGuard<'_, Channels> {
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn bulk_channels(&self) -> Bulk {
+        let open = || Bulk {
+            eager: self.dialer.connect_lazy(&self.endpoint),
+            paced: self.dialer.connect_lazy(&self.paced_endpoint),
+            short: self.dialer.connect_lazy(&self.paced_endpoint),
+        };
+        self.channels().bulk.get_or_insert_with(open).clone()
+    }
+
+    pub(super) fn has_bulk(&self) -> bool {
+        self.channels().bulk.is_some()
+    }
+
+    pub(super) fn close_bulk(&self) {
+        self.channels().bulk = None;
+    }
+
+    /// For a peer that is no longer pinged. Only its round-trip time stays true for long.
+    pub(super) fn close(&self) {
+        *self.channels() = Channels::default();
+        *self.suspicion() = Suspicion::default();
+        *self.detour() = None;
+        *self.contact() = Contact::new();
+        self.with_health(|health| (health.pinged_at, health.failures) = (None, 0));
+    }
+
+    /// `None` while it is not pinged.
+    pub(super) fn pinged_at(&self) -> Option<Instant> {
+        self.with_health(|health| health.pinged_at)
+    }
+
+    /// A peer's silence counts from its first ping.
+    pub(super) fn begin_ping(&self) {
+        if self.with_health(|health| health.pinged_at.replace(Instant::now()).is_none()) {
+            *self.contact() = Contact::new();
         }
     }
 
@@ -126,27 +180,28 @@ impl Connection {
 
     fn striped(&self, flow: Flow, direction: Direction) -> Striped {
         let channel = match flow {
-            Flow::Eager => &self.eager,
-            Flow::Paced => &self.paced,
+            Flow::Eager => self.bulk_channels().eager,
+            Flow::Paced => self.bulk_channels().paced,
         };
-        Striped::new(channel.clone(), self.stripes.clone(), direction)
+        Striped::new(channel, self.stripes.clone(), direction)
     }
 
     pub(super) fn for_part(&self, part: &BlobPart) -> Client {
         let channel = if part.range.end.saturating_sub(part.range.start) <= SHORT_BYTES {
-            Striped::never(self.short.clone())
+            Striped::never(self.bulk_channels().short)
         } else if part.may_stripe {
             self.striped(part.flow, Direction::Response)
         } else {
-            Striped::never(self.paced.clone())
+            Striped::never(self.bulk_channels().paced)
         };
         transport::client(channel.counting(self.received.clone()))
     }
 
     /// Saves the first pull two handshakes on each connection.
     pub(super) fn preconnect(&self) {
-        for channel in [&self.eager, &self.short] {
-            let mut client = transport::client(Striped::never(channel.clone()));
+        let Bulk { eager, short, .. } = self.bulk_channels();
+        for channel in [eager, short] {
+            let mut client = transport::client(Striped::never(channel));
             tokio::spawn(
                 async move { drop(client.ping(proto::blob::PingRequest::default()).await) },
             );
@@ -155,11 +210,13 @@ impl Connection {
 
     /// For small calls.
     pub(super) fn control(&self) -> Client {
-        transport::client(Striped::never(self.control.clone()))
+        let open = || self.dialer.connect_lazy(&self.endpoint);
+        let channel = self.channels().control.get_or_insert_with(open).clone();
+        transport::client(Striped::never(channel))
     }
 
     pub(super) fn short(&self) -> Client {
-        transport::client(Striped::never(self.short.clone()))
+        transport::client(Striped::never(self.bulk_channels().short))
     }
 
     /// With a connection of its own.
@@ -183,10 +240,7 @@ impl Connection {
             let smoothed = health
                 .smoothed_us
                 .map_or(sample, |old| (old * (SMOOTHING - 1) + sample) / SMOOTHING);
-            *health = Health {
-                smoothed_us: Some(smoothed),
-                failures: 0,
-            };
+            (health.smoothed_us, health.failures) = (Some(smoothed), 0);
         });
     }
 

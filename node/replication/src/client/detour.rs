@@ -13,6 +13,10 @@ impl GrpcPeers {
     /// The connection for calls to `node`.
     pub(super) fn route(&self, node: NodeId) -> Result<Arc<Connection>, PeerError> {
         let direct = self.connection(node)?;
+        self.demand().note_use(node);
+        if !direct.has_bulk() {
+            direct.preconnect();
+        }
         let detour = direct.detour().clone().filter(|_| !direct.is_reachable());
         Ok(detour.unwrap_or(direct))
     }
@@ -27,7 +31,7 @@ impl GrpcPeers {
                 .cloned(),
         );
         for direct in &all {
-            let is_cut = direct.contact().silence() >= UNREACHED;
+            let is_cut = direct.pinged_at().is_some() && direct.contact().silence() >= UNREACHED;
             let can_relay = |via: &&Arc<Connection>| {
                 let contact = via.contact();
                 contact.report().relays_calls && contact.reaches(direct.node) == Some(true)

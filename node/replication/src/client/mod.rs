@@ -2,6 +2,8 @@
 
 mod connection;
 mod detour;
+mod offers;
+mod pace;
 mod ping;
 mod probe;
 mod push;
@@ -9,7 +11,7 @@ mod upload;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -28,6 +30,8 @@ use tonic::{Code, Status, Streaming};
 use trust::Dialer;
 
 use self::connection::Connection;
+use self::offers::RelayedOffers;
+use self::pace::Demand;
 use crate::contact::Contact;
 use crate::error::PeerError;
 use crate::peers::{
@@ -80,6 +84,10 @@ pub struct GrpcPeers {
     clients: Clients,
     copies_timeout: Duration,
     connections: Mutex<BTreeMap<NodeId, Arc<Connection>>>,
+    /// Tells the members' roles and regions.
+    log: Option<Arc<dyn MetadataLog>>,
+    demand: Mutex<Demand>,
+    offers: RelayedOffers,
 }
 
 impl GrpcPeers {
@@ -114,7 +122,37 @@ impl GrpcPeers {
         stripes: Budget,
         shutdown: &Shutdown,
     ) -> Arc<GrpcPeers> {
-        let peers = Arc::new(GrpcPeers {
+        GrpcPeers::unstarted(this, dialer, directory, clients, copies_timeout, stripes)
+            .start(shutdown)
+    }
+
+    /// [`GrpcPeers::with_budget`] that keeps no idle connections between an edge and other regions, except to the voters.
+    pub fn of_cluster(
+        log: Arc<dyn MetadataLog>,
+        dialer: Dialer,
+        directory: Directory,
+        clients: Clients,
+        copies_timeout: Duration,
+        stripes: Budget,
+        shutdown: &Shutdown,
+    ) -> Arc<GrpcPeers> {
+        let this = log.node_id();
+        let peers = GrpcPeers {
+            log: Some(log),
+            ..GrpcPeers::unstarted(this, dialer, directory, clients, copies_timeout, stripes)
+        };
+        peers.start(shutdown)
+    }
+
+    fn unstarted(
+        this: NodeId,
+        dialer: Dialer,
+        directory: Directory,
+        clients: Clients,
+        copies_timeout: Duration,
+        stripes: Budget,
+    ) -> GrpcPeers {
+        GrpcPeers {
             stripes,
             this,
             dialer,
@@ -122,9 +160,24 @@ impl GrpcPeers {
             clients,
             copies_timeout,
             connections: Mutex::default(),
-        });
+            log: None,
+            demand: Mutex::default(),
+            offers: RelayedOffers::default(),
+        }
+    }
+
+    fn start(self, shutdown: &Shutdown) -> Arc<GrpcPeers> {
+        let peers = Arc::new(self);
         peers.start_pings(shutdown);
         peers
+    }
+
+    fn demand(&self) -> MutexGuard<'_, Demand> {
+        self.demand.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn pinged(&self, node: NodeId) -> Option<Arc<Connection>> {
+        self.known(node).filter(|known| known.pinged_at().is_some())
     }
 
     /// The connection to a node, made anew when its address or the credentials of this one have changed.
@@ -358,7 +411,23 @@ impl BlobPeers for GrpcPeers {
     }
 
     fn contact(&self, node: NodeId) -> Option<Contact> {
-        Some(self.known(node)?.contact().clone())
+        Some(self.pinged(node)?.contact().clone())
+    }
+
+    fn is_pinged(&self, node: NodeId) -> bool {
+        self.pinged(node).is_some() || !self.demand().off.contains(&node)
+    }
+
+    fn watch(&self, node: NodeId) {
+        self.demand().watch(node);
+    }
+
+    async fn refresh_offers(&self, nodes: &[NodeId]) {
+        self.fetch_offers(nodes).await;
+    }
+
+    fn relayed_offer(&self, node: NodeId) -> Option<(wire::Downloads, Duration)> {
+        self.offers.get(node)
     }
 
     fn reachable(&self) -> Vec<NodeId> {

@@ -1,19 +1,26 @@
-//! Pings every member once a second.
+//! Pings the members, each at its pace.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
+use metadata::feature_level::{EDGES_LEVEL, is_active};
 use metadata::ids::NodeId;
+use metadata::{log, query};
 use proto::blob as wire;
 use runtime::{Job, Shutdown};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::GrpcPeers;
+use super::pace::Pace;
 
 /// How often round trips are measured.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// With the rounds of pings this makes 3 to 4 s, so that a contact stays steady.
+const IDLE_PING_AFTER: Duration = Duration::from_millis(2500);
 
 /// A ping that takes longer has failed.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,38 +44,72 @@ impl GrpcPeers {
         });
     }
 
+    /// Every member is pinged while older versions may be among them, or if their roles are not known.
+    fn paces(&self) -> BTreeMap<NodeId, Pace> {
+        let by_role = self.log.as_ref().and_then(|log| {
+            let state = log::read(&**log, |view| {
+                Ok((is_active(view, EDGES_LEVEL)?, query::nodes(view)?))
+            });
+            let (_, nodes) = state.ok().filter(|(is_active, _)| *is_active)?;
+            let nodes = nodes.into_iter().map(|known| (known.node, known.profile));
+            let voters = log.known_voters();
+            Some(self.demand().paces(self.this, &nodes.collect(), &voters))
+        });
+        by_role.unwrap_or_else(|| {
+            let members = (self.directory.members)().into_iter();
+            let peers = members.filter(|node| *node != self.this);
+            peers.map(|node| (node, Pace::Full)).collect()
+        })
+    }
+
     async fn ping_all(&self) {
-        let members = (self.directory.members)();
-        let pings = members
-            .iter()
-            .filter(|&&node| node != self.this)
-            .map(|&node| self.ping(node));
-        join_all(pings).await;
+        let (paces, mut due) = (self.paces(), Vec::new());
+        let off = paces.iter().filter(|(_, pace)| **pace == Pace::Off);
+        self.demand().off = off.map(|(node, _)| *node).collect();
+        for (&node, &pace) in &paces {
+            let known = self.known(node);
+            match (&known, pace) {
+                (Some(known), Pace::Off) => known.close(),
+                (Some(known), Pace::Watch | Pace::Idle) => known.close_bulk(),
+                (None, _) | (_, Pace::Full) => {}
+            }
+            let pinged_at = known.and_then(|known| known.pinged_at());
+            let is_due = match pace {
+                Pace::Full | Pace::Watch => true,
+                Pace::Idle => pinged_at.is_none_or(|at| at.elapsed() >= IDLE_PING_AFTER),
+                Pace::Off => false,
+            };
+            due.extend(is_due.then(|| self.ping(node, pace)));
+        }
+        join_all(due).await;
         let mut connections = self
             .connections
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        connections.retain(|node, _| members.contains(node));
+        connections.retain(|node, _| paces.contains_key(node));
     }
 
-    async fn ping(&self, node: NodeId) {
+    pub(super) async fn ping(&self, node: NodeId, pace: Pace) {
         let Ok(connection) = self.connection(node) else {
             return;
+        };
+        connection.begin_ping();
+        let request = wire::PingRequest {
+            is_brief: pace == Pace::Idle,
+            ..wire::PingRequest::default()
         };
         let started = Instant::now();
         let mut client = connection.control();
         let pinged = connection.clone();
         let mut ping = Box::pin(async move {
-            let reply = client
-                .ping(wire::PingRequest::default())
-                .await?
-                .into_inner();
+            let reply = client.ping(request).await?.into_inner();
             pinged.contact().hear(reply);
             Ok::<_, Status>(())
         });
         match timeout(PING_TIMEOUT, &mut ping).await {
             Ok(Ok(())) => {
-                if connection.round_trip_us().is_none() && !connection.contact().is_blocked() {
+                let is_cold = connection.round_trip_us().is_none() || !connection.has_bulk();
+                if pace == Pace::Full && is_cold && !connection.contact().is_blocked() {
                     connection.preconnect();
                 }
                 connection.answered(started.elapsed());

@@ -135,6 +135,7 @@ impl Connection {
         let request = PingRequest {
             padding: vec![0; padding_bytes].into(),
             reply_padding_bytes,
+            ..PingRequest::default()
         };
         let error = client
             .ping(request)

@@ -413,8 +413,17 @@ impl BlobService for BlobServer {
         &self,
         request: Request<wire::PingRequest>,
     ) -> Result<Response<wire::PingReply>, Status> {
-        let padding_bytes = request.get_ref().reply_padding_bytes.min(PADDING_MAX_BYTES);
+        let request = request.into_inner();
+        let padding_bytes = request.reply_padding_bytes.min(PADDING_MAX_BYTES);
+        let offers = match self.0.replication() {
+            Some(own) if !request.offers_of.is_empty() => {
+                own.relay_offers(&request.offers_of).await
+            }
+            _ => Vec::new(),
+        };
+        let offering = self.0.replication().filter(|_| !request.is_brief);
         Ok(Response::new(wire::PingReply {
+            offers,
             relays_calls: true,
             lacks_quorum: self
                 .0
@@ -422,7 +431,7 @@ impl BlobService for BlobServer {
                 .is_some_and(|own| !own.log.has_quorum()),
             padding: vec![0; padding_bytes as usize].into(),
             serves_clients: self.0.clients.are_here(),
-            downloads: self.0.replication().and_then(|own| own.current_downloads()),
+            downloads: offering.and_then(|own| own.current_downloads()),
             refuses_copies: self.0.refuses_copies.load(Ordering::Relaxed),
             ..self.0.report().clone()
         }))
