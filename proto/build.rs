@@ -23,6 +23,7 @@ const JSON: &[&str] = &[
     "admin.v1.DeleteUntaggedReply",
     "admin.v1.DeletedManifest",
     "admin.v1.EdgeCache",
+    "admin.v1.EdgeSummary",
     "admin.v1.Effect",
     "admin.v1.EventFeed",
     "admin.v1.FieldChange",

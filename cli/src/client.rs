@@ -5,6 +5,7 @@ pub(crate) mod server;
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use proto::admin::access_client::AccessClient;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::audit_client::AuditClient;
@@ -15,7 +16,7 @@ use proto::admin::gc_client::GcClient;
 use proto::admin::heal_client::HealClient;
 use proto::admin::placement_client::PlacementClient;
 use proto::admin::snapshot_client::SnapshotClient;
-use proto::admin::{StatusReply, StatusRequest};
+use proto::admin::{Member, StatusReply, StatusRequest};
 use proto::blob::blob_service_client::BlobServiceClient;
 use proto::error_code;
 use tokio::time::{Instant, sleep};
@@ -231,6 +232,34 @@ async fn status_of_one(endpoints: &Endpoints) -> Result<StatusReply, CommandErro
     Ok(connect(endpoints).await?.status(asked).await?.into_inner())
 }
 
+/// Asks the members at once, because each that is off takes its time. The outcomes are by node ID.
+pub(crate) async fn on_each<T>(
+    endpoints: &Endpoints,
+    members: &[Member],
+    ask: impl AsyncFn(&Endpoints) -> T,
+) -> Vec<(u64, T)> {
+    let ask = async |member: &Member| (member.id, ask(&endpoints.of(member)).await);
+    let mut outcomes = join_all(members.iter().map(ask)).await;
+    outcomes.sort_by_key(|(id, _)| *id);
+    outcomes
+}
+
+/// The members by node ID, without the silent edges that may still be absent. Those are named on standard error.
+pub(crate) async fn expected_members(endpoints: &Endpoints) -> Result<Vec<Member>, CommandError> {
+    let status = status(endpoints).await?;
+    let (absent, mut expected): (Vec<_>, Vec<_>) = status
+        .members
+        .iter()
+        .cloned()
+        .partition(|member| member.is_silent_edge && status.tolerates_absence(member));
+    if !absent.is_empty() {
+        let ids = crate::output::node_ids(absent.iter().map(|member| member.id));
+        eprintln!("clusterctl: absent edges are left out: {ids}");
+    }
+    expected.sort_by_key(|member| member.id);
+    Ok(expected)
+}
+
 /// Self-healing of every member that answers, by node id; the others are named on standard error.
 ///
 /// # Errors
@@ -238,13 +267,11 @@ async fn status_of_one(endpoints: &Endpoints) -> Result<StatusReply, CommandErro
 pub(crate) async fn heal_of_all(
     endpoints: &Endpoints,
 ) -> Result<Vec<(u64, HealClient<Channel>)>, CommandError> {
-    let mut members = status(endpoints).await?.members;
-    members.sort_by_key(|member| member.id);
-    let mut clients = Vec::new();
-    for member in members {
-        match endpoints.of(&member).channel().await {
-            Ok(channel) => clients.push((member.id, HealClient::new(channel))),
-            Err(error) => eprintln!("clusterctl: node {}: {error}", member.id),
+    let (members, mut clients) = (expected_members(endpoints).await?, Vec::new());
+    for (id, client) in on_each(endpoints, &members, async |node| heal(node).await).await {
+        match client {
+            Ok(client) => clients.push((id, client)),
+            Err(error) => eprintln!("clusterctl: node {id}: {error}"),
         }
     }
     if clients.is_empty() {

@@ -130,6 +130,13 @@ pub(crate) fn size(bytes: u64) -> String {
     }
 }
 
+/// Such as "nodes 4, 7".
+pub(crate) fn node_ids(ids: impl IntoIterator<Item = u64>) -> String {
+    let ids = Vec::from_iter(ids.into_iter().map(|id| id.to_string()));
+    let noun = if ids.len() == 1 { "node" } else { "nodes" };
+    format!("{noun} {}", ids.join(", "))
+}
+
 #[cfg(test)]
 mod tests {
     use super::{due, duration, moment, size};

@@ -1,9 +1,9 @@
 //! The cluster as its members report it, for `status`, `health` and `member list`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use proto::admin::{Member, StatusReply};
+use proto::admin::{EdgeSummary, Member, StatusReply};
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::loss::BrokenImages;
@@ -18,6 +18,19 @@ pub(crate) struct Row {
     pub(crate) reply: Option<StatusReply>,
     /// Why it is of no use although it responds.
     pub(crate) refusal: Option<String>,
+}
+
+impl Row {
+    /// A summary stands for such edges, because there may be hundreds.
+    pub(crate) fn is_edge_in_order(&self) -> bool {
+        let is_ready = self.reply.as_ref().is_some_and(|reply| reply.ready);
+        self.member.is_edge() && self.member.state == "up" && is_ready
+    }
+}
+
+/// `None` without edges.
+pub(crate) fn edges(rows: &[Row]) -> Option<EdgeSummary> {
+    EdgeSummary::of(rows.iter().map(|row| (&row.member, row.reply.as_ref())))
 }
 
 /// Asks one node who belongs to the cluster, then each of them how it is.
@@ -95,6 +108,32 @@ pub(crate) fn unready(rows: &[Row]) -> Vec<String> {
         }
     };
     rows.iter().filter_map(reason).collect()
+}
+
+/// A line for each binary that nodes run.
+pub(crate) fn versions(rows: &[Row]) -> impl Iterator<Item = String> {
+    let mut nodes = BTreeMap::<_, (Vec<u64>, usize)>::new();
+    for (row, reply) in rows
+        .iter()
+        .filter_map(|row| Some((row, row.reply.as_ref()?)))
+    {
+        let version = match reply.commit.as_str() {
+            "" => reply.version.clone(),
+            commit => format!("{} ({commit})", reply.version),
+        };
+        let (ids, edges) = nodes.entry(version).or_default();
+        if row.member.is_edge() {
+            *edges += 1;
+        } else {
+            ids.push(reply.node_id);
+        }
+    }
+    nodes.into_iter().map(|(version, (ids, edges))| {
+        let named = (!ids.is_empty()).then(|| crate::output::node_ids(ids));
+        let counted = (edges > 0).then(|| input::counted(edges, "edge"));
+        let places = Vec::from_iter(named.into_iter().chain(counted));
+        format!("version {version} on {}", places.join(" and "))
+    })
 }
 
 /// What each voter's `[replication]` asks for, if they differ.

@@ -70,8 +70,11 @@ schema! {
     admin, "argosy.admin.v1.rs"
 }
 
+mod edges;
 pub mod operations;
 mod plan;
+
+pub use edges::SILENT_EDGE_CONNECT_TIMEOUT;
 
 /// Where the registry's port serves calls of `clusterctl` as gRPC-Web.
 pub const GRPC_WEB_PREFIX: &str = "/api/grpc";

@@ -204,8 +204,8 @@ pub const OPERATIONS: &[Operation] = &[
     row("Placement/Status",           Operator, NoPlan,  &[],                      &["placement rules", "placement status"]),
     row("Plans/Run",                  Account,  NoPlan,  &[],                      &["diff"]),
     row("Policies/Apply",             Owner,    Deletes, &["apply_resources"],     &[
-        "apply", "auth password-policy", "immutable add", "quota set", "retention add", "robot disable", "route add", "scan set",
-        "signature set", "user disable", "webhook allow",
+        "apply", "auth password-policy", "edge set", "immutable add", "quota set", "retention add", "robot disable", "route add",
+        "scan set", "signature set", "user disable", "webhook allow",
     ]),
     row("Policies/ApplyRelease",      Push,     Deletes, &["apply_release"],       &["release apply"]),
     row("Policies/EnsureScan",        Push,     NoPlan,  &[],                      &["scan wait"]),

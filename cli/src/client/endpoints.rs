@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::future::{Either, select};
+use proto::SILENT_EDGE_CONNECT_TIMEOUT;
 use proto::admin::StatusRequest;
 use proto::admin::admin_client::AdminClient;
 use tokio::time::{Instant, timeout};
@@ -56,6 +57,8 @@ pub(crate) struct Endpoints {
     invocation: Invocation,
     /// For one member: its ID, and the nodes that relay to it if its address is out of reach.
     relay: Option<(u64, Box<Endpoints>)>,
+    /// That member is an edge that the leader has lost.
+    is_silent_edge: bool,
 }
 
 impl Endpoints {
@@ -86,6 +89,7 @@ impl Endpoints {
             identity,
             invocation,
             relay: None,
+            is_silent_edge: false,
         }
     }
 
@@ -140,15 +144,19 @@ impl Endpoints {
         one.is_probed = Arc::default();
         one.invocation.has_default_endpoints = false;
         one.relay = None;
+        one.is_silent_edge = false;
         one
     }
 
-    /// That member only, not a successor at its address.
+    /// That member only, not a successor at its address. A silent edge is not waited for.
     pub(crate) fn of(&self, member: &proto::admin::Member) -> Endpoints {
-        self.of_node(member.id, &member.grpc_address)
+        Endpoints {
+            is_silent_edge: member.is_silent_edge,
+            ..self.of_node(member.id, &member.grpc_address)
+        }
     }
 
-    /// [`Endpoints::of`] by ID and address.
+    /// [`Endpoints::of`] by ID and address, with the usual timeouts.
     pub(crate) fn of_node(&self, id: u64, address: &str) -> Endpoints {
         let through = self.relay.as_ref().map_or(self, |(_, through)| through);
         Endpoints {
@@ -165,6 +173,7 @@ impl Endpoints {
             .await?
             .members
             .into_iter()
+            .filter(|member| !member.is_silent_edge)
             .map(|member| member.grpc_address);
         all.addresses
             .extend(members.filter(|address| !self.addresses.contains(address)));
@@ -190,6 +199,12 @@ impl Endpoints {
     pub(crate) async fn channel(&self) -> Result<Channel, CommandError> {
         self.operator()?;
         let mut direct = Box::pin(self.connect_past_stalled());
+        if self.is_silent_edge {
+            let silent = |_| CommandError::Unreachable("this edge is absent".to_owned());
+            return timeout(SILENT_EDGE_CONNECT_TIMEOUT, direct)
+                .await
+                .map_err(silent)?;
+        }
         let Some((id, through)) = &self.relay else {
             return direct.await;
         };

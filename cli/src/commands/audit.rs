@@ -190,21 +190,20 @@ async fn verify(
     format: Format,
     mut anchor: VerifyEventsRequest,
 ) -> Result<(), CommandError> {
-    let mut members = client::status(endpoints).await?.members;
-    members.sort_by_key(|member| member.id);
+    let members = client::expected_members(endpoints).await?;
+    let clients =
+        client::on_each(endpoints, &members, async |node| client::audit(node).await).await;
     let (mut verdicts, has_anchor) = (Vec::new(), anchor.anchor_sequence > 0);
-    for member in members {
-        let asked = async {
-            let mut audit = client::audit(&endpoints.of(&member)).await?;
-            Ok::<_, CommandError>(audit.verify(anchor.clone()).await?.into_inner())
-        };
+    for (node, audit) in clients {
+        let asked =
+            async { Ok::<_, CommandError>(audit?.verify(anchor.clone()).await?.into_inner()) };
         let reply = asked.await.unwrap_or_else(|error| VerifyEventsReply {
             chain: None,
             fault: error.to_string(),
         });
         let chain = reply.chain.unwrap_or_default();
         verdicts.push(Verdict {
-            node: member.id,
+            node,
             events: chain.last - chain.removed,
             head: format!("{}:{}", chain.last, hex::encode(&chain.last_hash)),
             fault: Some(reply.fault.clone()).filter(|fault| !fault.is_empty()),

@@ -18,7 +18,7 @@ const ANSWER_TIME: Duration = Duration::from_secs(600);
 /// Asks every member for its state's fingerprint until all stand at one index, and fails when they differ there or
 /// when a law of the state is violated.
 pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
-    let members = client::status(endpoints).await?.members;
+    let members = client::expected_members(endpoints).await?;
     let mut replies = Vec::new();
     for round in 0..ROUNDS {
         if round > 0 {

@@ -18,7 +18,6 @@ use crate::overview::{self, Row};
 use crate::platforms::PlatformFlag;
 use crate::values;
 
-const EDGE_DUTY: &str = "cache";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -29,6 +28,12 @@ pub(crate) enum Command {
     List,
     /// Have edges fetch an image with all its platforms and signatures. Exits with 1 if an edge cannot.
     Warm(Warm),
+    /// Set how long an edge may be absent before `health` fails.
+    Set {
+        /// Such as 3d. Initially 0.
+        #[arg(long, value_name = "DURATION", value_parser = values::duration_or_zero_ms)]
+        max_absence: u64,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -75,6 +80,17 @@ pub(crate) async fn run(
 ) -> Result<(), CommandError> {
     match command {
         Command::List => list(endpoints, format).await,
+        Command::Set { max_absence } => {
+            let entry = json!({ "max_absence": format!("{max_absence}ms") });
+            let done = match max_absence {
+                0 => "health fails as soon as an edge is absent".to_owned(),
+                ms => format!(
+                    "health fails once an edge has been absent for {}",
+                    output::duration(ms)
+                ),
+            };
+            super::policy::set(endpoints, format, "edge-policy", entry, &done).await
+        }
         Command::Warm(arguments) => warm(endpoints, format, arguments).await,
     }
 }
@@ -86,7 +102,7 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
         .flat_map(|row| &row.reply)
         .map(|reply| reply.committed_index)
         .max();
-    rows.retain(|row| row.member.duty == EDGE_DUTY);
+    rows.retain(|row| row.member.is_edge());
     let lag = |row: &Row| Some(committed?.saturating_sub(row.reply.as_ref()?.applied_index));
     let cache = |row: &Row| row.reply.as_ref()?.cache;
     let state = |row: &Row| match &row.reply {
@@ -113,6 +129,7 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
             of_cache(|cache| Some(format!("{}%", cache.hit_percent()?))),
             of_cache(|cache| Some(size(cache.fetched_far_bytes))),
             of_cache(|cache| Some(size(cache.fetched_near_bytes))),
+            row.member.absent_ms.map(output::duration),
         ]
         .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
     };
@@ -126,13 +143,14 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
         "HIT RATE",
         "FETCHED FAR",
         "FETCHED NEAR",
+        "ABSENT",
     ];
     output::list(
         format,
         &rows,
         columns,
         cells,
-        |row| json!({ "id": row.member.id, "region": row.member.region, "state": state(row), "lag_entries": lag(row), "cache": cache(row) }),
+        |row| json!({ "id": row.member.id, "region": row.member.region, "state": state(row), "lag_entries": lag(row), "cache": cache(row), "absent_ms": row.member.absent_ms }),
     );
     Ok(())
 }
@@ -211,9 +229,7 @@ impl<'a> Warmed<'a> {
 
 async fn edges_in(endpoints: &Endpoints, regions: &[String]) -> Result<Vec<Member>, CommandError> {
     let mut edges = client::status(endpoints).await?.members;
-    edges.retain(|edge| {
-        edge.duty == EDGE_DUTY && (regions.is_empty() || regions.contains(&edge.region))
-    });
+    edges.retain(|edge| edge.is_edge() && (regions.is_empty() || regions.contains(&edge.region)));
     edges.sort_by_key(|edge| edge.id);
     match regions
         .iter()
@@ -232,7 +248,11 @@ async fn edges_in(endpoints: &Endpoints, regions: &[String]) -> Result<Vec<Membe
 
 async fn warm(endpoints: &Endpoints, format: Format, arguments: Warm) -> Result<(), CommandError> {
     let (started, mut reported) = (Instant::now(), Instant::now());
-    let edges = edges_in(endpoints, &arguments.regions).await?;
+    let mut edges = edges_in(endpoints, &arguments.regions).await?;
+    for edge in &mut edges {
+        // It may return meanwhile.
+        edge.is_silent_edge &= !arguments.wait;
+    }
     let wanted = WarmImage {
         platforms: arguments.only.platforms.clone(),
         ..arguments.image.clone()

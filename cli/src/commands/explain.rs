@@ -17,18 +17,12 @@ pub(crate) async fn run(
     let reply = { first }.explain(client::request(request.clone())).await?;
     let reply = reply.into_inner();
     let status = client::status(endpoints).await?;
-    let mut copies: Vec<(u64, Option<LocalCopy>)> = Vec::new();
-    for member in status.members {
-        let copy = match client::gc(&endpoints.of(&member)).await {
-            Ok(mut node) => match node.explain(client::request(request.clone())).await {
-                Ok(reply) => reply.into_inner().local,
-                Err(_) => None,
-            },
-            Err(_) => None,
-        };
-        copies.push((member.id, copy));
-    }
-    copies.sort_by_key(|(id, _)| *id);
+    let local_copy = async |node: &Endpoints| {
+        let mut node = client::gc(node).await.ok()?;
+        let reply = node.explain(client::request(request.clone())).await;
+        reply.ok()?.into_inner().local
+    };
+    let copies = client::on_each(endpoints, &status.members, local_copy).await;
     match format {
         Format::Json => println!("{:#}", explanation_as_json(&reply, &copies)),
         Format::Table => {

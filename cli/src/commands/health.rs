@@ -50,6 +50,7 @@ async fn verdict_from_status(endpoints: &Endpoints) -> Result<HealthVerdict, Com
         warnings,
         jobs: Vec::new(),
         survival: None,
+        edges: None,
     })
 }
 
@@ -82,6 +83,7 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
         {
             println!("{}", printable(line));
         }
+        verdict.edges.iter().for_each(|edges| println!("{edges}"));
         if verdict.healthy {
             println!("the cluster is healthy");
         }

@@ -180,11 +180,12 @@ async fn nodes_behind(endpoints: &Endpoints, revision: u64) -> Result<Vec<u64>, 
     let members = client::status(endpoints).await?.members;
     loop {
         let (mut behind, mut silent) = (Vec::new(), Vec::new());
-        for member in &members {
-            match client::status(&endpoints.of(member)).await {
+        let status = async |node: &Endpoints| client::status(node).await;
+        for (id, reply) in client::on_each(endpoints, &members, status).await {
+            match reply {
                 Ok(reply) if reply.applied_index >= revision => {}
-                Ok(_) => behind.push(member.id),
-                Err(_) => silent.push(member.id),
+                Ok(_) => behind.push(id),
+                Err(_) => silent.push(id),
             }
         }
         if behind.is_empty() || Instant::now() >= deadline {

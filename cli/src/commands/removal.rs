@@ -215,6 +215,27 @@ pub(crate) async fn replace(
     remove_until(endpoints, format, arguments, deadline).await
 }
 
+/// Drains and removes an edge, which has no copies to wait for. Prints nothing unless it has to retry.
+pub(super) async fn remove_edge(endpoints: &Endpoints, node: u64) -> Result<(), CommandError> {
+    let attempt = async || {
+        match ask(endpoints, node, Some(true)).await {
+            // An earlier attempt got that far.
+            Ok(_) | Err(CommandError::NodeRemoved(_)) => {}
+            Err(error) => return Err(error),
+        }
+        let request = client::request(RemoveMemberRequest {
+            node_id: node,
+            ..RemoveMemberRequest::default()
+        });
+        client::connect(endpoints)
+            .await?
+            .remove_member(request)
+            .await?;
+        Ok(())
+    };
+    client::insist_through_election(endpoints, attempt).await
+}
+
 /// Removes a node.
 pub(crate) async fn remove(
     endpoints: &Endpoints,

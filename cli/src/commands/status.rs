@@ -1,6 +1,5 @@
 //! `clusterctl status`.
 
-use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
@@ -214,7 +213,7 @@ fn as_json(first: &StatusReply, rows: &[Row], broken: &BrokenImages) -> Value {
         "has_quorum": overview::with_quorum(first, rows).is_some(),
         "lost_blobs": totals.lost_blobs, "unavailable_blobs": totals.unavailable_blobs, "broken": broken.as_json(),
         "replication_differs": !overview::differing_settings(rows).is_empty(),
-        "survival": first.survival,
+        "survival": first.survival, "edges": overview::edges(rows),
         "voters": voters, "even_voters": voters > 0 && voters.is_multiple_of(2),
         "copies": first.copies, "write_copies": first.write_copies,
         "feature_level": first.feature_level, "held_back_by": held_back_by(first).1,
@@ -274,7 +273,10 @@ fn print_tables(endpoints: &Endpoints, first: &StatusReply, rows: &[Row], broken
         repairs_running(rows),
     );
     println!("{}", table(rows));
-    versions(rows).for_each(|line| println!("{line}"));
+    overview::edges(rows)
+        .iter()
+        .for_each(|edges| println!("{edges}"));
+    overview::versions(rows).for_each(|line| println!("{line}"));
     print_reasons(rows);
     for member in rows.iter().map(|row| &row.member) {
         if member.state == "draining" {
@@ -297,23 +299,6 @@ fn print_tables(endpoints: &Endpoints, first: &StatusReply, rows: &[Row], broken
     if let Some(advice) = voters::advice(endpoints, &voter_ids(rows)) {
         println!("{advice}");
     }
-}
-
-/// A line for each binary that nodes run.
-fn versions(rows: &[Row]) -> impl Iterator<Item = String> {
-    let mut nodes = BTreeMap::<_, Vec<String>>::new();
-    for reply in rows.iter().filter_map(|row| row.reply.as_ref()) {
-        let version = match reply.commit.as_str() {
-            "" => reply.version.clone(),
-            commit => format!("{} ({commit})", reply.version),
-        };
-        let id = reply.node_id.to_string();
-        nodes.entry(version).or_default().push(id);
-    }
-    nodes.into_iter().map(|(version, ids)| {
-        let noun = if ids.len() == 1 { "node" } else { "nodes" };
-        format!("version {version} on {noun} {}", ids.join(", "))
-    })
 }
 
 fn print_totals(first: &StatusReply, totals: &Totals, repairs_running: u64) {
@@ -349,7 +334,7 @@ fn print_totals(first: &StatusReply, totals: &Totals, repairs_running: u64) {
 
 fn table(rows: &[Row]) -> Table {
     let mut table = output::table(&COLUMNS);
-    for row in rows {
+    for row in rows.iter().filter(|row| !row.is_edge_in_order()) {
         let member = &row.member;
         let mut cells = vec![
             member.id.to_string(),
@@ -466,7 +451,7 @@ mod tests {
             row(3, "0.4.0", "abc1234"),
         ];
         assert_eq!(
-            Vec::from_iter(versions(&rows)),
+            Vec::from_iter(overview::versions(&rows)),
             [
                 "version 0.3.0 on node 2",
                 "version 0.4.0 (abc1234) on nodes 1, 3"

@@ -58,8 +58,9 @@ async fn call_upgraded_member(
     endpoints: &Endpoints,
     command: Command,
 ) -> Result<UpgradeStatus, CommandError> {
-    for member in client::status(endpoints).await?.members {
-        match call(&endpoints.of(&member), command).await {
+    let members = client::status(endpoints).await?.members;
+    for member in members.iter().filter(|member| !member.is_silent_edge) {
+        match call(&endpoints.of(member), command).await {
             Ok(Some(status)) => return Ok(status),
             Ok(None) | Err(CommandError::Unreachable(_)) => {}
             Err(error) => return Err(error),

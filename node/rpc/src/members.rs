@@ -1,10 +1,13 @@
 //! Calls to other members: to one, forwarded to the leader, or to many at once.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::RaftNode;
 use metadata::ids::NodeId;
+use metadata::{edges, log};
+use proto::SILENT_EDGE_CONNECT_TIMEOUT;
 use runtime::RequestScope;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
@@ -99,18 +102,36 @@ impl Members {
         members.filter(|node| *node != status.node).collect()
     }
 
-    /// A call to each of `nodes`, for `join_all` or `try_join_all`. `timeout` includes connecting.
+    /// The edges that the leader has recorded as silent.
+    pub(crate) fn silent_edges(&self) -> BTreeSet<NodeId> {
+        log::read(&*self.raft, edges::silent).unwrap_or_default()
+    }
+
+    /// A call to each of `nodes`, for `join_all` or `try_join_all`. `timeout` includes connecting, for which a silent edge
+    /// gets only a moment.
     pub fn fan_out<'a, T, F: Future<Output = Result<Response<T>, Status>> + 'a>(
         &'a self,
         nodes: Vec<NodeId>,
         timeout: Duration,
         call: impl Fn(Channel) -> F + Copy + 'a,
     ) -> impl Iterator<Item = impl Future<Output = (NodeId, Result<T, Status>)>> {
-        nodes.into_iter().map(move |node| async move {
-            let reply = async { call(self.connect_within(node, timeout).await?).await };
-            let reply = tokio::time::timeout(timeout, Box::pin(reply)).await;
-            let reply = reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
-            (node, reply.map(Response::into_inner))
+        let silent = self.silent_edges();
+        let timed_out = |_| Err(Status::deadline_exceeded("timed out"));
+        nodes.into_iter().map(move |node| {
+            let limit = if silent.contains(&node) {
+                SILENT_EDGE_CONNECT_TIMEOUT
+            } else {
+                timeout
+            };
+            async move {
+                let reply = async {
+                    let channel = tokio::time::timeout(limit, self.connect_within(node, limit));
+                    call(channel.await.unwrap_or_else(timed_out)?).await
+                };
+                let reply = tokio::time::timeout(timeout, Box::pin(reply)).await;
+                let reply = reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
+                (node, reply.map(Response::into_inner))
+            }
         })
     }
 }

@@ -5,10 +5,11 @@ use metadata::feature_level::FIRST_LEVEL;
 use metadata::ids::{LogIndex, NodeId};
 use metadata::log::{self, Behind, MetadataLog as _};
 use metadata::profile::NodeProfile;
-use metadata::query;
 use metadata::record::{BlobGroupRecord, ClusterRecord, NodeRecord};
 use metadata::view::{MetadataView, ViewError};
+use metadata::{edges, query};
 use proto::admin as wire;
+use proto::resource::EdgeAbsence;
 use registry::heal::RepairStatus;
 use rpc::{milliseconds, state_name, status};
 use storage::blob::BlobStore;
@@ -26,6 +27,9 @@ struct Facts {
     stats: query::Stats,
     loss: query::Loss,
     local_blobs: u64,
+    absences: Vec<EdgeAbsence>,
+    max_absence_ms: u64,
+    log_time_ms: u64,
 }
 
 impl Facts {
@@ -41,6 +45,9 @@ impl Facts {
             stats: query::stats(view)?,
             loss: query::loss(view)?,
             local_blobs: query::copies_on(view, this)?.blobs,
+            absences: edges::absences(view)?,
+            max_absence_ms: edges::max_absence_ms(view)?,
+            log_time_ms: query::time(view)?.0.0,
             nodes,
         })
     }
@@ -70,7 +77,13 @@ impl Facts {
             let mut nodes = repair.nodes.iter();
             nodes.find(|known| known.node == member.node)
         });
+        let absence = self
+            .absences
+            .iter()
+            .find(|one| one.node_id == member.node.0);
         wire::Member {
+            absent_ms: absence.map(|one| self.log_time_ms.saturating_sub(one.since_ms)),
+            is_silent_edge: absence.is_some_and(|one| !one.is_back),
             id: member.node.0,
             grpc_address: member.grpc_address.clone(),
             voter: member.is_voter,
@@ -114,9 +127,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
     let members = members.map(|member| facts.member(member, repair.as_ref()));
     Ok(wire::StatusReply {
         node_id: raft.node.0,
-        cluster_id: cluster
-            .map(|cluster| cluster.cluster_id.clone())
-            .unwrap_or_default(),
+        cluster_id: cluster.map_or_else(String::new, |cluster| cluster.cluster_id.clone()),
         registry_id: facts.registry_id.clone(),
         is_removed: parts.raft.is_removed(),
         tls_hosts: Some(parts.checks.tls_hosts.clone()),
@@ -157,6 +168,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         voter_sets: raft.voter_sets.iter().map(|set| voter_set(set)).collect(),
         configured_copies: configured.0,
         configured_write_copies: configured.1,
+        max_edge_absence_ms: facts.max_absence_ms,
         damaged_blobs: damaged.map_or(0, |damaged| damaged.len() as u64),
     })
 }

@@ -208,7 +208,7 @@ OTHERS = [
 ]
 OPERATIONS = [*CONTENT, *RULES, *ACCESS, *OTHERS]
 # Each is `apply` or `Policies/Remove` of one entry, which needs a whole cluster, a locked name or single sign-on.
-SHORTHANDS = {"auth password-policy", "user unlock", "user unbind"}
+SHORTHANDS = {"auth password-policy", "edge set", "user unlock", "user unbind"}
 # They touch no tag and no rule of a repository. Those about the cluster have guards of their own.
 WITHOUT_PLANS = {
     *(

@@ -39,7 +39,11 @@ pub(crate) enum Command {
     },
     /// Rotate the cluster secret on all nodes and in the local secret file, without downtime. Safe to retry if
     /// interrupted.
-    Rotate,
+    Rotate {
+        /// Remove the edges that are absent, which could not get the new secret.
+        #[arg(long)]
+        remove_absent_edges: bool,
+    },
     /// Print the CA certificate that clients must trust, if the cluster is its own CA (`tls.hosts`).
     Ca {
         /// Replace the CA first.
@@ -92,11 +96,13 @@ pub(crate) async fn run(
         Command::Operator { out, name: None } => {
             save_operator(endpoints()?.credentials()?, &out).map_err(failed)
         }
-        Command::Rotate => {
+        Command::Rotate {
+            remove_absent_edges,
+        } => {
             let file = secret_file.ok_or_else(|| {
                 CommandError::Usage("no secret to rotate; pass it with --secret-file".into())
             })?;
-            rotate::run(&endpoints()?, file, format).await
+            rotate::run(&endpoints()?, file, remove_absent_edges, format).await
         }
         Command::Ca { rotate, overlap } => {
             authority(
@@ -162,12 +168,8 @@ struct Shown {
 
 async fn status(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
     let first = client::status(endpoints).await?;
-    let mut nodes: Vec<(u64, Result<Shown, String>)> = Vec::new();
-    for member in first.members {
-        let shown = ask(&endpoints.of(&member)).await;
-        nodes.push((member.id, shown.map_err(|error| error.to_string())));
-    }
-    nodes.sort_by_key(|(id, _)| *id);
+    let show = async |node: &Endpoints| ask(node).await.map_err(|error| error.to_string());
+    let nodes = client::on_each(endpoints, &first.members, show).await;
     let own = Shown {
         authorities: endpoints.credentials()?.fingerprints(),
         not_after_ms: endpoints.credentials()?.not_after_ms(),

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::future::join_all;
 use proto::admin::{GetAuthRequest, ReplaceSecretRequest, StatusReply};
 use serde_json::json;
 use tokio::time::Instant;
@@ -15,7 +16,8 @@ use trust::{Bearer, ClusterSecret, Credentials, TrustError};
 
 use super::failed;
 use crate::client::{self, CommandError, Endpoints};
-use crate::output::Format;
+use crate::commands::removal;
+use crate::output::{Format, node_ids};
 
 /// How long a node is waited for that does not answer in the middle: it may start again.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -99,8 +101,47 @@ impl Rotation {
         }
     }
 
-    /// Every member, by its number. One that was left out would stay behind, and nobody would trust it any more.
-    async fn members(&self, endpoints: &Endpoints) -> Result<Vec<Node>, CommandError> {
+    /// The edges that neither the leader nor this command reaches.
+    async fn absent_edges(&self, endpoints: &Endpoints) -> Result<Vec<u64>, CommandError> {
+        let mut edges = self.status(endpoints).await?.members;
+        edges.retain(|member| member.is_silent_edge);
+        // With the usual timeouts, so that one which has just returned over a long link stays.
+        let absent = edges.iter().map(async |edge| {
+            let node = endpoints.of_node(edge.id, &edge.grpc_address);
+            let status = client::status(&node.with(&self.steps[1])).await;
+            status.is_err().then_some(edge.id)
+        });
+        Ok(join_all(absent).await.into_iter().flatten().collect())
+    }
+
+    /// Returns the members that remain.
+    async fn remove_edges(
+        &self,
+        endpoints: &Endpoints,
+        edges: &[u64],
+    ) -> Result<Vec<Node>, CommandError> {
+        let [_, by_old, by_new, _] = self.steps.each_ref().map(|step| endpoints.with(step));
+        let has_old = client::status(&by_old).await.is_ok();
+        for &edge in edges {
+            removal::remove_edge(if has_old { &by_old } else { &by_new }, edge).await?;
+            eprintln!("node {edge} is removed");
+        }
+        eprintln!(
+            "clusterctl: warning: {} will serve the old images, and accept the old logins, until stopped; to bring an edge \
+             back, empty its data directory and join it with a new token",
+            node_ids(edges.iter().copied())
+        );
+        let attempt = async || self.members(endpoints, &[]).await;
+        client::insist(endpoints, Instant::now() + PATIENCE, attempt).await
+    }
+
+    /// Every member but those that are `leaving`, by its number. One that was left out would stay behind, and nobody would
+    /// trust it any more.
+    async fn members(
+        &self,
+        endpoints: &Endpoints,
+        leaving: &[u64],
+    ) -> Result<Vec<Node>, CommandError> {
         let ids = |reply: &StatusReply| -> BTreeSet<u64> {
             reply.members.iter().map(|member| member.id).collect()
         };
@@ -110,8 +151,12 @@ impl Rotation {
             return Err(CommandError::Refused(reason.into()));
         }
         let mut nodes = Vec::new();
-        for member in &first.members {
-            let endpoints = endpoints.of(member);
+        for member in first
+            .members
+            .iter()
+            .filter(|one| !leaving.contains(&one.id))
+        {
+            let endpoints = endpoints.of_node(member.id, &member.grpc_address);
             let away = |why: String| {
                 CommandError::Unavailable(format!(
                     "node {}: {why}; rotation requires every member to be reachable",
@@ -193,7 +238,7 @@ impl Rotation {
                 self.advance(node).await?;
             }
             // Asked again: a node may have joined meanwhile, with the secret of whoever let it in, or with a stolen one.
-            let attempt = async || self.members(endpoints).await;
+            let attempt = async || self.members(endpoints, &[]).await;
             nodes = client::insist(endpoints, Instant::now() + PATIENCE, attempt).await?;
         }
     }
@@ -225,10 +270,23 @@ async fn advise_on_tokens(endpoints: &Endpoints) {
 pub(super) async fn run(
     endpoints: &Endpoints,
     file: &Path,
+    removes_absent_edges: bool,
     format: Format,
 ) -> Result<(), CommandError> {
     let rotation = Rotation::of(file)?;
-    let nodes = rotation.members(endpoints).await?;
+    let absent = rotation.absent_edges(endpoints).await?;
+    if !absent.is_empty() && !removes_absent_edges {
+        return Err(CommandError::Unavailable(format!(
+            "rotation requires every member to be reachable, and these edges are absent: {}; start them, or pass \
+             --remove-absent-edges",
+            node_ids(absent)
+        )));
+    }
+    // Nothing is removed unless the rotation can begin.
+    let mut nodes = rotation.members(endpoints, &absent).await?;
+    if !absent.is_empty() {
+        nodes = rotation.remove_edges(endpoints, &absent).await?;
+    }
     if rotation.is_resumed {
         eprintln!(
             "clusterctl: resuming the rotation saved in {}; run this command again afterwards for a fresh secret",
@@ -257,7 +315,7 @@ pub(super) async fn run(
     match format {
         Format::Json => println!(
             "{:#}",
-            json!({ "replaced": nodes, "old_secret_file": kept.to_string_lossy() })
+            json!({ "replaced": nodes, "removed_edges": absent, "old_secret_file": kept.to_string_lossy() })
         ),
         Format::Table => println!(
             "rotated the secret on every node and in {}; the old secret and the join tokens and operator \

@@ -86,6 +86,7 @@ pub(super) async fn run(
             document["bucket"] = json!(sweep);
         }
         document["kept_for_pushes"] = done.kept_for_pushes.into();
+        document["skipped_edges"] = json!(done.skipped_edges);
         document["unfinished"] = json!(done.unfinished);
         document["waiting"] = waiting
             .iter()
@@ -123,6 +124,12 @@ fn print_waiting(waiting: &[(&str, u64)]) {
 }
 
 fn print_unfinished(done: &GcRunNowReply) {
+    if !done.skipped_edges.is_empty() {
+        println!(
+            "absent edges were left out, so a push that was in progress there has to be repeated: {}",
+            output::node_ids(done.skipped_edges.iter().copied())
+        );
+    }
     let now_ms = output::now_ms();
     let shown = done.unfinished.len().min(REPOSITORIES_SHOWN);
     let (named, others) = done.unfinished.split_at(shown);

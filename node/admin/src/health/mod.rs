@@ -1,6 +1,7 @@
 //! The health verdict: each node reports its findings with its status, and any node combines them.
 
 mod bucket;
+mod edges;
 mod findings;
 mod survival;
 mod tokens;

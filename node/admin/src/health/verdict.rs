@@ -3,7 +3,9 @@
 use std::collections::HashSet;
 
 use input::plural;
-use proto::admin::{HealthVerdict, StatusReply};
+use proto::admin::{HealthVerdict, Member, StatusReply};
+
+use super::edges;
 
 /// `others` are the members that responded to the node whose status is `own`.
 pub(crate) fn verdict(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
@@ -28,7 +30,9 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     let mut problems =
         Vec::from_iter((!has_quorum).then(|| "the cluster has no quorum".to_owned()));
     problems.extend(absent_members(own, &all));
-    let unready = all.iter().filter(|status| !status.ready);
+    let unready = all
+        .iter()
+        .filter(|status| !status.ready && !edges::is_returning(own, status.node_id));
     problems.extend(
         unready.map(|status| format!("node {} is not ready: {}", status.node_id, status.reason)),
     );
@@ -75,6 +79,7 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     deduplicate(&mut problems);
     deduplicate(&mut warnings);
     HealthVerdict {
+        edges: edges::summary(own, &all),
         survival: speaker.survival.clone(),
         healthy: problems.is_empty(),
         has_quorum,
@@ -133,7 +138,7 @@ fn deduplicate(lines: &mut Vec<String>) {
 fn is_edge(own: &StatusReply, id: u64) -> bool {
     own.members
         .iter()
-        .any(|member| member.id == id && member.duty == "cache")
+        .any(|member| member.id == id && member.is_edge())
 }
 
 /// A node with shorter timeouts calls elections that the others do not need.
@@ -155,10 +160,10 @@ fn differing(setting: &str, nodes: Vec<(u64, String)>) -> Vec<String> {
 }
 
 fn absent_members(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
-    let silent = own
-        .members
-        .iter()
-        .filter(|member| all.iter().all(|status| status.node_id != member.id));
+    let is_excused = |member: &Member| own.tolerates_absence(member) && member.refusal.is_empty();
+    let silent = own.members.iter().filter(|member| {
+        !is_excused(member) && all.iter().all(|status| status.node_id != member.id)
+    });
     let mut problems = Vec::from_iter(silent.map(|member| {
         let (id, address) = (member.id, &member.grpc_address);
         let mut others = own.members.iter();
@@ -169,7 +174,7 @@ fn absent_members(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
                  `clusterctl member remove {id}` completes the replacement",
                 new.id
             ),
-            (None, "") => format!("node {id} is unreachable"),
+            (None, "") => format!("node {id} is unreachable{}", edges::overdue(own, member)),
             (None, refusal) => format!("node {id} does not take part: {refusal}"),
         }
     }));
@@ -229,7 +234,7 @@ fn differing_settings(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use proto::admin::{Findings, JobStatus, Member};
+    use proto::admin::{Findings, JobStatus};
 
     use super::*;
 

@@ -1,5 +1,6 @@
 //! The calls between nodes for `gc run --now`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use admin::gc::replies::round_reply;
@@ -33,18 +34,20 @@ fn largest(unfinished: Unfinished) -> Vec<wire::UnfinishedPushes> {
 }
 
 impl GcFront {
-    /// On every member that is not down, this one included.
+    /// On every member that is neither down nor `skipped`, this one included.
     async fn on_all<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
+        skipped: &BTreeSet<NodeId>,
         timeout: Duration,
         call: impl Fn(Channel) -> F + Copy,
     ) -> Result<Vec<T>, GcError> {
         let raft = &self.members.raft;
         let nodes = log::read(&**raft, query::nodes).map_err(GcError::Unreadable)?;
         let is_up = |member: &NodeId| {
-            nodes
-                .iter()
-                .any(|node| node.node == *member && !node.state.is_down)
+            !skipped.contains(member)
+                && nodes
+                    .iter()
+                    .any(|node| node.node == *member && !node.state.is_down)
         };
         let members = raft.status().members.into_iter().map(|member| member.node);
         let replies = self
@@ -66,6 +69,7 @@ impl GcFront {
 
     async fn uses_on_all(
         &self,
+        skipped: &BTreeSet<NodeId>,
         links: Vec<(RepositoryName, Digest)>,
     ) -> Result<Vec<Vec<BlobUse>>, GcError> {
         let request = &wire::ListUsesRequest {
@@ -75,7 +79,7 @@ impl GcFront {
                 .collect(),
         };
         let replies = self
-            .on_all(USES_TIMEOUT, |channel| async move {
+            .on_all(skipped, USES_TIMEOUT, |channel| async move {
                 GcClient::new(channel).list_uses(request.clone()).await
             })
             .await?;
@@ -132,12 +136,16 @@ impl GcFront {
         &self,
         abandon_pushes: bool,
     ) -> Result<wire::GcRunNowReply, GcError> {
+        let skipped = &self.members.silent_edges();
         let mut done = self
             .registry
-            .collect_now(&|links| self.uses_on_all(links).boxed(), abandon_pushes)
+            .collect_now(
+                &|links| self.uses_on_all(skipped, links).boxed(),
+                abandon_pushes,
+            )
             .await?;
         let replies = self
-            .on_all(ROUND_TIME, |channel| async move {
+            .on_all(skipped, ROUND_TIME, |channel| async move {
                 GcClient::new(channel)
                     .free_space(wire::FreeSpaceRequest { abandon_pushes })
                     .await
@@ -153,6 +161,7 @@ impl GcFront {
             round: Some(round_reply(done.round)),
             kept_for_pushes: done.kept_links,
             unfinished: largest(done.unfinished),
+            skipped_edges: skipped.iter().map(|node| node.0).collect(),
         })
     }
 }

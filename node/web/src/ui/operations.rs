@@ -44,15 +44,19 @@ struct ClusterPage {
 }
 
 impl ClusterPage {
-    fn regions(&self) -> impl Iterator<Item = &[MappedNode]> {
-        self.map.nodes.chunk_by(|a, b| a.region == b.region)
+    /// The nodes by region, without the edges that are in order.
+    fn regions(&self) -> Vec<Vec<&MappedNode>> {
+        let is_shown = |node: &&MappedNode| node.blobs != "cache" || condition(node).0 != "good";
+        let shown = Vec::from_iter(self.map.nodes.iter().filter(is_shown));
+        let regions = shown.chunk_by(|a, b| a.region == b.region);
+        regions.map(<[_]>::to_vec).collect()
     }
 
     fn unreachable(&self) -> u64 {
         self.map
             .nodes
             .iter()
-            .filter(|node| node.report.is_none())
+            .filter(|node| node.report.is_none() && node.blobs != "cache")
             .count() as u64
     }
 
