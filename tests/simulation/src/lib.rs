@@ -5,6 +5,7 @@
 pub mod client;
 pub mod cluster;
 mod disk;
+pub mod edges;
 mod facts;
 pub mod generate;
 pub mod images;

@@ -55,6 +55,8 @@ pub(crate) struct Parts {
     /// It has joined, and was not removed for good.
     pub(crate) exists: bool,
     pub(crate) region: usize,
+    /// The region that its node names, if `region` only decides its latencies.
+    pub(crate) label: Option<String>,
     pub(crate) former_regions: BTreeSet<usize>,
     pub(crate) is_full: bool,
     pub(crate) is_skewed: bool,
@@ -78,6 +80,7 @@ impl Machine {
         let parts = Parts {
             exists: false,
             region: spec.region,
+            label: None,
             former_regions: BTreeSet::new(),
             is_full: false,
             is_skewed: false,
@@ -161,6 +164,7 @@ impl Machine {
         } else {
             self.parts().region
         }];
+        let label = self.parts().label.clone();
         let blobs = match self.role {
             Role::Holder => "hold",
             Role::Witness => "none",
@@ -168,7 +172,7 @@ impl Machine {
         };
         let mut settings = vec![
             ("node.data_dir", self.path("data").display().to_string()),
-            ("node.region", region.to_owned()),
+            ("node.region", label.unwrap_or_else(|| region.to_owned())),
             ("node.blobs", blobs.to_owned()),
             ("http.listen", format!("{}:5000", ip(self.index))),
             ("grpc.listen", self.grpc_address()),

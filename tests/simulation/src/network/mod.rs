@@ -4,7 +4,7 @@ mod pipe;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::lock;
 use crate::plan::{LinkFault, REGIONS};
 
 /// The operator's machine, whose links never fail.
-pub(crate) const OPERATOR: usize = 200;
+pub(crate) const OPERATOR: usize = 253;
 const PACKET_BYTES: usize = 1380;
 const SYN_INTERVAL: Duration = Duration::from_secs(1);
 const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(200);
@@ -66,11 +66,19 @@ struct Links {
     faults: BTreeMap<(usize, usize), LinkFault>,
 }
 
+/// What a machine has sent and received. A message is one write, which TLS has made of what was ready.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
+}
+
 pub(crate) struct Net {
     links: Mutex<Links>,
     pipes: Mutex<Vec<Weak<Pipe>>>,
     /// Two runs that differ in anything rarely agree on this.
     pub(crate) sent_bytes: AtomicU64,
+    traffic: Mutex<BTreeMap<usize, Traffic>>,
 }
 
 impl Net {
@@ -88,6 +96,7 @@ impl Net {
             links: Mutex::new(links),
             pipes: Mutex::default(),
             sent_bytes: AtomicU64::default(),
+            traffic: Mutex::default(),
         });
         let retransmitting = net.clone();
         tokio::spawn(async move {
@@ -106,6 +115,26 @@ impl Net {
         let mut pipes = lock(&self.pipes);
         pipes.retain(|pipe| pipe.strong_count() > 0);
         pipes.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    fn count(&self, machines: [usize; 2], size_bytes: u64) {
+        self.sent_bytes.fetch_add(size_bytes, Ordering::Relaxed);
+        let mut traffic = lock(&self.traffic);
+        for machine in machines {
+            let own = traffic.entry(machine).or_default();
+            own.messages += 1;
+            own.bytes += size_bytes;
+        }
+    }
+
+    /// By machine, since the last call.
+    pub(crate) fn take_traffic(&self) -> BTreeMap<usize, Traffic> {
+        std::mem::take(&mut lock(&self.traffic))
+    }
+
+    pub(crate) fn connections(&self, machine: usize) -> usize {
+        let pipes = self.pipes().into_iter();
+        pipes.filter(|pipe| pipe.is_open_at(machine)).count()
     }
 
     pub(crate) fn power_on(&self, machine: usize, region: usize) {

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
@@ -131,6 +130,10 @@ impl Pipe {
         }
     }
 
+    pub(super) fn is_open_at(&self, machine: usize) -> bool {
+        self.machines.contains(&machine) && lock(&self.sockets).iter().all(|end| !end.is_gone)
+    }
+
     pub(super) fn retransmit(&self) {
         let mut sockets = lock(&self.sockets);
         for side in [0, 1] {
@@ -242,10 +245,7 @@ impl AsyncWrite for End {
         let size_bytes = bytes.len();
         if size_bytes > 0 {
             own.unread_bytes += size_bytes;
-            self.pipe
-                .net
-                .sent_bytes
-                .fetch_add(size_bytes as u64, Ordering::Relaxed);
+            self.pipe.net.count(self.pipe.machines, size_bytes as u64);
             own.held.push_back(Segment::Data(bytes.into()));
             self.pipe.transmit(&mut sockets, self.side);
         }

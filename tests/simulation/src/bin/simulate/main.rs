@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{ArgGroup, Parser};
-use simulation::generate;
+use simulation::{edges, generate};
 
 use crate::search::Search;
 use crate::stored::Stored;
@@ -32,6 +32,9 @@ struct Arguments {
     /// Run stored plans. One that names a symptom must show it in one of three runs, and any other must have no finding
     #[arg(long, group = "mode", num_args = 1.., value_name = "FILE")]
     replay: Vec<PathBuf>,
+    /// Count the messages and bytes of this many edges: idle, in a failover, and when all return at once
+    #[arg(long, group = "mode", value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(edges::EDGES_MAX)))]
+    edges: Option<u8>,
     /// Print a failure's steps as they are, without shrinking them
     #[arg(long)]
     no_shrink: bool,
@@ -67,6 +70,10 @@ fn execute(arguments: Arguments) -> anyhow::Result<bool> {
     if let Some(filter) = &arguments.log {
         tracing_subscriber::EnvFilter::try_new(filter)
             .map_err(|error| anyhow::anyhow!("--log: {error}"))?;
+    }
+    if let Some(count) = arguments.edges {
+        println!("{}", edges::run(count)?);
+        return Ok(true);
     }
     let search = Search {
         known: if arguments.no_known {
