@@ -25,6 +25,7 @@ import copies
 import crowds
 import distance
 import edges
+import fleet
 import following
 import growth
 import large
@@ -47,7 +48,7 @@ PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
 OWN_PARTS = {**tending.PARTS, **backlog.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **distance.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS,
              **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS, **crowds.PARTS, **patches.PARTS, **sites.PARTS,
-             **space.PARTS, **previous.PARTS}
+             **space.PARTS, **previous.PARTS, **fleet.PARTS}
 
 
 class Bench:
