@@ -44,12 +44,21 @@ struct ClusterPage {
 }
 
 impl ClusterPage {
-    /// The nodes by region, without the edges that are in order.
-    fn regions(&self) -> Vec<Vec<&MappedNode>> {
-        let is_shown = |node: &&MappedNode| node.blobs != "cache" || condition(node).0 != "good";
-        let shown = Vec::from_iter(self.map.nodes.iter().filter(is_shown));
-        let regions = shown.chunk_by(|a, b| a.region == b.region);
+    /// The nodes by region: the edges that are in order if `is_folded`, and otherwise the others.
+    fn regions(&self, is_folded: bool) -> Vec<Vec<&MappedNode>> {
+        let is_in_order = |node: &MappedNode| node.blobs == "cache" && condition(node).0 == "good";
+        let nodes = self.map.nodes.iter();
+        let nodes = Vec::from_iter(nodes.filter(|node| is_in_order(node) == is_folded));
+        let regions = nodes.chunk_by(|a, b| a.region == b.region);
         regions.map(<[_]>::to_vec).collect()
+    }
+
+    fn shown(&self) -> Vec<Vec<&MappedNode>> {
+        self.regions(false)
+    }
+
+    fn folded(&self) -> Vec<Vec<&MappedNode>> {
+        self.regions(true)
     }
 
     fn unreachable(&self) -> u64 {
