@@ -199,15 +199,16 @@ impl Endpoints {
     pub(crate) async fn channel(&self) -> Result<Channel, CommandError> {
         self.operator()?;
         let mut direct = Box::pin(self.connect_past_stalled());
-        if self.is_silent_edge {
-            let silent = |_| CommandError::Unreachable("this edge is absent".to_owned());
-            return timeout(SILENT_EDGE_CONNECT_TIMEOUT, direct)
-                .await
-                .map_err(silent)?;
-        }
         let Some((id, through)) = &self.relay else {
             return direct.await;
         };
+        if self.is_silent_edge {
+            let connected = timeout(SILENT_EDGE_CONNECT_TIMEOUT, direct).await;
+            return connected
+                .ok()
+                .and_then(Result::ok)
+                .ok_or_else(|| CommandError::Unreachable(format!("node {id} is an absent edge")));
+        }
         let relayed = Box::pin(through.relayed(*id));
         let (direct, relayed) = match timeout(RELAY_DELAY, &mut direct).await {
             Ok(Ok(channel)) => return Ok(channel),

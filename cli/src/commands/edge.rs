@@ -31,7 +31,7 @@ pub(crate) enum Command {
     /// Set how long an edge may be absent before `health` fails.
     Set {
         /// Such as 3d. Initially 0.
-        #[arg(long, value_name = "DURATION", value_parser = values::duration_or_zero_ms)]
+        #[arg(long, value_name = "DURATION", value_parser = values::period_or_zero_ms)]
         max_absence: u64,
     },
 }

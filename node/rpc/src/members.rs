@@ -103,7 +103,7 @@ impl Members {
     }
 
     /// The edges that the leader has recorded as silent.
-    pub(crate) fn silent_edges(&self) -> BTreeSet<NodeId> {
+    fn silent_edges(&self) -> BTreeSet<NodeId> {
         log::read(&*self.raft, edges::silent).unwrap_or_default()
     }
 

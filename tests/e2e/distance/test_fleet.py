@@ -2,10 +2,11 @@
 
 import random
 import re
+import shutil
 
 from harness.cluster import wait_for
 from harness.fleet import Fleet
-from harness.probes import admin, attempt
+from harness.probes import admin
 from harness.regions import regions
 from harness.registry import expect, sha256
 from harness.shell import run
@@ -37,7 +38,10 @@ def test_edges_that_are_off(tmp_path):
         off.pause()
         wait_for(lambda: hub.admin("edge", "list")[1]["absent_ms"] is not None, "the absence", 60)
         assert hub.attempt("health").returncode == 1
-        assert hub.attempt("check").returncode == 3
+        checked = hub.attempt("check")
+        assert checked.returncode == 3
+        assert f"node {off.id} is an absent edge" in checked.stderr
+        assert hub.attempt("edge", "set", "--max-absence", "6M").returncode == 2
         assert off.grpc in hub.attempt("status").stdout
         assert hub.admin("gc", "run", "--now", "--yes")["skipped_edges"] == [off.id]
         assert f"node {off.id}" in output(hub.attempt("grant", "add", "anonymous", "pull", "public/*"))
@@ -47,6 +51,7 @@ def test_edges_that_are_off(tmp_path):
         assert on.admin("health")["edges"] == {"ready": 1, "not_ready": 0, "unreachable": 1}
         checked = hub.attempt("check")
         assert (checked.returncode, checked.stderr) == (0, f"clusterctl: absent edges are left out: node {off.id}\n")
+        hub.admin("certs", "status")
         hub.admin("edge", "set", "--max-absence", "1s")
         hub.says("this edge has been absent for", "health")
 
@@ -59,10 +64,16 @@ def test_edges_that_are_off(tmp_path):
         assert len(hub.admin("member", "list")) == 3
         rotated = hub.attempt("certs", "rotate", "--remove-absent-edges")
         assert rotated.returncode == 0, output(rotated)
-        assert f"node {off.id} will serve the old images" in rotated.stderr
+        assert f"node {off.id} may serve the old images" in rotated.stderr
         assert hub.admin("health")["edges"] == {"ready": 1, "not_ready": 0, "unreachable": 0}
         fleet.push(hub)
         assert fleet.pull_all(on)
+
+        off.wipe()
+        shutil.copy(hub.config.with_suffix(".secret"), off.config.with_suffix(".secret"))
+        off.start()
+        off.wait_ready()
+        assert fleet.pull_all(off)
 
 
 def test_an_edge_learns_of_a_route_target_from_the_leader():
@@ -76,7 +87,7 @@ def test_an_edge_learns_of_a_route_target_from_the_leader():
         asked.wait_ready()
         layer = random.randbytes(1 << 20)
         hub.registry().image("app", "v1", [layer])
-        assert attempt(asked, "route", "add", "10.4.0.0/16", "--region", "west").stderr == ""
+        admin(hub, "route", "add", "10.4.0.0/16", "--region", "west")
         assert admin(asked, "route", "explain", "10.4.0.9")["nodes"][0]["obstacle"] == ""
 
         def download():
@@ -86,3 +97,14 @@ def test_an_edge_learns_of_a_route_target_from_the_leader():
         assert target.host in expect(download(), 307).header("Location")
         target.kill()
         wait_for(lambda: download().body == layer, "the edge serves the layer itself", 20)
+
+
+def test_an_edge_that_returns_without_a_way_to_the_leader_blocks_no_collection():
+    with regions(["hub"], ["east"]) as cluster:
+        hub, edge = cluster.nodes
+        edge.kill()
+        wait_for(lambda: admin(hub, "edge", "list")[0]["absent_ms"] is not None, "the absence", 60)
+        cluster.network.cut_way(edge, hub)
+        edge.start()
+        wait_for(lambda: admin(hub, "edge", "list")[0]["state"] != "unreachable", "its response", 60)
+        assert admin(hub, "gc", "run", "--now", "--yes")["skipped_edges"] == [edge.id]

@@ -63,10 +63,11 @@ fn warn(change: &AccessChange) {
     for warning in &change.warnings {
         output::remark("warning", warning);
     }
-    for node in &change.unconfirmed_nodes {
+    if !change.unconfirmed_nodes.is_empty() {
         eprintln!(
-            "clusterctl: warning: node {node} did not confirm the change; until it has applied it, it may serve pulls by \
-             the old permissions as far as its read level allows"
+            "clusterctl: warning: {} did not confirm the change; until a node has applied it, it may serve pulls by the old \
+             rules and permissions as far as its read level allows",
+            output::node_ids(change.unconfirmed_nodes.iter().copied())
         );
     }
 }

@@ -167,9 +167,9 @@ struct Shown {
 }
 
 async fn status(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
-    let first = client::status(endpoints).await?;
+    let members = client::expected_members(endpoints).await?;
     let show = async |node: &Endpoints| ask(node).await.map_err(|error| error.to_string());
-    let nodes = client::on_each(endpoints, &first.members, show).await;
+    let nodes = client::on_each(endpoints, &members, show).await;
     let own = Shown {
         authorities: endpoints.credentials()?.fingerprints(),
         not_after_ms: endpoints.credentials()?.not_after_ms(),

@@ -101,15 +101,13 @@ impl Rotation {
         }
     }
 
-    /// The edges that neither the leader nor this command reaches.
+    /// The absent edges, except those that have just become ready. One that responds without a quorum cannot save a secret.
     async fn absent_edges(&self, endpoints: &Endpoints) -> Result<Vec<u64>, CommandError> {
         let mut edges = self.status(endpoints).await?.members;
-        edges.retain(|member| member.is_silent_edge);
-        // With the usual timeouts, so that one which has just returned over a long link stays.
+        edges.retain(|member| member.absent_ms.is_some());
         let absent = edges.iter().map(async |edge| {
-            let node = endpoints.of_node(edge.id, &edge.grpc_address);
-            let status = client::status(&node.with(&self.steps[1])).await;
-            status.is_err().then_some(edge.id)
+            let status = self.status(&endpoints.of(edge)).await;
+            (!status.is_ok_and(|status| status.ready)).then_some(edge.id)
         });
         Ok(join_all(absent).await.into_iter().flatten().collect())
     }
@@ -127,8 +125,8 @@ impl Rotation {
             eprintln!("node {edge} is removed");
         }
         eprintln!(
-            "clusterctl: warning: {} will serve the old images, and accept the old logins, until stopped; to bring an edge \
-             back, empty its data directory and join it with a new token",
+            "clusterctl: warning: {} may serve the old images, and accept the old logins, until stopped; to bring an edge \
+             back, give it the new secret, empty its data directory and start it",
             node_ids(edges.iter().copied())
         );
         let attempt = async || self.members(endpoints, &[]).await;

@@ -23,7 +23,7 @@ impl Delegated for EdgePolicies {}
 
 impl Described for EdgePolicies {
     fn read(fields: &mut Fields) -> Parsed<(String, EdgePolicy)> {
-        let max_absence_ms = fields.duration("max_absence")?;
+        let max_absence_ms = fields.period("max_absence")?;
         let max_absence_ms =
             max_absence_ms.ok_or_else(|| Invalid("max_absence is required".to_owned()))?;
         Ok((SINGLETON.to_owned(), EdgePolicy { max_absence_ms }))

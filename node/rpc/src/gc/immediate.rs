@@ -7,7 +7,7 @@ use admin::gc::replies::round_reply;
 use futures::FutureExt as _;
 use futures::future::try_join_all;
 use metadata::ids::{LogIndex, NodeId};
-use metadata::{log, query};
+use metadata::{edges, log, query};
 use oci::{Digest, RepositoryName};
 use proto::admin as wire;
 use proto::admin::gc_client::GcClient;
@@ -136,7 +136,10 @@ impl GcFront {
         &self,
         abandon_pushes: bool,
     ) -> Result<wire::GcRunNowReply, GcError> {
-        let skipped = &self.members.silent_edges();
+        // Also those that respond but are not ready: they cannot say which blobs they use.
+        let absences =
+            log::read(&*self.members.raft, edges::absences).map_err(GcError::Unreadable)?;
+        let skipped = &BTreeSet::from_iter(absences.iter().map(|one| NodeId(one.node_id)));
         let mut done = self
             .registry
             .collect_now(
