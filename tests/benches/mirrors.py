@@ -158,7 +158,7 @@ def backups(bench: Any) -> None:
             there = seconds(programs / "clusterctl", "--endpoints", grpc, "backup", "create", "--to", url)
             return there, seconds(programs / "argosy", "init", "--host", "localhost", "--restore", url, *places)
 
-        rounds = [{name: there_and_back(name, number) for name in sides} for number in range(5)]
+        rounds = [{name: there_and_back(name, number) for name in sides} for number in range(bench.options.rounds)]
         for column, title in enumerate(("backup", "init --restore")):
             old, new = (statistics.median(times[name][column] for times in rounds) for name in sides)
             say(f"{title}, 208 images", f"last release {old:.2f} s, now {new:.2f} s ({old / new:.2f}x the speed)")

@@ -182,7 +182,7 @@ def main():
     parser.add_argument("--nodes", default="0,1,3", help="0: docker-registry; 1, 3: Argosy of that many nodes")
     parser.add_argument("--previous", help="argosy of the last release, for `table`, `previous`, `plans`, `regions`, `failover`, `stores` and `backups`")
     parser.add_argument("--columns", type=lambda text: text.split(","), help="of `table`, such as argosy-1,argosy-3")
-    parser.add_argument("--rounds", type=int, default=3, help="of `table`, `previous` and `plans`")
+    parser.add_argument("--rounds", type=int, default=3, help="of `table`, `previous`, `plans`, `backups` and `tls`")
     parser.add_argument("--size-mib", type=int, default=256)
     parser.add_argument("--clients", type=lambda text: [int(part) for part in text.split(",")], default=[1, 8, 32])
     parser.add_argument("--images", type=int, help="images that `small` pushes (200), or that the state has in `cost` (200,000), "
