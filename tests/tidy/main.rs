@@ -202,7 +202,7 @@ fn every_fault_names_a_test_that_exists() {
         known: known_tests(),
         kinds: faults::kinds(&read("tests/faults/nemesis/mod.rs")),
     };
-    let table = read("node/docs/reliability.md");
+    let table = read("tests/faults/README.md");
     require_none("faults", faults::violations(&table, &tests));
 }
 
