@@ -203,11 +203,14 @@ impl Endpoints {
             return direct.await;
         };
         if self.is_silent_edge {
-            let connected = timeout(SILENT_EDGE_CONNECT_TIMEOUT, direct).await;
-            return connected
-                .ok()
-                .and_then(Result::ok)
-                .ok_or_else(|| CommandError::Unreachable(format!("node {id} is an absent edge")));
+            let absent = format!("node {id} is an absent edge");
+            return match timeout(SILENT_EDGE_CONNECT_TIMEOUT, direct).await {
+                Ok(Err(CommandError::Unreachable(why))) => {
+                    Err(CommandError::Unreachable(format!("{absent} ({why})")))
+                }
+                Ok(connected) => connected,
+                Err(_) => Err(CommandError::Unreachable(absent)),
+            };
         }
         let relayed = Box::pin(through.relayed(*id));
         let (direct, relayed) = match timeout(RELAY_DELAY, &mut direct).await {

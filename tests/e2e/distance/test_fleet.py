@@ -1,13 +1,16 @@
 """A hub with edges in regions of their own, some of which are switched off."""
 
+import contextlib
+import os
 import random
 import re
 import shutil
 
 from harness.cluster import wait_for
 from harness.fleet import Fleet
+from harness.network import Network
 from harness.probes import admin
-from harness.regions import regions
+from harness.regions import Regions, form, regions
 from harness.registry import expect, sha256
 from harness.shell import run
 
@@ -60,6 +63,9 @@ def test_edges_that_are_off(tmp_path):
         hub.says("the cluster is healthy", "health")
 
         off.kill()
+        hub.admin("edge", "set", "--max-absence", "0s")
+        wait_for(lambda: hub.admin("edge", "list")[1]["absent_ms"] is not None, "the absence", 60)
+        assert re.search(f"node {off.id} is an absent edge .*refused", hub.attempt("check").stderr)
         hub.says("pass --remove-absent-edges", "certs", "rotate")
         assert len(hub.admin("member", "list")) == 3
         rotated = hub.attempt("certs", "rotate", "--remove-absent-edges")
@@ -99,12 +105,20 @@ def test_an_edge_learns_of_a_route_target_from_the_leader():
         wait_for(lambda: download().body == layer, "the edge serves the layer itself", 20)
 
 
-def test_an_edge_that_returns_without_a_way_to_the_leader_blocks_no_collection():
-    with regions(["hub"], ["east"]) as cluster:
+def test_an_edge_that_returns_without_a_way_to_the_leader_blocks_no_collection_or_rotation(tmp_path):
+    with contextlib.closing(Network()) as network, Regions(["hub", "east"], "", network) as cluster:
         hub, edge = cluster.nodes
+        # A rotation rewrites these files, and other tests share the original.
+        own = shutil.copy(os.environ["CLUSTERCTL_SECRET_FILE"], tmp_path / "secret")
+        for node in cluster.nodes:
+            node.environment["ARGOSY__CLUSTER__SECRET_FILE"] = str(shutil.copy(own, node.directory / "secret"))
+        form(cluster, ["hub"], ["east"])
         edge.kill()
         wait_for(lambda: admin(hub, "edge", "list")[0]["absent_ms"] is not None, "the absence", 60)
         cluster.network.cut_way(edge, hub)
         edge.start()
         wait_for(lambda: admin(hub, "edge", "list")[0]["state"] != "unreachable", "its response", 60)
         assert admin(hub, "gc", "run", "--now", "--yes")["skipped_edges"] == [edge.id]
+        admin(hub, "--secret-file", own, "certs", "rotate", "--remove-absent-edges")
+        assert len(admin(hub, "--secret-file", own, "member", "list")) == 1
+        assert (hub.directory / "secret").read_text() == own.read_text() != (edge.directory / "secret").read_text()
