@@ -226,16 +226,18 @@ fn a_second_team_with_the_same_prefix_draws_a_warning() {
 
 #[test]
 fn only_owners_are_limited_in_long_calls() {
-    let ann = owner(&["shop/*"]);
-    let turns = [(); 2].map(|()| ann.long_call().unwrap());
-    let other = Authority::Owner {
-        name: "other".to_owned(),
+    let [ann, bob, cat] = ["ann", "bob", "cat"].map(|name| Authority::Owner {
+        name: name.to_owned(),
         patterns: Vec::new(),
-    };
-    assert!(other.long_call().is_ok());
-    assert!(ann.long_call().is_err() && Authority::Admin.long_call().is_ok());
-    drop(turns);
-    assert!(ann.long_call().is_ok());
+    });
+    let take_two = |who: &Authority| [(); 2].map(|()| who.long_call().unwrap());
+    let of_ann = take_two(&ann);
+    assert!(ann.long_call().is_err(), "one owner has two turns");
+    let _of_bob = take_two(&bob);
+    assert!(cat.long_call().is_err(), "all owners have four turns");
+    assert!(Authority::Admin.long_call().is_ok());
+    drop(of_ann);
+    assert!(ann.long_call().is_ok() && cat.long_call().is_ok());
 }
 
 #[test]
