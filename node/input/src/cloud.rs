@@ -17,6 +17,15 @@ pub struct SettingError {
 #[error("a store's URL takes no login and no settings; use the provider's variables")]
 pub struct LoginInUrl;
 
+/// The URL schemes of Amazon S3, Google Cloud Storage and Azure Blob Storage.
+pub const SCHEMES: [&str; 3] = ["s3", "gs", "az"];
+
+/// Whether `url` begins with one of [`SCHEMES`] and `://`.
+pub fn is_bucket_url(url: &str) -> bool {
+    url.split_once("://")
+        .is_some_and(|(scheme, _)| SCHEMES.contains(&scheme))
+}
+
 /// Refuses a login in a store's URL before it is stored, or repeated in the library's error.
 pub fn require_no_login(url: &str) -> Result<(), LoginInUrl> {
     let (_, path) = url.split_once("://").unwrap_or_default();

@@ -277,11 +277,7 @@ impl Loaded {
 fn without_passwords(value: Value) -> Value {
     match value {
         // The query of a store's URL can only be keys.
-        Value::String(text)
-            if ["s3://", "gs://", "az://"]
-                .iter()
-                .any(|scheme| text.starts_with(scheme)) =>
-        {
+        Value::String(text) if input::cloud::is_bucket_url(&text) => {
             input::without_logins(&text).into()
         }
         Value::String(text) => input::without_password(&text).into_owned().into(),

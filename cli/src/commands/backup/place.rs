@@ -381,23 +381,17 @@ fn permission_hint(directory: &str, error: &(dyn std::error::Error + 'static)) -
 pub(super) fn directory_of(url: &str) -> Option<&str> {
     match url.split_once("://") {
         // A bucket's URL that lacks a slash must not become a local directory.
-        None if ["s3:", "gs:", "az:"]
-            .iter()
-            .any(|scheme| url.starts_with(scheme)) =>
-        {
-            None
-        }
-        None => Some(url),
+        None => match url.split_once(':') {
+            Some((scheme, _)) if input::cloud::SCHEMES.contains(&scheme) => None,
+            _ => Some(url),
+        },
         Some(("file", path)) => Some(path),
         Some(_) => None,
     }
 }
 
 fn options(url: &str) -> Result<objects::Options, CommandError> {
-    if !["s3://", "gs://", "az://"]
-        .iter()
-        .any(|scheme| url.starts_with(scheme))
-    {
+    if !input::cloud::is_bucket_url(url) {
         return Err(CommandError::Usage(format!(
             "{:?} is neither a directory nor s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
             // The rest may hold a login.

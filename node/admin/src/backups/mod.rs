@@ -41,9 +41,8 @@ metadata::plain_kind! {
 pub fn validate(schedule: &BackupSchedule) -> std::result::Result<(), Invalid> {
     let store = &schedule.store;
     input::cloud::require_no_login(store).map_err(|error| Invalid(error.to_string()))?;
-    let is_store = ["/", "file:///", "s3://", "gs://", "az://"]
-        .iter()
-        .any(|start| store.starts_with(start));
+    let is_directory = store.starts_with('/') || store.starts_with("file:///");
+    let is_store = is_directory || input::cloud::is_bucket_url(store);
     if !is_store || store.len() > 1024 || store.contains(char::is_control) {
         Err(Invalid("the store must be an absolute path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX".to_owned()))
     } else if schedule.interval_ms < 1000 || schedule.keep == 0 {
