@@ -184,9 +184,7 @@ async fn require_restorable(place: &Place, kept: &[String]) -> Result<(), Comman
     for id in kept {
         summaries.extend(Summary::load(place, id).await?);
     }
-    summaries.sort_by_key(|one| one.log_index);
-    let last = BTreeMap::from_iter(summaries.iter().map(|one| (&one.cluster_id, one)));
-    for Summary { id, state, .. } in last.into_values() {
+    for Summary { id, state, .. } in last_of_each_cluster(&summaries).into_values() {
         if let Some(problem) = source::file_problem(place, &layout::state_path(id), state).await? {
             return Err(CommandError::Refused(format!(
                 "nothing was deleted, because backup {id} is damaged: {problem}; create another, or delete that one by its ID"
@@ -194,6 +192,12 @@ async fn require_restorable(place: &Place, kept: &[String]) -> Result<(), Comman
         }
     }
     Ok(())
+}
+
+fn last_of_each_cluster(summaries: &[Summary]) -> BTreeMap<&str, &Summary> {
+    let mut sorted = Vec::from_iter(summaries);
+    sorted.sort_by_key(|one| one.log_index);
+    BTreeMap::from_iter(sorted.into_iter().map(|one| (&*one.cluster_id, one)))
 }
 
 /// The backups that are named, each of which has to be there.
@@ -239,11 +243,9 @@ async fn older(
 /// [`require_restorable`] reads the last.
 async fn with_state(place: &Place, summaries: Vec<Summary>) -> Result<Vec<Summary>, CommandError> {
     let mut damaged = BTreeSet::new();
+    let last = last_of_each_cluster(&summaries);
     for one in &summaries {
-        let mut later = summaries
-            .iter()
-            .filter(|other| other.log_index > one.log_index);
-        if later.any(|other| other.cluster_id == one.cluster_id)
+        if last[&*one.cluster_id].log_index > one.log_index
             && place.size(&layout::state_path(&one.id)).await? != Some(one.state.bytes)
         {
             eprintln!(
