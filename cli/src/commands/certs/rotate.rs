@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures::future::join_all;
 use proto::admin::{GetAuthRequest, ReplaceSecretRequest, StatusReply};
 use serde_json::json;
 use tokio::time::Instant;
@@ -105,11 +104,10 @@ impl Rotation {
     async fn absent_edges(&self, endpoints: &Endpoints) -> Result<Vec<u64>, CommandError> {
         let mut edges = self.status(endpoints).await?.members;
         edges.retain(|member| member.absent_ms.is_some());
-        let absent = edges.iter().map(async |edge| {
-            let status = self.status(&endpoints.of(edge)).await;
-            (!status.is_ok_and(|status| status.ready)).then_some(edge.id)
-        });
-        Ok(join_all(absent).await.into_iter().flatten().collect())
+        let is_ready = async |edge: &Endpoints| self.status(edge).await.is_ok_and(|one| one.ready);
+        let mut absent = client::on_each(endpoints, &edges, is_ready).await;
+        absent.retain(|(_, is_ready)| !is_ready);
+        Ok(absent.into_iter().map(|(id, _)| id).collect())
     }
 
     /// Returns the members that remain.

@@ -191,7 +191,7 @@ pub(super) fn tag_pattern(key: &str, pattern: String) -> Parsed<String> {
         .map_err(|_| wrong(key, "a tag, with * for any characters"))
 }
 
-pub(super) fn show_duration(ms: u64) -> String {
+pub(crate) fn show_duration(ms: u64) -> String {
     let rest = humantime::format_duration(Duration::from_millis(ms % DAY_MS));
     match (ms / DAY_MS, ms % DAY_MS) {
         (0, _) => rest.to_string(),

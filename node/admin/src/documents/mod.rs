@@ -1,7 +1,7 @@
 //! Resources as documents. A document is applied by one log entry, so a bad one changes nothing.
 
 mod diff;
-mod fields;
+pub(crate) mod fields;
 mod others;
 pub(crate) mod parse;
 mod policies;

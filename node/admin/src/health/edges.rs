@@ -1,8 +1,8 @@
 //! The edges' part of the verdict. They may be absent for as long as the operator allows.
 
-use std::time::Duration;
-
 use proto::admin::{EdgeSummary, Member, StatusReply};
+
+use crate::documents::fields::show_duration;
 
 pub(super) fn summary(own: &StatusReply, all: &[&StatusReply]) -> Option<EdgeSummary> {
     let status = |id| all.iter().copied().find(|status| status.node_id == id);
@@ -17,12 +17,11 @@ pub(super) fn is_returning(own: &StatusReply, id: u64) -> bool {
 
 /// The end of the line for an unreachable member; empty unless it is an edge that had time to return.
 pub(super) fn overdue(own: &StatusReply, member: &Member) -> String {
-    let show = |ms| humantime::format_duration(Duration::from_millis(ms));
     match member.absent_ms.filter(|_| own.max_edge_absence_ms > 0) {
         Some(absent_ms) => format!(
             ": this edge has been absent for {}, and may be for {}",
-            show(absent_ms / 1000 * 1000),
-            show(own.max_edge_absence_ms)
+            show_duration(absent_ms / 1000 * 1000),
+            show_duration(own.max_edge_absence_ms)
         ),
         None => String::new(),
     }
