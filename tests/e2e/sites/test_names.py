@@ -48,6 +48,10 @@ def gap(key, name):
         yield public.registry(), near, far, carry
 
 
+def url_of(registry):
+    return f"http://127.0.0.1:{registry.client.endpoints[0][1]}"
+
+
 def test_a_refusal_of_the_imported_image_is_final(gap):
     public, _, far, carry = gap
     old, imported = (public.image("library/nginx", tag) for tag in ("1.25", "1.27"))
@@ -69,6 +73,33 @@ def test_a_refusal_of_the_imported_image_is_final(gap):
         expect(ann.manifest(repository, f"1.27{query}"), 403)
     assert bob.manifest("library/nginx", "1.27").body == imported.body
     assert bob.tag_names("docker.io/library/nginx") == ["1.25", "1.27"]
+
+
+def test_the_default_upstream_does_not_answer_for_an_imported_registry(gap):
+    public, _, far, carry = gap
+    imported = public.image("library/nginx", "1.27")
+    carry("nginx:1.27")
+    far.admin("upstream", "remove", "dockerhub")
+    far.admin("upstream", "add", "other", url_of(public), "--namespace", "other.example", "--default")
+    for repository in ("docker.io/library/nginx", "docker.io/library/redis"):
+        public.image(repository, "7")
+        expect(far.registry.manifest(repository, "7"), 404)
+    assert far.registry.manifest("docker.io/library/nginx", "1.27").body == imported.body
+    nested = public.image("quay.io/a/b", "v1")
+    assert far.registry.manifest("quay.io/a/b", "v1").body == nested.body
+
+
+def test_a_removed_sets_image_in_an_upstreams_repository_is_served_until_it_is_deleted(gap):
+    public, _, far, carry = gap
+    far.admin("upstream", "remove", "dockerhub")
+    far.admin("upstream", "add", "hub", url_of(public), "--namespace", "docker.io")
+    imported = public.image("library/nginx", "1.27")
+    carry("nginx:1.27")
+    current = public.image("library/nginx", "1.27")
+    assert "stay served until you delete them" in run(*far.command("imageset", "remove", "hq.plant"), check=False).stderr
+    assert far.registry.manifest("library/nginx", "1.27?ns=docker.io").body == imported.body
+    far.admin("manifest", "delete", f"hub/library/nginx@{imported.digest}")
+    assert far.registry.manifest("library/nginx", "1.27?ns=docker.io").body == current.body
 
 
 def test_pruning_documents_spares_an_imported_set(gap):
@@ -139,7 +170,7 @@ def test_a_withdrawn_referrer_goes_although_a_sync_rule_had_copied_it(near, far,
 def cache_first(far, public, tag):
     """The far side pulls an image through an upstream that has the source's name."""
     far.admin("upstream", "remove", "dockerhub")
-    far.admin("upstream", "add", "hub", f"http://127.0.0.1:{public.client.endpoints[0][1]}", "--namespace", "docker.io")
+    far.admin("upstream", "add", "hub", url_of(public), "--namespace", "docker.io")
     Path("own.txt").write_text(f"nginx:{tag}")
     far.admin("imageset", "apply", "own", "-f", "own.txt", "--wait")
     far.admin("imageset", "remove", "own")

@@ -135,7 +135,9 @@ impl Described for ImageSets {
                 Some("no longer keeps its images".to_owned())
             }
             (Some(_), None) => Some(
-                "no longer keeps its images, or serves them under their original names".to_owned(),
+                "no longer keeps its images, or serves them under their original names; those in the repository of an \
+                 upstream stay served until you delete them"
+                    .to_owned(),
             ),
             (Some(before), Some(after)) => before
                 .regions

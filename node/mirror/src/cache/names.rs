@@ -186,9 +186,15 @@ struct Meaning {
     target: Option<Target>,
 }
 
-fn starts_with_host(name: &RepositoryName) -> bool {
+fn leading_host(name: &RepositoryName) -> Option<&str> {
     let first = name.as_str().split_once('/').map(|(first, _)| first);
-    first.is_some_and(|first| first.contains(['.', '_']) || first == "localhost")
+    first.filter(|first| first.contains(['.', '_']) || *first == "localhost")
+}
+
+/// Whether an imported set has images of this registry. Origins are stored under `HOST/REPOSITORY`.
+fn is_imported_host(view: &dyn MetadataView, host: &str) -> Read<bool> {
+    let first = resource::list::<imageset::Origins>(view, &format!("{host}/"), None, 1)?;
+    Ok(!first.is_empty())
 }
 
 fn meaning(
@@ -210,12 +216,16 @@ fn meaning(
         return Ok(meaning);
     }
     let named = meaning.target.as_ref().filter(|target| !target.is_default);
-    if starts_with_host(name) {
+    if let Some(host) = leading_host(name) {
         // As podman's mirrors ask. A local repository wins unless imports have brought it.
         let imports = Imports::of(view, name.as_str())?;
         if !exists || named.is_some() || imports.repositories().contains(name) {
             meaning.imports = imports;
             if named.is_none() {
+                // The default upstream must not answer for a registry that is known to be another.
+                if meaning.target.is_some() && is_imported_host(view, host)? {
+                    meaning.target = None;
+                }
                 meaning.target = table.by_host_prefix(name).or(meaning.target);
             }
         }
