@@ -1,14 +1,18 @@
 //! Finds the images of one Kubernetes object or Compose file.
 
-use oci::ImageName;
+use std::collections::BTreeSet;
 
-use super::tree::{Node, Value};
+use oci::{ImageName, Reference};
+
+use super::tree::{self, Node, Value};
 use super::{ImageList, likely};
 
 struct Finder<'a> {
     list: &'a mut ImageList,
     /// One tenant's pod must not stop the list of a whole cluster.
     is_lenient: bool,
+    /// Within a ConfigMap's value, which is parsed only one level deep.
+    is_embedded: bool,
 }
 
 type Found = Result<(), String>;
@@ -21,13 +25,35 @@ fn text_of<'n>(node: &'n Node, key: &str) -> Option<&'n str> {
 
 /// `is_item`: it is one of a list.
 pub(super) fn images(node: &Node, is_item: bool, list: &mut ImageList) -> Found {
-    let is_lenient = is_item && node.text().is_none();
-    let mut finder = Finder { list, is_lenient };
+    let mut finder = Finder {
+        list,
+        is_lenient: is_item && node.text().is_none(),
+        is_embedded: false,
+    };
     match node.text() {
         Some("" | "~" | "null") => Ok(()),
         Some(_) => finder.certain(node),
         None => finder.object(node),
     }
+}
+
+/// The images of a ConfigMap's value, as far as it is YAML or JSON.
+fn embedded(text: &str) -> Vec<ImageName> {
+    let mut list = ImageList::default();
+    // Only aliases can make more values than bytes, and each ConfigMap must cost no more than its size.
+    let mut values_left = text.len();
+    // Any other format ends the parsing, and is still searched line by line.
+    drop(tree::parse(text.chars(), |node, _| {
+        values_left = values_left.checked_sub(node.weight).ok_or("aliases")?;
+        let mut finder = Finder {
+            list: &mut list,
+            is_lenient: true,
+            is_embedded: true,
+        };
+        finder.below("", node, true)
+    }));
+    let names = list.images.iter().chain(list.likely.keys());
+    names.flat_map(|name| ImageName::parse(name)).collect()
 }
 
 impl Finder<'_> {
@@ -99,6 +125,25 @@ impl Finder<'_> {
         }
     }
 
+    /// The value of a ConfigMap's key, which is often a whole file.
+    fn file(&mut self, key: &str, node: &Node) {
+        let text = node.text().unwrap_or_default();
+        if self.is_embedded || !likely::names_image(text) {
+            return self.mentions(key, node);
+        }
+        let parsed = embedded(text);
+        let known = BTreeSet::from_iter(parsed.iter().map(|one| (&one.host, &one.repository)));
+        // A line alone does not show a tag in the key beside it, and so suggests `latest`.
+        let is_guess = |one: &ImageName| {
+            matches!(&one.reference, Reference::Tag(tag) if tag.as_str() == "latest")
+                && known.contains(&(&one.host, &one.repository))
+        };
+        let by_line = likely::images(key, text);
+        for image in by_line.iter().filter(|one| !is_guess(one)).chain(&parsed) {
+            self.note_likely(image, node.line);
+        }
+    }
+
     fn object(&mut self, node: &Node) -> Found {
         let kind = text_of(node, "kind");
         if kind.is_some_and(|kind| kind.ends_with("Secret")) {
@@ -112,7 +157,7 @@ impl Finder<'_> {
                     value
                         .entries()
                         .into_iter()
-                        .for_each(|(key, text)| self.mentions(key, text));
+                        .for_each(|(key, text)| self.file(key, text));
                 }
                 // The items of a SecretList have no kind.
                 "data" | "stringData" | "binaryData"

@@ -242,3 +242,51 @@ fn a_name_without_its_tag_is_reported_and_not_guessed() {
     ];
     assert_eq!(likely(text), reported);
 }
+
+#[test]
+fn a_file_in_a_config_map_is_searched_like_a_resource() {
+    let text = r#"kind: ConfigMap
+data:
+  values.yaml: |
+    one:
+      image:
+        registry: quay.io
+        repository: a/split
+        tag: v1
+    two:
+      image: quay.io/a/sibling
+      tag: v2
+  pod.yaml: |
+    apiVersion: v1
+    kind: Pod
+    spec: {containers: [{image: busybox}]}
+  settings.json: '{"image": {"repository": "a/json", "tag": "3"}}'
+  secret.yaml: |
+    apiVersion: v1
+    kind: Secret
+    stringData: {image: {repository: hidden, tag: "4"}}
+  run.sh: |
+    echo: [ {
+    docker pull --image quay.io/a/script:5
+"#;
+    assert_eq!(images(text), [""; 0]);
+    let reported = [
+        "a/json:3",
+        "busybox:latest",
+        "quay.io/a/script:5",
+        "quay.io/a/sibling:v2",
+        "quay.io/a/split:v1",
+    ];
+    assert_eq!(likely(text), reported);
+}
+
+#[test]
+fn aliases_in_a_config_map_are_not_expanded_beyond_its_size() {
+    let file = |levels: usize| {
+        let doubled = (0..levels).map(|n| format!("    a{}: &a{0} [*a{n}, *a{n}]\n", n + 1));
+        let start = "kind: ConfigMap\ndata:\n  f: |\n    a0: &a0 {image: {name: a/b, tag: v1}}\n";
+        start.to_owned() + &String::from_iter(doubled)
+    };
+    assert_eq!(likely(&file(1)), ["a/b:v1"]);
+    assert_eq!(likely(&file(12)), [""; 0]);
+}

@@ -24,7 +24,7 @@ pub(super) struct Node {
     pub(super) value: Value,
     pub(super) line: usize,
     /// Its values and its nesting, with aliases expanded.
-    weight: usize,
+    pub(super) weight: usize,
     depth: usize,
 }
 
