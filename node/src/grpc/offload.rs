@@ -2,9 +2,14 @@
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
+use bytes::{Bytes, BytesMut};
+use futures::{StreamExt as _, stream};
+use prost::Message as _;
+use proto::admin::PlannedCall;
 use proto::operations::Operation;
 use runtime::offload::Pool;
 use storage::failpoints::hit;
@@ -23,6 +28,12 @@ const LIGHT: &[&str] = &[
     "Health/",
     "Snapshot/StageBlob",
 ];
+
+const PLANNED: &str = "Plans/Run";
+/// A planned call beyond this size carries a whole file of resources.
+const SMALL_BYTES: usize = 64 << 10;
+/// Before each gRPC message: a flag for compression, and the length.
+const PREFIX_BYTES: usize = 5;
 
 /// All callers on this port are operators, so it is each kind of call that has a share.
 pub(super) struct Pools {
@@ -43,9 +54,33 @@ fn operation(call: &Request) -> Option<&'static Operation> {
     Operation::of_call(call.uri().path().strip_prefix("/argosy.admin.v1.")?)
 }
 
+/// The share of a planned call, and its body again. A small one counts as the call that it wraps, so that a revocation does
+/// not queue behind large diffs.
+async fn planned_share(body: Body) -> (&'static str, Body) {
+    let mut rest = body.into_data_stream();
+    let mut start = BytesMut::new();
+    while start.len() <= SMALL_BYTES {
+        match rest.next().await {
+            Some(Ok(bytes)) => start.extend_from_slice(&bytes),
+            Some(Err(error)) => {
+                let failed = stream::iter([Err::<Bytes, _>(error)]);
+                return (PLANNED, Body::from_stream(failed));
+            }
+            None => {
+                let planned = start.get(PREFIX_BYTES..).map(PlannedCall::decode);
+                let inner = planned.and_then(|planned| Operation::of_call(&planned.ok()?.call));
+                let share = inner.map_or(PLANNED, |inner| inner.call);
+                return (share, Body::from(start.freeze()));
+            }
+        }
+    }
+    let whole = stream::iter([Ok(start.freeze())]).chain(rest);
+    (PLANNED, Body::from_stream(whole))
+}
+
 pub(super) async fn offload(
     State(pools): State<Arc<Pools>>,
-    call: Request,
+    mut call: Request,
     next: Next,
 ) -> Response {
     let Some(operation) = operation(&call) else {
@@ -53,11 +88,44 @@ pub(super) async fn offload(
     };
     let is_light = LIGHT.iter().any(|start| operation.call.starts_with(start));
     let pool = if is_light { &pools.light } else { &pools.heavy };
+    let mut share = operation.call;
+    if share == PLANNED {
+        (share, *call.body_mut()) = planned_share(std::mem::take(call.body_mut())).await;
+    }
     let work = async {
         match hit("admin_call_at_work") {
             Ok(()) => next.run(call).await,
             Err(error) => Status::unavailable(error.to_string()).into_http(),
         }
     };
-    Box::pin(pool.run(operation.call, work)).await
+    Box::pin(pool.run(share, work)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_small_planned_call_does_not_share_its_slots_with_large_ones() {
+        let framed = |call: &str, bytes| {
+            let planned = PlannedCall {
+                call: call.to_owned(),
+                request: vec![7; bytes].into(),
+                ..PlannedCall::default()
+            };
+            [vec![0; PREFIX_BYTES], planned.encode_to_vec()].concat()
+        };
+        for (sent, expected) in [
+            (framed("Access/GetAuth", 3000), "Access/GetAuth"),
+            (framed("Access/GetAuth", 2 * SMALL_BYTES), PLANNED),
+            (framed("Access/Unknown", 1), PLANNED),
+            (vec![0, 0], PLANNED),
+        ] {
+            let parts = sent.chunks(1000).map(|part| Ok::<_, Status>(part.to_vec()));
+            let body = Body::from_stream(stream::iter(Vec::from_iter(parts)));
+            let (share, body) = planned_share(body).await;
+            assert_eq!(share, expected);
+            assert_eq!(axum::body::to_bytes(body, usize::MAX).await.unwrap(), sent);
+        }
+    }
 }
