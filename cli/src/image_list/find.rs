@@ -13,6 +13,7 @@ struct Finder<'a> {
     is_lenient: bool,
     /// Within a ConfigMap's value, which is parsed only one level deep.
     is_embedded: bool,
+    has_seen_secret: bool,
 }
 
 type Found = Result<(), String>;
@@ -29,6 +30,7 @@ pub(super) fn images(node: &Node, is_item: bool, list: &mut ImageList) -> Found 
         list,
         is_lenient: is_item && node.text().is_none(),
         is_embedded: false,
+        has_seen_secret: false,
     };
     match node.text() {
         Some("" | "~" | "null") => Ok(()),
@@ -37,23 +39,24 @@ pub(super) fn images(node: &Node, is_item: bool, list: &mut ImageList) -> Found 
     }
 }
 
-/// The images of a ConfigMap's value, as far as it is YAML or JSON.
-fn embedded(text: &str) -> Vec<ImageName> {
+/// The images of a ConfigMap's value, as far as it is YAML or JSON, and whether it holds a Secret.
+fn embedded(text: &str) -> (ImageList, bool) {
     let mut list = ImageList::default();
+    let mut finder = Finder {
+        list: &mut list,
+        is_lenient: true,
+        is_embedded: true,
+        has_seen_secret: false,
+    };
     // Only aliases can make more values than bytes, and each ConfigMap must cost no more than its size.
     let mut values_left = text.len();
     // Any other format ends the parsing, and is still searched line by line.
     drop(tree::parse(text.chars(), |node, _| {
         values_left = values_left.checked_sub(node.weight).ok_or("aliases")?;
-        let mut finder = Finder {
-            list: &mut list,
-            is_lenient: true,
-            is_embedded: true,
-        };
         finder.below("", node, true)
     }));
-    let names = list.images.iter().chain(list.likely.keys());
-    names.flat_map(|name| ImageName::parse(name)).collect()
+    let has_secret = finder.has_seen_secret;
+    (list, has_secret)
 }
 
 impl Finder<'_> {
@@ -86,9 +89,11 @@ impl Finder<'_> {
         let name = ["repository", "name"]
             .into_iter()
             .find_map(|key| text_of(node, key));
-        if let (Some(name), Some(tag)) = (name, text_of(node, "tag")) {
+        let digest = text_of(node, "digest").map(|digest| format!("@{digest}"));
+        let reference = digest.or_else(|| text_of(node, "tag").map(|tag| format!(":{tag}")));
+        if let Some((name, reference)) = name.zip(reference) {
             let host = text_of(node, "registry").map(|host| format!("{host}/"));
-            match ImageName::parse(&format!("{}{name}:{tag}", host.unwrap_or_default())) {
+            match ImageName::parse(&format!("{}{name}{reference}", host.unwrap_or_default())) {
                 Ok(image) => self.note_likely(&image, node.line),
                 Err(_) => self.list.skipped.extend([node.line]),
             }
@@ -128,17 +133,23 @@ impl Finder<'_> {
     /// The value of a ConfigMap's key, which is often a whole file.
     fn file(&mut self, key: &str, node: &Node) {
         let text = node.text().unwrap_or_default();
-        if self.is_embedded || !likely::names_image(text) {
+        if self.is_embedded || !(likely::names_image(text) || text.contains("Secret")) {
             return self.mentions(key, node);
         }
-        let parsed = embedded(text);
+        let (found, has_secret) = embedded(text);
+        let names = found.images.iter().chain(found.likely.keys());
+        let parsed = Vec::from_iter(names.flat_map(|name| ImageName::parse(name)));
         let known = BTreeSet::from_iter(parsed.iter().map(|one| (&one.host, &one.repository)));
+        let has_invalid = !found.skipped.is_empty();
+        if has_invalid {
+            self.list.skipped.insert(node.line);
+        }
         // A line alone does not show a tag in the key beside it, and so suggests `latest`.
         let is_guess = |one: &ImageName| {
             matches!(&one.reference, Reference::Tag(tag) if tag.as_str() == "latest")
-                && known.contains(&(&one.host, &one.repository))
+                && (has_invalid || known.contains(&(&one.host, &one.repository)))
         };
-        let by_line = likely::images(key, text);
+        let by_line = likely::images(key, if has_secret { "" } else { text });
         for image in by_line.iter().filter(|one| !is_guess(one)).chain(&parsed) {
             self.note_likely(image, node.line);
         }
@@ -147,6 +158,7 @@ impl Finder<'_> {
     fn object(&mut self, node: &Node) -> Found {
         let kind = text_of(node, "kind");
         if kind.is_some_and(|kind| kind.ends_with("Secret")) {
+            self.has_seen_secret = true;
             return Ok(());
         }
         for (key, value) in node.entries() {
@@ -267,7 +279,7 @@ impl Finder<'_> {
             Value::Map(_) if node.get("apiVersion").is_some() && node.get("kind").is_some() => {
                 self.object(node)?
             }
-            Value::Map(_) if text_of(node, "kind") == Some("Secret") => {}
+            Value::Map(_) if text_of(node, "kind") == Some("Secret") => self.has_seen_secret = true,
             Value::Map(_) => {
                 let variable = text_of(node, "name");
                 for (key, value) in node.entries() {

@@ -264,7 +264,10 @@ data:
   secret.yaml: |
     apiVersion: v1
     kind: Secret
-    stringData: {image: {repository: hidden, tag: "4"}}
+    stringData: {image: {repository: hidden, tag: "4"}, password: "db.test/pw:hunter2"}
+  template.yaml: |
+    image: quay.io/a/template
+    tag: "{{ .Tag }}"
   run.sh: |
     echo: [ {
     docker pull --image quay.io/a/script:5
@@ -278,6 +281,11 @@ data:
         "quay.io/a/split:v1",
     ];
     assert_eq!(likely(text), reported);
+    assert_eq!(read(text).unwrap().skipped.len(), 1);
+
+    let digest = format!("sha256:{}", "a".repeat(64));
+    let text = format!("kind: A\nspec:\n  image: {{repository: a/b, digest: '{digest}'}}\n");
+    assert_eq!(likely(&text), [format!("a/b@{digest}")]);
 }
 
 #[test]
