@@ -170,7 +170,9 @@ pub enum MembershipError {
         node: NodeId,
     },
     /// A node that is up must give its copies away before it goes.
-    #[error("node {node} is not draining or marked down; drain it first with `member drain {node}`")]
+    #[error(
+        "node {node} is not draining or marked down; drain it first with `member drain {node}`"
+    )]
     NotDraining {
         /// Which node.
         node: NodeId,
