@@ -96,7 +96,8 @@ def test_a_removed_sets_image_in_an_upstreams_repository_is_served_until_it_is_d
     imported = public.image("library/nginx", "1.27")
     carry("nginx:1.27")
     current = public.image("library/nginx", "1.27")
-    assert "stay served until you delete them" in run(*far.command("imageset", "remove", "hq.plant"), check=False).stderr
+    removed = run(*far.command("imageset", "remove", "hq.plant"), check=False)
+    assert "stay served until you delete them" in removed.stderr
     assert far.registry.manifest("library/nginx", "1.27?ns=docker.io").body == imported.body
     far.admin("manifest", "delete", f"hub/library/nginx@{imported.digest}")
     assert far.registry.manifest("library/nginx", "1.27?ns=docker.io").body == current.body
