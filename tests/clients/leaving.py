@@ -105,7 +105,7 @@ def member_remove():
         # The leader removes others, and is removed by the next one.
         leader_among(first, 4)
         images = {f"v{number}": cluster.registry().image("team/app", f"v{number}", layers=2) for number in range(8)}
-        refused(second, "node 4 is up", "member", "remove", "4")
+        refused(second, "node 4 is not draining", "member", "remove", "4")
         refused(second, "node 9 is not a member", "member", "remove", "9")
         refused(second, "node 9 is not a member", "member", "drain", "9")
         check(clusterctl(first, "member", "remove", check=False).returncode == 2, "half a command was taken")
@@ -312,7 +312,7 @@ def member_replace_dead():
         grown(cluster, 4)
         images = [first.registry().image("team/app", f"v{number}", layers=2) for number in range(8)]
         leader_among(first, 1, 2, 3)
-        refused(second, "node 4 is up", "member", "remove", "4")
+        refused(second, "node 4 is not draining", "member", "remove", "4")
         dead.kill()
         new.environment.update(ten_years_ahead())
         new.start()
