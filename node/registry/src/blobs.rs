@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use metadata::command::{Command, MountBlob, TouchBlob, UnlinkBlob};
 use metadata::ids::{LogTime, NodeId};
-use metadata::log::QuorumLoss;
 use metadata::placement::Topology;
 use metadata::query::{self, LinkedBlob};
 use metadata::response::Response;
@@ -58,22 +57,7 @@ impl Registry {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<Seen<BlobInfo>> {
-        let query = |view: &dyn MetadataView| {
-            let found = match self.linked(view, repository, digest)? {
-                Ok(found) => found,
-                Err(error) => return Ok(Err(error)),
-            };
-            let live = self.readable_from(view, digest, &found.blob.holders)?;
-            Ok(live.map(|live| (found, live)))
-        };
-        // A node that is cut off may miss the holders before it misses the quorum, and then judges them again.
-        let seen = tokio::select! {
-            biased;
-            seen = self.read_blob(caller, &query) => seen,
-            () = self.log.quorum_lost(QuorumLoss::Noticed), if self.log.has_quorum() => {
-                Box::pin(self.read_blob(caller, &query)).await
-            }
-        }?;
+        let seen = self.with_holders(caller, repository, digest).await?;
         let (found, live) = seen.value;
         let info = BlobInfo {
             digest: *digest,
@@ -111,6 +95,44 @@ impl Registry {
         Ok(Seen {
             revision,
             value: info,
+        })
+    }
+
+    /// The blob and the holders that can serve it. Only a node that hears a quorum may conclude from their silence that there
+    /// are none. Any other may be the one that is cut off, and goes by the state.
+    async fn with_holders(
+        &self,
+        caller: &Caller,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<Seen<(Found, Vec<NodeId>)>> {
+        let query = |view: &dyn MetadataView| {
+            let found = match self.linked(view, repository, digest)? {
+                Ok(found) => found,
+                Err(error) => return Ok(Err(error)),
+            };
+            let holders = &found.blob.holders;
+            let recorded = Topology::of_nodes(view, holders)?.present(holders);
+            let heard = self.present_holders(view, holders)?;
+            if recorded.is_empty() {
+                return Ok(Err(RegistryError::BlobUnknown(*digest)));
+            }
+            Ok(Ok((found, recorded, heard)))
+        };
+        let mut seen = self.read_blob(caller, &query).await?;
+        let (_, _, heard) = &seen.value;
+        let is_confirmed = heard.is_empty() && Box::pin(self.barrier_unless_lost(caller)).await?;
+        if is_confirmed {
+            seen = self.find(caller, &query).await?;
+        }
+        let value = match seen.value {
+            (found, _, heard) if !heard.is_empty() => (found, heard),
+            (found, recorded, _) if !is_confirmed => (found, recorded),
+            _ => return Err(RegistryError::BlobUnknown(*digest)),
+        };
+        Ok(Seen {
+            revision: seen.revision,
+            value,
         })
     }
 

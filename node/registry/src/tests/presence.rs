@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use metadata::ids::NodeId;
 use storage::blob::MemoryBlobs;
 
 use super::fixture::*;
 use super::read_levels::wishing;
-use crate::ReadLevel;
+use crate::error::RegistryError;
+use crate::{Caller, ReadLevel};
 
 #[tokio::test]
 async fn a_node_without_a_quorum_counts_only_the_copies_that_it_reaches() {
@@ -35,8 +37,8 @@ async fn a_node_without_a_quorum_counts_only_the_copies_that_it_reaches() {
     }
 }
 
-#[tokio::test]
-async fn a_node_that_misses_the_holders_before_the_quorum_still_describes_a_blob() {
+/// Asks for a blob through a node that reaches none of its holders, while `meanwhile` changes what it knows of its quorum.
+async fn size_through_outsider(meanwhile: impl AsyncFnOnce(&LaggingLog)) -> crate::Result<u64> {
     let mut cluster = Cluster::memory(3, 2, 2);
     let blob = pattern(1000, 1);
     let digest = sha256(&blob);
@@ -51,16 +53,38 @@ async fn a_node_that_misses_the_holders_before_the_quorum_still_describes_a_blob
     for holder in holders {
         cluster.network.cut(NodeId(outsider), NodeId(holder));
     }
-    log.is_cut_off.store(true, Ordering::Relaxed);
-    let (caller, repository) = (wishing(ReadLevel::Local), repository());
-    let notice = async {
+    let caller = Caller {
+        deadline: runtime::now() + Duration::from_millis(500),
+        ..wishing(ReadLevel::Local)
+    };
+    let repository = repository();
+    let info = cluster
+        .registry(outsider)
+        .blob_info(&caller, &repository, &digest);
+    let ((), info) = tokio::join!(biased; meanwhile(&log), info);
+    Ok(info?.value.size_bytes)
+}
+
+#[tokio::test]
+async fn a_node_that_misses_the_holders_before_the_quorum_still_describes_a_blob() {
+    let size = size_through_outsider(async |log| {
+        log.is_cut_off.store(true, Ordering::Relaxed);
         while log.barriers.load(Ordering::Relaxed) == 0 {
             tokio::task::yield_now().await;
         }
         log.lacks_quorum.store(true, Ordering::Relaxed);
-    };
-    let info = cluster
-        .registry(outsider)
-        .blob_info(&caller, &repository, &digest);
-    assert_eq!(tokio::join!(info, notice).0.unwrap().value.size_bytes, 1000);
+    });
+    assert_eq!(size.await.unwrap(), 1000);
+}
+
+#[tokio::test]
+async fn a_node_that_notices_its_isolation_only_after_the_deadline_still_describes_a_blob() {
+    let size = size_through_outsider(async |log| log.is_cut_off.store(true, Ordering::Relaxed));
+    assert_eq!(size.await.unwrap(), 1000);
+}
+
+#[tokio::test]
+async fn a_node_that_hears_a_quorum_and_no_holder_asks_for_the_blob_again() {
+    let size = size_through_outsider(async |_| {}).await;
+    assert!(matches!(size, Err(RegistryError::BlobUnknown(_))));
 }
