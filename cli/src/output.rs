@@ -1,11 +1,11 @@
 //! Tables for people, JSON for programs.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 /// How to print.
@@ -81,11 +81,7 @@ pub(crate) fn printable(text: &str) -> String {
 /// A line on standard error, once: a plan and its reply carry the same warnings.
 pub(crate) fn remark(label: &str, text: &str) {
     static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    if PRINTED
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .insert(text.to_owned())
-    {
+    if PRINTED.lock().insert(text.to_owned()) {
         eprintln!("clusterctl: {label}: {}", printable(text));
     }
 }

@@ -1,9 +1,10 @@
 //! Secrets are replaced, and certificates of an operator's own authority expire: this node reads both again when their files
 //! change, and says when nobody changes what expires.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use runtime::Age as _;
 use runtime::{Clock, Job, Shutdown};
 use trust::{ClusterSecret, Credentials, LiveCredentials, TrustError};
@@ -58,7 +59,7 @@ impl Keeper {
         wanted: &ClusterSecret,
         known: &ClusterSecret,
     ) -> Result<(), TrustError> {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.turn.lock();
         if self.live.get().secret.is_none() {
             return Err(TrustError::NoSecret);
         }
@@ -69,7 +70,7 @@ impl Keeper {
 
     /// Uses what the files hold now, and returns whether that is new.
     fn look(&self) -> Result<bool, StartupError> {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.turn.lock();
         let Some(changed) = credentials::changed(&self.config, &self.live.get())? else {
             return Ok(false);
         };

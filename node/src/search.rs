@@ -4,7 +4,7 @@
 mod verdict;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::{Member, RaftNode};
@@ -15,6 +15,7 @@ use metadata::log::{self, MetadataLog as _, Ownership};
 use metadata::profile::BlobDuty;
 use metadata::view::MetadataView;
 use metadata::{former_members, query};
+use parking_lot::Mutex;
 use proto::admin::enrollment_client::EnrollmentClient;
 use proto::admin::{IdentifyRequest, Identity};
 use registry::Registry;
@@ -205,7 +206,7 @@ impl Search {
         if let Some(recovery) = find_recovery(own, answers).filter(|_| !self.may_own_bucket()) {
             return Some(recovery);
         }
-        let mut drill = self.drill.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut drill = self.drill.lock();
         let rival = others(own, answers).find(|(_, other)| other.registry_id == own.registry_id);
         let rival = rival.map(|(node, other)| (node, other.cluster_id.clone()));
         if self.raft.has_quorum() || self.is_only_voter() {

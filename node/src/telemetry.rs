@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 use std::io::{BufWriter, IsTerminal, Write};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
@@ -83,7 +83,7 @@ fn queueing_access_log<W: Write + Send + 'static>(
     let (queue, guard) = builder
         .thread_name("access-log")
         .finish(BufWriter::new(output()));
-    *QUEUE.lock().unwrap_or_else(PoisonError::into_inner) = Some(guard);
+    *QUEUE.lock() = Some(guard);
     queue
         .with_filter(|line| line.target() == ACCESS_LOG)
         .or_else(output)
@@ -91,7 +91,7 @@ fn queueing_access_log<W: Write + Send + 'static>(
 
 /// Writes what is queued of the access log, and ends it. Call it before the process exits.
 pub fn flush() {
-    drop(QUEUE.lock().unwrap_or_else(PoisonError::into_inner).take());
+    drop(QUEUE.lock().take());
 }
 
 const WARNINGS_KEPT: usize = 200;
@@ -102,7 +102,7 @@ struct KeptWarnings;
 
 impl Write for KeptWarnings {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        let mut kept = WARNINGS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = WARNINGS.lock();
         if kept.len() == WARNINGS_KEPT {
             kept.pop_front();
         }
@@ -119,11 +119,7 @@ impl Write for KeptWarnings {
 }
 
 pub(crate) fn recent_warnings() -> Vec<String> {
-    WARNINGS
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .clone()
-        .into()
+    WARNINGS.lock().clone().into()
 }
 
 /// Sends log lines to standard error from now on. Call once.

@@ -63,6 +63,7 @@ pub(crate) const ROOMS: &[Room] = &[
         libraries: Some(&[
             "opentelemetry",
             "opentelemetry_sdk",
+            "parking_lot",
             "prometheus",
             "rand",
             "tokio",
@@ -72,7 +73,14 @@ pub(crate) const ROOMS: &[Room] = &[
         ..room("runtime", &[])
     },
     Room {
-        libraries: Some(&["async-trait", "bytes", "prost", "sha2", "thiserror"]),
+        libraries: Some(&[
+            "async-trait",
+            "bytes",
+            "parking_lot",
+            "prost",
+            "sha2",
+            "thiserror",
+        ]),
         ..room("metadata", &["oci", "proto"])
     },
     Room {
@@ -82,6 +90,7 @@ pub(crate) const ROOMS: &[Room] = &[
             "ed25519-dalek",
             "hmac",
             "hyper-util",
+            "parking_lot",
             "rand",
             "rcgen",
             "reqwest",

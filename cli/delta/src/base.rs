@@ -1,7 +1,8 @@
 //! A base layer, unpacked into pages in scratch space so that memory does not grow with it.
 
 use std::io::{Read, Seek, SeekFrom, Write};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::anchors::Anchors;
 use crate::error::{DeltaError, Result, require};
@@ -86,10 +87,7 @@ impl Base {
             match_bytes: records.len() as u32,
         });
         plain.append(records);
-        let scratch = self
-            .scratch
-            .get_mut()
-            .unwrap_or_else(PoisonError::into_inner);
+        let scratch = self.scratch.get_mut();
         scratch.write_all(plain).map_err(DeltaError::Scratch)?;
         plain.clear();
         Ok(())
@@ -114,7 +112,7 @@ impl Base {
             .reserve_exact(pages.iter().map(|page| page.match_bytes as usize / 6).sum());
         for page in pages {
             stored.resize((page.plain_bytes + page.match_bytes) as usize, 0);
-            let mut scratch = self.scratch.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut scratch = self.scratch.lock();
             scratch
                 .seek(SeekFrom::Start(page.offset))
                 .and_then(|_| scratch.read_exact(&mut stored))

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::ids::LogIndex;
 use metadata::log::{self, MetadataLog};
 use metadata::resource::{self, Invalid};
+use parking_lot::{Mutex, RwLock};
 use quick_cache::sync::Cache;
 use runtime::Clock;
 use sha2::{Digest as _, Sha256};
@@ -186,7 +187,7 @@ impl Access {
     /// Reads the files again, and so blocks. After an error the previous content stays in use.
     pub fn reload(&self) -> Result<(), SourceError> {
         let sources = Arc::new(Sources::load(&self.options)?);
-        *self.sources.write().unwrap_or_else(PoisonError::into_inner) = sources;
+        *self.sources.write() = sources;
         Ok(())
     }
 
@@ -298,10 +299,7 @@ impl Access {
     }
 
     pub(crate) fn sources(&self) -> Arc<Sources> {
-        self.sources
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.sources.read().clone()
     }
 
     fn key_of(&self, credentials: &Credentials) -> [u8; 32] {

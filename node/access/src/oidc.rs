@@ -1,12 +1,13 @@
 //! OIDC issuers: discovery, keys, and ID tokens of CI systems and Kubernetes as the passwords of robots.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use input::{InputError, Limits};
 use metadata::resource::Invalid;
 use oci::glob_matches;
+use parking_lot::Mutex;
 use proto::resource::{Claim, OidcTrust};
 use quick_cache::sync::Cache;
 use reqwest::{Client, RequestBuilder, Url};
@@ -70,10 +71,7 @@ struct Issuer {
 
 impl Issuer {
     fn discovered_within(&self, age: Duration) -> Option<Arc<Discovered>> {
-        let known = self
-            .discovered
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let known = self.discovered.lock();
         let known = known
             .as_ref()
             .filter(|(fetched, _)| fetched.elapsed() < age);
@@ -152,10 +150,7 @@ impl Oidc {
             Some((at, outcome)) if at.elapsed() < FETCH_INTERVAL => outcome.clone(),
             _ => {
                 let outcome = self.fetch(url).await.map(|discovered| {
-                    let mut known = issuer
-                        .discovered
-                        .lock()
-                        .unwrap_or_else(PoisonError::into_inner);
+                    let mut known = issuer.discovered.lock();
                     *known = Some((Instant::now(), discovered.into()));
                 });
                 fetched.insert((Instant::now(), outcome)).1.clone()

@@ -2,10 +2,11 @@
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use metadata::resource::Invalid;
 use oci::glob_matches;
+use parking_lot::{Mutex, MutexGuard};
 use proto::admin::{ListRequestsRequest, RecentRequest, RequestList};
 
 use crate::cluster::Cluster;
@@ -37,7 +38,7 @@ pub struct RecentRequests(Arc<Mutex<[VecDeque<RecentRequest>; 4]>>);
 
 impl RecentRequests {
     fn lock(&self) -> MutexGuard<'_, [VecDeque<RecentRequest>; 4]> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Displaces the oldest of its kind.

@@ -11,7 +11,7 @@ use runtime::Job;
 
 use crate::observe::History;
 use crate::plan::{Action, Cluster, has_spare, list};
-use crate::{Autopilot, Platform, Report, Result, deadline, lock, status};
+use crate::{Autopilot, Platform, Report, Result, deadline, status};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(4);
@@ -138,7 +138,7 @@ impl Pilot {
             &self.platform.connectivity(),
         )?;
         let plan = cluster.plan();
-        *lock(&self.autopilot.latest) = Report {
+        *self.autopilot.latest.lock() = Report {
             term: self.autopilot.raft.status().term,
             status: status::of(&cluster, &plan),
             has_spare: has_spare(&cluster),

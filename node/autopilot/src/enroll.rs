@@ -11,7 +11,7 @@ use metadata::query;
 use metadata::resource::{self, ABSENT};
 use proto::resource::ManagedNode;
 
-use crate::{Autopilot, AutopilotError, PRINCIPAL, Result, deadline, lock};
+use crate::{Autopilot, AutopilotError, PRINCIPAL, Result, deadline};
 
 /// Where nodes prefer IDs, the others start above any that a longer member list might use.
 const UNLISTED_FROM: u64 = 1001;
@@ -48,7 +48,9 @@ impl Autopilot {
             .members
             .iter()
             .filter(|member| member.grpc_address == address);
-        lock(&self.emptied).extend(former.map(|member| (member.node, runtime::now())));
+        self.emptied
+            .lock()
+            .extend(former.map(|member| (member.node, runtime::now())));
         if !status.has_quorum {
             return Err(AutopilotError::Unavailable(self.explain_no_quorum()));
         }

@@ -11,7 +11,7 @@ mod settings;
 mod status;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use consensus::{Member, MembershipError, RaftNode};
@@ -22,6 +22,7 @@ use metadata::log::{LogError, MetadataLog as _};
 use metadata::resource::Invalid;
 use metadata::response::{Rejection, Response};
 use metadata::view::ViewError;
+use parking_lot::Mutex;
 use proto::admin::AutopilotStatus;
 use runtime::Shutdown;
 
@@ -136,8 +137,4 @@ impl Autopilot {
 
 fn deadline() -> Instant {
     runtime::now() + TIMEOUT
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

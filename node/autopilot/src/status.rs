@@ -10,7 +10,7 @@ use proto::admin::{AutopilotNode, AutopilotStatus};
 use runtime::Age as _;
 
 use crate::plan::{Cluster, Node, Plan, list, tolerance};
-use crate::{Autopilot, Report, Result, lock};
+use crate::{Autopilot, Report, Result};
 
 /// Empty nodes ask more often than this.
 const EMPTY_FOR: Duration = Duration::from_secs(30);
@@ -63,7 +63,7 @@ impl Autopilot {
     }
 
     fn current_plan(&self) -> Option<AutopilotStatus> {
-        let Report { term, status, .. } = lock(&self.latest).clone();
+        let Report { term, status, .. } = self.latest.lock().clone();
         (self.raft.is_leader() && self.raft.has_quorum() && term == self.raft.status().term)
             .then_some(status)
     }
@@ -72,7 +72,7 @@ impl Autopilot {
     pub fn is_moving_vote(&self, node: NodeId) -> Result<bool> {
         let status = self.raft.status();
         let has_spare = {
-            let latest = lock(&self.latest);
+            let latest = self.latest.lock();
             // A new leader reports within a second.
             latest.has_spare || latest.term != status.term
         };
@@ -105,7 +105,7 @@ impl Autopilot {
 
     /// The remedy, if so many voters have lost their disks that the others can never form a quorum.
     pub fn lost_majority(&self) -> Option<String> {
-        let (status, emptied) = (self.raft.status(), lock(&self.emptied));
+        let (status, emptied) = (self.raft.status(), self.emptied.lock());
         let empty = status
             .voter_sets
             .iter()

@@ -1,8 +1,8 @@
 //! Missing, corrupt and unreadable objects: how they are confirmed, recorded, and written again from any copy on a disk.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
@@ -13,6 +13,7 @@ use metadata::{log, resource};
 use object_store::ObjectStoreExt as _;
 use objects::Failure;
 use oci::{Digest, Hasher};
+use parking_lot::{Mutex, MutexGuard};
 use proto::resource::DamagedObject;
 use rand::seq::SliceRandom as _;
 use runtime::{Backoff, Job, Pacer, Shutdown};
@@ -34,7 +35,7 @@ pub(crate) struct Suspects(Arc<Mutex<BTreeMap<Digest, String>>>);
 
 impl Suspects {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Digest, String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn contains(&self, digest: &Digest, key: &str) -> bool {

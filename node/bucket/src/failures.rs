@@ -1,13 +1,14 @@
 //! Real reads and writes that have failed. Each stays in `health` until a request that tests the same has succeeded.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use object_store::{ObjectStoreExt as _, PutPayload};
 use objects::Failure;
 use oci::Digest;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{Backoff, Job, Shutdown};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -69,7 +70,7 @@ pub(crate) struct Failures {
 
 impl Failures {
     fn lock(&self) -> MutexGuard<'_, Failed> {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failed.lock()
     }
 
     pub(crate) fn require_none(&self) -> Result<()> {

@@ -34,7 +34,7 @@ mod versions;
 mod walk;
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use metadata::command::Command;
@@ -42,6 +42,7 @@ use metadata::log::{self, LogError, MetadataLog, Ownership};
 use metadata::resource::Invalid;
 use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, ViewError};
+use parking_lot::Mutex;
 use runtime::{Clock, Shutdown};
 use storage::blob::BlobStore;
 use tokio::sync::{Notify, Semaphore, watch};

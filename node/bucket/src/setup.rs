@@ -1,9 +1,10 @@
 //! Takes the bucket into use once every node can reach it, and keeps checking it.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metadata::resource::{self, SINGLETON};
+use parking_lot::MutexGuard;
 use proto::resource::BucketInUse;
 use runtime::Age as _;
 use runtime::{Backoff, Job, Shutdown};
@@ -36,7 +37,7 @@ impl Bucket {
     }
 
     pub(crate) fn verified(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.verified.lock().unwrap_or_else(PoisonError::into_inner)
+        self.verified.lock()
     }
 
     pub(crate) async fn claim(&self) -> Result<BucketInUse> {

@@ -9,8 +9,8 @@
 mod batch;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
@@ -18,6 +18,7 @@ use futures::stream::FuturesUnordered;
 use metadata::ids::{LogIndex, NodeId};
 use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
+use parking_lot::Mutex;
 use proto::raft as wire;
 use runtime::Age as _;
 use tokio::sync::{mpsc, oneshot};
@@ -248,7 +249,7 @@ impl Rounds {
 
     async fn standing(&self, of: &Member) -> (NodeId, Result<Standing, Status>) {
         let call = {
-            let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut calls = self.calls.lock();
             if !calls.contains_key(&of.node) {
                 calls.retain(|node, _| self.cluster.address_of_member(*node).is_some());
             }

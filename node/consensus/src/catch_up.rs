@@ -3,12 +3,12 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use metadata::ids::LogIndex;
 use metadata::log::{Behind, MetadataLog as _, QuorumLoss};
 use metadata::profile::{BlobDuty, NodeProfile};
+use parking_lot::Mutex;
 
 use crate::node::RaftNode;
 
@@ -104,7 +104,7 @@ impl RaftNode {
         let lag = self
             .known_committed()
             .map_or(0, |committed| committed.0.saturating_sub(self.applied().0));
-        let has_caught_up = self.progress().stage == Stage::CaughtUp;
+        let has_caught_up = self.progress.lock().stage == Stage::CaughtUp;
         has_caught_up
             && self.how_far_behind().is_none()
             && self.quorum.has_quorum()
@@ -118,7 +118,7 @@ impl RaftNode {
         if busy_for >= STUCK_AFTER {
             return Some(Behind::Stalled(busy_for));
         }
-        let (stuck_until, mut progress) = (self.applying.stuck_until(), self.progress());
+        let (stuck_until, mut progress) = (self.applying.stuck_until(), self.progress.lock());
         progress.note_stuck(stuck_until);
         progress.behind(applied, runtime::now())
     }
@@ -134,25 +134,23 @@ impl RaftNode {
     pub(crate) fn note_read(&self, index: LogIndex) {
         let applied = self.applied();
         if index > applied {
-            self.progress().note_read(index, applied, runtime::now());
+            self.progress
+                .lock()
+                .note_read(index, applied, runtime::now());
         }
-    }
-
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) async fn catch_up_forever(&self) {
         loop {
             if self.is_ready() && self.barrier(runtime::now() + READ_TIMEOUT).await.is_ok() {
-                self.progress().stage = Stage::CaughtUp;
+                self.progress.lock().stage = Stage::CaughtUp;
                 tokio::select! {
                     () = self.quorum.lost(QuorumLoss::Noticed) => {}
                     () = self.sample_while_behind() => {}
                 }
-                self.progress().stage = Stage::AfterOutage(runtime::now());
+                self.progress.lock().stage = Stage::AfterOutage(runtime::now());
             } else if !self.quorum.has_quorum() && !self.awaits_leader() {
-                self.progress().stage = Stage::AfterOutage(runtime::now());
+                self.progress.lock().stage = Stage::AfterOutage(runtime::now());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -163,7 +161,7 @@ impl RaftNode {
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             let applied = self.applied();
-            let is_behind = self.progress().lag(applied, runtime::now()).is_some();
+            let is_behind = self.progress.lock().lag(applied, runtime::now()).is_some();
             if is_behind && let Ok(index) = self.reads.read_index().await {
                 self.note_read(index);
             }
@@ -177,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_node_that_was_stuck_after_an_outage_loses_its_fallback() {
-        let mut progress = Progress::new(&NodeProfile::default()).into_inner().unwrap();
+        let mut progress = Progress::new(&NodeProfile::default()).into_inner();
         let start = runtime::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         progress.stage = Stage::AfterOutage(at(10));
@@ -190,7 +188,7 @@ mod tests {
 
     #[test]
     fn lag_is_the_age_of_the_oldest_read_that_waits() {
-        let mut progress = Progress::new(&NodeProfile::default()).into_inner().unwrap();
+        let mut progress = Progress::new(&NodeProfile::default()).into_inner();
         let start = runtime::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         assert_eq!(progress.behind(LogIndex(1), at(99)), None);

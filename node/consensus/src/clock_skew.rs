@@ -1,9 +1,9 @@
 //! Measures how far this node's wall clock is from the leader's, by the times in its heartbeats.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
 use metadata::log::MetadataLog as _;
+use parking_lot::Mutex;
 
 use crate::node::RaftNode;
 
@@ -15,7 +15,7 @@ pub(crate) struct ClockSkew(Mutex<VecDeque<i64>>);
 
 impl ClockSkew {
     pub(crate) fn note(&self, sent_unix_ms: u64, received_unix_ms: u64) {
-        let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut samples = self.0.lock();
         if samples.len() == SAMPLES {
             samples.pop_front();
         }
@@ -24,7 +24,7 @@ impl ClockSkew {
 
     /// Every sample includes a delay, so the smallest is the best.
     fn estimate_ms(&self) -> Option<i64> {
-        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let samples = self.0.lock();
         samples.iter().copied().min()
     }
 }

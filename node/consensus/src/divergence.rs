@@ -7,12 +7,13 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use metadata::history::{self, Checksum, Gaps};
 use metadata::ids::LogIndex;
 use metadata::view::ViewError;
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::node::RaftNode;
@@ -53,7 +54,7 @@ impl Known {
 
 impl History {
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Starts over from a state that was opened or installed.

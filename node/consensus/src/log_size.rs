@@ -1,8 +1,8 @@
 //! Keeps the log short in bytes. Raft purges by number, and large manifests would fill a disk long before.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use runtime::Job;
 
 use crate::node::{LONG_LOG, RaftNode};
@@ -38,7 +38,7 @@ impl LogSize {
     }
 
     pub(crate) fn add(&self, last_index: u64, size_bytes: u64) {
-        let mut segments = self.segments();
+        let mut segments = self.segments.lock();
         let open = segments.pop_if(|last| last.size_bytes < self.max_bytes / SEGMENTS);
         segments.push(Segment {
             last_index,
@@ -47,14 +47,15 @@ impl LogSize {
     }
 
     pub(crate) fn purged(&self, through: u64) {
-        self.segments()
+        self.segments
+            .lock()
             .retain(|segment| segment.last_index > through);
     }
 
     /// Through which entry to purge when the log is longer than `times` its limit. Half of the limit is kept, for those who
     /// are a little behind.
     pub(crate) fn excess(&self, times: u64) -> Option<u64> {
-        let segments = self.segments();
+        let segments = self.segments.lock();
         let mut left_bytes: u64 = segments.iter().map(|segment| segment.size_bytes).sum();
         if left_bytes <= self.max_bytes.saturating_mul(times) {
             return None;
@@ -64,10 +65,6 @@ impl LogSize {
             left_bytes >= self.max_bytes / 2
         });
         old.last().map(|segment| segment.last_index)
-    }
-
-    fn segments(&self) -> MutexGuard<'_, Vec<Segment>> {
-        self.segments.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,8 +3,8 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use metadata::ids::LogIndex;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
 use runtime::Age as _;
 use storage::error::StorageError;
 use storage::failpoints::hit;
@@ -72,12 +73,6 @@ impl LogAdapter {
             appended: Arc::default(),
             committed: Arc::default(),
         }
-    }
-
-    fn committed(&self) -> MutexGuard<'_, Option<Committed>> {
-        self.committed
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The highest index that this process has begun to append.
@@ -332,7 +327,7 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        let mut known = self.committed();
+        let mut known = self.committed.lock();
         if let Some(known) = known
             .as_mut()
             .filter(|known| known.written_at.age() < COMMITTED_INTERVAL)
@@ -351,7 +346,7 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        if let Some(known) = *self.committed() {
+        if let Some(known) = *self.committed.lock() {
             return Ok(known.newest);
         }
         let committed = self.log.hard_state(COMMITTED).map_err(io::Error::other)?;

@@ -71,7 +71,7 @@ pub struct RaftNode {
     pub(crate) disk_refused: watch::Sender<bool>,
     /// A leader found everything in the log that this node had acknowledged to it.
     pub(crate) log_confirmed: AtomicBool,
-    pub(crate) progress: std::sync::Mutex<crate::catch_up::Progress>,
+    pub(crate) progress: parking_lot::Mutex<crate::catch_up::Progress>,
     /// Set once this node is about to form a cluster by itself.
     pub(crate) bootstraps: AtomicBool,
     /// Set when another cluster knows this node with another disk.

@@ -3,7 +3,7 @@
 //! Hearing the leader is not enough, since the leader may have lost its quorum. So every append tells how long ago a
 //! quorum acknowledged its sender.
 
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use metadata::ids::NodeId;
@@ -11,6 +11,7 @@ use metadata::log::QuorumLoss;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::type_config::alias::WatchReceiverOf;
+use parking_lot::Mutex;
 use runtime::Age as _;
 
 use crate::types::{Metrics, Raft, TypeConfig};
@@ -57,7 +58,7 @@ impl QuorumContact {
 
     /// Records that a quorum responded `age` ago, if that is known. Returns the latest such moment.
     pub(crate) fn note(&self, age: Option<Duration>) -> Option<Instant> {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         *last = (*last).max(age.and_then(|age| runtime::now().checked_sub(age)));
         *last
     }
@@ -103,11 +104,11 @@ impl QuorumContact {
     }
 
     pub(crate) fn note_report(&self) {
-        *self.reported.lock().unwrap_or_else(PoisonError::into_inner) = Some(runtime::now());
+        *self.reported.lock() = Some(runtime::now());
     }
 
     pub(crate) fn is_awaited(&self) -> bool {
-        let reported = *self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let reported = *self.reported.lock();
         let is_recent = reported.is_some_and(|at| at.age() < self.limit(QuorumLoss::Lasting));
         self.last().is_none() && (is_recent || self.started.age() < self.limit(QuorumLoss::Noticed))
     }
@@ -118,17 +119,11 @@ impl QuorumContact {
             runtime::now(),
         );
         let first = self.failed_reads().map_or(now, |(first, _)| first);
-        *self
-            .failed_reads
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = is_suspect.then_some((first, now));
+        *self.failed_reads.lock() = is_suspect.then_some((first, now));
     }
 
     fn failed_reads(&self) -> Option<(Instant, Instant)> {
-        let failed = *self
-            .failed_reads
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let failed = *self.failed_reads.lock();
         failed.filter(|(_, latest)| latest.age() < self.limit(QuorumLoss::Lasting))
     }
 

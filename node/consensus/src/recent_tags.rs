@@ -1,11 +1,12 @@
 //! The tags that the last entries set, for who follows the log for their sake.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use metadata::changes::Changes;
 use metadata::ids::LogIndex;
 use metadata::set_tags::{SetTag, set_tags};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Tags remembered. Who looks once a second misses none unless more are set in that time.
 const REMEMBERED: usize = 4_096;
@@ -62,8 +63,7 @@ impl RecentTags {
     }
 
     fn lock(&self) -> MutexGuard<'_, Recent> {
-        // A panic in between may have lost tags; nothing above is lost with them.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,11 +1,12 @@
 //! An entry that takes long to apply. Heartbeats go on meanwhile, so a stalled node would lead on while it confirms no write.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use metadata::ids::{LogIndex, NodeId};
 use metadata::log::MetadataLog as _;
+use parking_lot::{Mutex, MutexGuard};
 use proto::raft as wire;
 use runtime::Age as _;
 
@@ -71,7 +72,7 @@ impl Applying {
     }
 
     fn lock(&self) -> MutexGuard<'_, Batches> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

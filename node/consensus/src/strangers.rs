@@ -1,12 +1,12 @@
 //! Nodes that call this one as members and are none: those that the cluster has forgotten, and those of another cluster.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use metadata::ids::NodeId;
 use metadata::log::MetadataLog as _;
 use metadata::view::ViewError;
+use parking_lot::{Mutex, MutexGuard};
 use proto::raft as wire;
 use runtime::Age as _;
 
@@ -48,7 +48,7 @@ pub(crate) struct Strangers(Mutex<BTreeMap<Stranger, (Instant, Instant)>>);
 
 impl Strangers {
     fn current(&self) -> MutexGuard<'_, BTreeMap<Stranger, (Instant, Instant)>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|stranger, (_, last)| match stranger {
             Stranger::Forgotten { .. } => last.age() < FORGOTTEN_KEPT,
             Stranger::Rival { .. } => last.age() < RIVAL_KEPT,

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
-use std::sync::{PoisonError, RwLock};
+
+use parking_lot::RwLock;
 
 use crate::view::{MetadataView, ViewError};
 
@@ -69,7 +70,7 @@ impl Floors {
 
     /// Must be called for every key that is written.
     pub fn lower(&mut self, key: &[u8]) {
-        let floors = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let floors = self.0.get_mut();
         // Every prefix of `key` is also a prefix of the entry just before it, so each step shortens the search key.
         let mut end = Bound::Included(key);
         while let Some((prefix, floor)) = floors
@@ -90,17 +91,17 @@ impl Floors {
 
     /// Moves the floors out, for the next version of the view.
     pub fn take(&self) -> Floors {
-        let mut floors = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut floors = self.0.write();
         Floors(RwLock::new(std::mem::take(&mut floors)))
     }
 
     fn get(&self, prefix: &[u8]) -> Option<Option<Vec<u8>>> {
-        let floors = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let floors = self.0.read();
         floors.get(prefix).cloned()
     }
 
     fn set(&self, prefix: &[u8], floor: Option<Vec<u8>>) {
-        let mut floors = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut floors = self.0.write();
         if floors.len() >= FLOORS_MAX && !floors.contains_key(prefix) {
             floors.clear();
         }

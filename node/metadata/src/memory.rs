@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::apply::apply_outcome;
 use crate::changes::{Changes, Overlay};
@@ -163,27 +164,27 @@ impl MemoryLog {
 
     /// Moves the leadership, which only [`MetadataLog::is_leader`] shows.
     pub fn set_leader(&self, leader: NodeId) {
-        self.shared().leader = leader;
+        self.shared.lock().leader = leader;
     }
 
     /// From now on every proposal, barrier and wait fails like this and nothing is applied; `None` heals.
     pub fn set_failure(&self, failure: Option<LogError>) {
-        self.shared().failure = failure;
+        self.shared.lock().failure = failure;
     }
 
     /// Makes it refuse proposals like the real log. Pass `runtime::DryRun::is_active`, which this crate cannot import.
     pub fn refuse_dry_runs(&self, is_dry_run: fn() -> bool) {
-        self.shared().is_dry_run = is_dry_run;
+        self.shared.lock().is_dry_run = is_dry_run;
     }
 
     /// The next `count` proposals are applied and answered with [`LogError::OutcomeUnknown`].
     pub fn lose_outcomes(&self, count: u32) {
-        self.shared().lost_outcomes = count;
+        self.shared.lock().lost_outcomes = count;
     }
 
     /// What following entries are stamped with.
     pub fn set_wall_clock(&self, now: Timestamp) {
-        self.shared().wall_clock = now;
+        self.shared.lock().wall_clock = now;
     }
 
     /// Lets log time pass, in steps a leader would take.
@@ -193,7 +194,7 @@ impl MemoryLog {
     pub fn advance_ms(&self, mut elapsed_ms: u64) -> Result<(), LogError> {
         while elapsed_ms > 0 {
             let step_ms = elapsed_ms.min(crate::apply::MAX_TICK_MS);
-            let (_, previous_sequence) = query::time(&*self.shared().view).map_err(fatal)?;
+            let (_, previous_sequence) = query::time(&*self.shared.lock().view).map_err(fatal)?;
             self.apply(Command::Tick(Tick {
                 previous_sequence,
                 elapsed_ms: step_ms,
@@ -208,19 +209,19 @@ impl MemoryLog {
     /// # Errors
     /// [`LogError::Fatal`] when the state cannot be read or the command does not survive the codec.
     pub fn apply(&self, command: Command) -> Result<Outcome, LogError> {
-        self.shared().apply(self.node, "", command)
+        self.shared.lock().apply(self.node, "", command)
     }
 
     /// Puts another value under a key, or removes it, and changes nothing that depends on it, as a fault would.
     pub fn damage(&self, key: Vec<u8>, value: Option<Vec<u8>>) {
-        let mut shared = self.shared();
+        let mut shared = self.shared.lock();
         let applied = shared.view.applied;
         Arc::make_mut(&mut shared.view).commit(Changes::from([(key, value)]), applied);
     }
 
     /// A copy of the state as it is now.
     pub fn snapshot(&self) -> MemoryView {
-        MemoryView::clone(&self.shared().view)
+        MemoryView::clone(&self.shared.lock().view)
     }
 
     /// A log with the same state, whose later entries are its own.
@@ -228,13 +229,8 @@ impl MemoryLog {
     pub fn fork(&self) -> MemoryLog {
         MemoryLog {
             node: self.node,
-            shared: Arc::new(Mutex::new(self.shared().clone())),
+            shared: Arc::new(Mutex::new(self.shared.lock().clone())),
         }
-    }
-
-    fn shared(&self) -> MutexGuard<'_, Shared> {
-        // A panic of another test thread leaves a whole state behind: commits are the last step.
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -282,7 +278,7 @@ impl MetadataLog for MemoryLog {
         subject: &str,
         _deadline: Instant,
     ) -> Result<Outcome, LogError> {
-        let mut shared = self.shared();
+        let mut shared = self.shared.lock();
         if (shared.is_dry_run)() {
             return Err(LogError::DryRun);
         }
@@ -296,14 +292,14 @@ impl MetadataLog for MemoryLog {
     }
 
     async fn barrier(&self, _deadline: Instant) -> Result<LogIndex, LogError> {
-        let shared = self.shared();
+        let shared = self.shared.lock();
         shared.check()?;
         Ok(shared.view.applied)
     }
 
     /// Nothing is ever on its way here: an index that is not applied yet will not be before the deadline.
     async fn wait_applied(&self, index: LogIndex, _deadline: Instant) -> Result<(), LogError> {
-        let shared = self.shared();
+        let shared = self.shared.lock();
         shared.check()?;
         if index <= shared.view.applied {
             Ok(())
@@ -316,7 +312,7 @@ impl MetadataLog for MemoryLog {
         &self,
         reader: &mut dyn FnMut(&dyn MetadataView) -> Result<(), ViewError>,
     ) -> Result<(), ViewError> {
-        let view = self.shared().view.clone();
+        let view = self.shared.lock().view.clone();
         reader(&*view)
     }
 
@@ -325,11 +321,11 @@ impl MetadataLog for MemoryLog {
     }
 
     fn is_leader(&self) -> bool {
-        self.shared().leader == self.node
+        self.shared.lock().leader == self.node
     }
 
     fn committed(&self) -> Option<LogIndex> {
-        Some(self.shared().view.applied)
+        Some(self.shared.lock().view.applied)
     }
 }
 

@@ -3,12 +3,13 @@
 mod blob;
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use oci::closure::{Completeness, DEPTH_MAX, Links, Step, Walk};
 use oci::{Digest, Manifest, MediaType, Platforms, Reference, RepositoryName, Tag};
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use runtime::{Pacer, Turns};
 
@@ -98,12 +99,12 @@ impl<'a> Copier<'a> {
 
     /// What may be incomplete although nothing failed.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let warnings = self.warnings.lock();
         warnings.values().cloned().collect()
     }
 
     pub(crate) fn warn(&self, topic: String, detail: impl std::fmt::Display) {
-        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warnings = self.warnings.lock();
         if !warnings.contains_key(&topic) {
             let warning = format!("{topic:.400}: {:.300}", detail.to_string());
             tracing::warn!("{warning}");

@@ -1,7 +1,7 @@
 //! When manifests were last pulled. Each node collects its pulls and records them together.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::age::Stamp;
@@ -15,6 +15,7 @@ use metadata::view::{MetadataView, ViewError};
 use metadata::{query, resource};
 use mirror::{MirrorError, Result};
 use oci::{Digest, RepositoryName};
+use parking_lot::{Mutex, MutexGuard};
 use proto::resource::LastPull;
 use runtime::{DryRun, Job, Shutdown};
 use tokio::sync::Notify;
@@ -58,7 +59,7 @@ pub(crate) struct State {
 
 impl State {
     fn pending(&self) -> MutexGuard<'_, HashMap<Image, LastPull>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 
     /// A HEAD keeps an image in use, but is not counted: clients send one before each GET.

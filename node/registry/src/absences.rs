@@ -1,6 +1,6 @@
 //! The leader records which edges are absent, so that no other node has to ping them. See decision 68.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metadata::edges::{self, Absences};
@@ -9,6 +9,7 @@ use metadata::ids::NodeId;
 use metadata::profile::BlobDuty;
 use metadata::query;
 use metadata::resource::{self, SINGLETON};
+use parking_lot::Mutex;
 use proto::resource::{EdgeAbsence, EdgeAbsences};
 use runtime::Age as _;
 
@@ -56,7 +57,7 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     let job = registry.job("edges", "watch the edges", INTERVAL);
     registry.repeat(job, move |registry| {
         let led_for = {
-            let mut since = leading_since.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut since = leading_since.lock();
             *since = registry
                 .log
                 .is_leader()

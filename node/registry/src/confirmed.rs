@@ -1,10 +1,11 @@
 //! How old this node's state may be: the last moment of which it is known to have everything acknowledged until then.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use metadata::ids::LogIndex;
+use parking_lot::Mutex;
 use runtime::Age as _;
 use tokio::sync::Semaphore;
 
@@ -39,12 +40,12 @@ impl Default for Confirmed {
 impl Confirmed {
     /// A quorum answered a question that was asked at `moment`.
     pub(crate) fn at(&self, moment: Instant) {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         *last = (*last).max(Some(moment));
     }
 
     pub(crate) fn last(&self) -> Option<Instant> {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last.lock()
     }
 
     /// Whether an earlier process has confirmed a state that `revision` includes, whatever the clock says.

@@ -6,11 +6,12 @@
 mod chunks;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bytes::Bytes;
 use oci::Digest;
+use parking_lot::Mutex;
 use storage::blob::CHUNK_BYTES;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -218,7 +219,7 @@ impl MemoryBudget {
         deadline: Instant,
         load: impl FnOnce() -> Result<Bytes>,
     ) -> Result<Bytes> {
-        let find = || self.shared().get(&digest).and_then(Weak::upgrade);
+        let find = || self.shared.lock().get(&digest).and_then(Weak::upgrade);
         let lend = |body: Arc<Bytes>| held(Bytes::clone(&body), body);
         if let Some(body) = find() {
             return Ok(lend(body));
@@ -228,14 +229,10 @@ impl MemoryBudget {
             return Ok(lend(body));
         }
         let body = Arc::new(held(load()?, permit));
-        let mut shared = self.shared();
+        let mut shared = self.shared.lock();
         shared.retain(|_, body| body.strong_count() > 0);
         shared.insert(digest, Arc::downgrade(&body));
         Ok(lend(body))
-    }
-
-    fn shared(&self) -> MutexGuard<'_, HashMap<Digest, Weak<Bytes>>> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn chunks_of(&self, digest: Digest) -> ChunkReader {

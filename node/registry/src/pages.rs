@@ -5,11 +5,12 @@
 //! a name that its state no longer has (invariant I11).
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use metadata::ids::RepositoryId;
 use metadata::query::ListRevision;
+use parking_lot::Mutex;
 
 /// A page of a list, in the JSON of the specification.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,7 +114,7 @@ impl Pages {
     }
 
     fn with_kept<T>(&self, body: impl FnOnce(&mut Kept) -> T) -> T {
-        body(&mut self.kept.lock().unwrap_or_else(PoisonError::into_inner))
+        body(&mut self.kept.lock())
     }
 }
 

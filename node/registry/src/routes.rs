@@ -5,7 +5,7 @@ mod targets;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use metadata::feature_level::SITES_LEVEL;
@@ -16,6 +16,7 @@ use metadata::query;
 use metadata::resource::{self, Invalid};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName};
+use parking_lot::RwLock;
 use proto::blob::Downloads;
 use proto::resource::Route;
 
@@ -125,13 +126,7 @@ fn linked_by(
 impl Registry {
     fn route_table(&self) -> Result<Arc<Table>> {
         let table = self.look(|view| {
-            let (revision, known) = (
-                resource::revision(view)?,
-                self.routes
-                    .read()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .clone(),
-            );
+            let (revision, known) = (resource::revision(view)?, self.routes.read().clone());
             if known.revision == Some(revision) {
                 return Ok(known);
             }
@@ -140,7 +135,7 @@ impl Registry {
                 revision,
                 stored.map(|route| (route.name, route.body)),
             ));
-            *self.routes.write().unwrap_or_else(PoisonError::into_inner) = table.clone();
+            *self.routes.write() = table.clone();
             Ok(table)
         });
         Ok(table?.value)

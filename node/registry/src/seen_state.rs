@@ -1,9 +1,10 @@
 //! What one request has seen of the state, for answers that are refusals, too.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use metadata::ids::LogIndex;
+use parking_lot::Mutex;
 
 use crate::Lag;
 
@@ -31,7 +32,7 @@ impl SeenState {
     /// How far behind the answer may be. `None` when it has everything that was acknowledged before it was asked for, as
     /// it has to, and when it is no answer to a read.
     pub fn lag(&self) -> Option<Lag> {
-        *self.0.lag.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lag.lock()
     }
 
     /// The request is part of a pull, which a stalled node may serve from its own state.
@@ -57,6 +58,6 @@ impl SeenState {
 
     /// Marks the answer as one that may be this far behind.
     pub fn note_lag(&self, lag: Lag) {
-        *self.0.lag.lock().unwrap_or_else(PoisonError::into_inner) = Some(lag);
+        *self.0.lag.lock() = Some(lag);
     }
 }

@@ -4,12 +4,13 @@
 //! only holds what a request found worth keeping in memory, and a restart empties it without ending any session.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use metadata::ids::TicketId;
 use oci::{Algorithm, Digest, RepositoryName, UploadId};
+use parking_lot::Mutex;
 use replication::Spread;
 use replication::objects::ObjectUpload;
 use runtime::Age as _;
@@ -225,7 +226,7 @@ impl Sessions {
     /// # Errors
     /// `Overloaded` when there is no room.
     pub(crate) fn enter(&self, id: UploadId, repository: &RepositoryName) -> Result<Arc<Session>> {
-        let mut open = self.open();
+        let mut open = self.open.lock();
         if let Some(session) = open.get(&id) {
             return Ok(session.clone());
         }
@@ -243,39 +244,38 @@ impl Sessions {
 
     /// The session, when it is in memory.
     pub(crate) fn get(&self, id: &UploadId) -> Option<Arc<Session>> {
-        self.open().get(id).cloned()
+        self.open.lock().get(id).cloned()
     }
 
     /// Forgets a session.
     pub(crate) fn remove(&self, session: &Session) {
-        self.open().remove(&session.id);
+        self.open.lock().remove(&session.id);
     }
 
     /// Notes that a client was given a new one.
     pub(crate) fn note_opened(&self) {
-        *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some(runtime::now());
+        *self.newest.lock() = Some(runtime::now());
     }
 
     /// Whether a client is in the middle of an upload: it opened one, or sent something, within `quiet`.
     pub(crate) fn are_busy(&self, quiet: Duration) -> bool {
-        let newest = *self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let newest = *self.newest.lock();
         newest.is_some_and(|opened| opened.age() < quiet)
-            || self.open().values().any(|session| session.is_busy(quiet))
+            || self
+                .open
+                .lock()
+                .values()
+                .any(|session| session.is_busy(quiet))
     }
 
     /// The names that the sessions in memory stage under.
     pub(crate) fn names(&self) -> HashSet<String> {
-        self.open().keys().map(staging_name).collect()
+        self.open.lock().keys().map(staging_name).collect()
     }
 
     /// Every session in memory.
     pub(crate) fn all(&self) -> Vec<Arc<Session>> {
-        self.open().values().cloned().collect()
-    }
-
-    fn open(&self) -> MutexGuard<'_, HashMap<UploadId, Arc<Session>>> {
-        // Single map operations leave the map whole.
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock().values().cloned().collect()
     }
 }
 

@@ -5,7 +5,7 @@
 //! of a block after that closes by itself, in log time.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
@@ -16,6 +16,7 @@ use metadata::log::{self, LogError, MetadataLog};
 use metadata::query::{self, TicketState};
 use metadata::response::Response;
 use metadata::view::MetadataView;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::Shutdown;
 
 use crate::error::{no_answer, unreadable};
@@ -167,7 +168,6 @@ impl Tickets {
     }
 
     fn pool(&self) -> MutexGuard<'_, Pool> {
-        // Every change of the pool leaves it whole.
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pool.lock()
     }
 }

@@ -10,8 +10,8 @@
 mod hold;
 mod order;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use metadata::ids::NodeId;
@@ -21,6 +21,7 @@ use metadata::profile::BlobDuty;
 use metadata::query;
 use metadata::view::ViewError;
 use oci::Digest;
+use parking_lot::Mutex;
 use runtime::{Job, Shutdown};
 use storage::blob::{BlobStore, Unlink};
 use storage::error::BlobError;
@@ -93,7 +94,7 @@ pub(crate) struct Room<'a> {
 
 impl Room<'_> {
     pub(crate) fn fill(self, digest: &Digest, size_bytes: u64) {
-        lock(self.order).add(*digest, size_bytes);
+        self.order.lock().add(*digest, size_bytes);
     }
 }
 
@@ -102,11 +103,6 @@ impl Room<'_> {
 enum Place {
     Cache,
     Disk,
-}
-
-fn lock(order: &Mutex<Order>) -> MutexGuard<'_, Order> {
-    // Every change is one call; a panic elsewhere leaves it whole.
-    order.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Cache {
@@ -145,7 +141,7 @@ impl Cache {
                 let round = async {
                     if let Some(order) = self.order.get() {
                         let now_ms = self.log_time_ms();
-                        lock(order).now_ms = now_ms;
+                        order.lock().now_ms = now_ms;
                     }
                     // It may have been given less room since it was filled.
                     drop(self.make_room(0).await);
@@ -182,7 +178,7 @@ impl Cache {
 
     /// How it does; `None` on a node that is no edge.
     pub fn status(&self) -> Option<CacheStatus> {
-        let order = lock(self.order.get()?);
+        let order = self.order.get()?.lock();
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Some(CacheStatus {
             blobs: order.len() as u64,
@@ -205,13 +201,13 @@ impl Cache {
     pub fn contains(&self, digest: &Digest) -> bool {
         self.order
             .get()
-            .is_some_and(|order| lock(order).contains(digest))
+            .is_some_and(|order| order.lock().contains(digest))
     }
 
     /// Makes a blob the last to be evicted.
     pub fn touch(&self, digest: &Digest) {
         if let Some(order) = self.order.get() {
-            lock(order).touch(digest);
+            order.lock().touch(digest);
         }
     }
 
@@ -227,7 +223,7 @@ impl Cache {
         let (Some(stat), Some(order)) = (self.blobs.stat(digest).await?, self.order().await) else {
             return Ok(true);
         };
-        if lock(order).contains(digest) {
+        if order.lock().contains(digest) {
             return Ok(true);
         }
         let room = self.make_room(stat.size_bytes).await;
@@ -245,7 +241,7 @@ impl Cache {
     pub async fn unlink(&self, digest: &Digest) -> Result<Unlink, BlobError> {
         let unlink = self.blobs.unlink_if_unneeded(digest, &*self.log).await?;
         if let (Unlink::Removed | Unlink::Absent, Some(order)) = (unlink, self.order.get()) {
-            lock(order).remove(digest);
+            order.lock().remove(digest);
         }
         Ok(unlink)
     }
@@ -289,7 +285,7 @@ impl Cache {
     /// The same on the disk, before the bytes arrive: it may be smaller than the cache may get. Who waits for the bytes does
     /// not wait for the cluster, nor for others, while there is room.
     pub async fn make_room_on_disk(&self, size_bytes: u64) {
-        let Some(order) = self.order.get().filter(|order| lock(order).len() > 0) else {
+        let Some(order) = self.order.get().filter(|order| order.lock().len() > 0) else {
             return;
         };
         if self.fits(order, size_bytes, Place::Disk).await {
@@ -317,7 +313,7 @@ impl Cache {
             return true;
         };
         self.blobs.usage().await.is_ok_and(|disk| {
-            let cached_bytes = lock(order).bytes();
+            let cached_bytes = order.lock().bytes();
             disk.free_bytes.saturating_add(cached_bytes)
                 >= size_bytes.saturating_add(disk.min_free_bytes)
         })
@@ -325,12 +321,12 @@ impl Cache {
 
     async fn evict_until_fits(&self, order: &Mutex<Order>, size_bytes: u64, place: Place) -> bool {
         // Each is tried once: those that an upload needs stay.
-        let candidates = lock(order).len();
+        let candidates = order.lock().len();
         for _ in 0..candidates {
             if self.fits(order, size_bytes, place).await {
                 return true;
             }
-            let Some(oldest) = lock(order).oldest() else {
+            let Some(oldest) = order.lock().oldest() else {
                 break;
             };
             match self.unlink(&oldest).await {
@@ -338,9 +334,9 @@ impl Cache {
                 Ok(Unlink::Absent) => {}
                 // Repair has made a counted copy of it.
                 Ok(Unlink::Needed) if self.is_counted(&oldest).unwrap_or(false) => {
-                    lock(order).remove(&oldest)
+                    order.lock().remove(&oldest)
                 }
-                Ok(Unlink::Needed) => lock(order).touch(&oldest),
+                Ok(Unlink::Needed) => order.lock().touch(&oldest),
                 Err(error) => {
                     tracing::warn!(digest = %oldest, %error, "failed to evict a cached blob");
                     return false;
@@ -352,7 +348,7 @@ impl Cache {
 
     async fn fits(&self, order: &Mutex<Order>, size_bytes: u64, place: Place) -> bool {
         match place {
-            Place::Cache => lock(order).bytes().saturating_add(size_bytes) <= self.max_bytes,
+            Place::Cache => order.lock().bytes().saturating_add(size_bytes) <= self.max_bytes,
             Place::Disk => match self.blobs.usage().await {
                 Ok(disk) => {
                     let spare_bytes = disk.total_bytes / self.free_part.load(Ordering::Relaxed);
@@ -435,7 +431,7 @@ impl Cache {
     }
 
     async fn save(&self) {
-        let note = self.order.get().and_then(|order| lock(order).note());
+        let note = self.order.get().and_then(|order| order.lock().note());
         if let Some(note) = note
             && let Err(error) = self.blobs.save_note(NOTE, note).await
         {

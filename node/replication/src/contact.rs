@@ -1,6 +1,5 @@
 //! Who reaches whom. Every ping's response carries the responder's own contacts, so each node sees the links between the others.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use metadata::connectivity::{Connectivity, Contacts};
@@ -102,10 +101,7 @@ impl Contact {
 impl Replication {
     /// Sets what this node's responses to pings say about redirected downloads.
     pub fn offer_downloads(&self, downloads: Downloads) {
-        *self
-            .downloads
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(downloads);
+        *self.downloads.lock() = Some(downloads);
     }
 
     /// This node's offer, with its state as of now.
@@ -121,11 +117,7 @@ impl Replication {
     /// What a node, this one or another, has last said about redirected downloads, and how long ago.
     pub fn downloads(&self, node: NodeId) -> Option<(Downloads, Duration)> {
         if node == self.log.node_id() {
-            let own = self
-                .downloads
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clone();
+            let own = self.downloads.lock().clone();
             return own.map(|own| (own, Duration::ZERO));
         }
         let direct = self.peers.contact(node).and_then(|contact| {

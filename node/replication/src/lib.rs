@@ -72,7 +72,7 @@ pub struct Replication {
     rebalance_pacer: Pacer,
     /// Bytes of memory left for copies that go on after their commit.
     straggler_memory: Semaphore,
-    downloads: std::sync::Mutex<Option<proto::blob::Downloads>>,
+    downloads: parking_lot::Mutex<Option<proto::blob::Downloads>>,
 }
 
 impl Replication {
@@ -118,7 +118,7 @@ impl Replication {
             repair_pacer,
             rebalance_pacer,
             straggler_memory,
-            downloads: std::sync::Mutex::default(),
+            downloads: parking_lot::Mutex::default(),
         });
         let cleaner = replication.clone();
         replication.shutdown.spawn("fetch leftovers", async move {

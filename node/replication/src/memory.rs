@@ -6,10 +6,11 @@
 mod peers;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use metadata::ids::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use storage::blob::BlobStore;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -166,7 +167,7 @@ impl MemoryNetwork {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) {

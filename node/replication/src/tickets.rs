@@ -1,11 +1,10 @@
 //! Tickets for copies that are made outside an upload. Whoever finds none opens a block of them for all who follow, so most
 //! copies wait for no log entry before they are pinned.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use metadata::command::{Command, OpenTickets, TicketKind};
 use metadata::ids::{LogTime, TICKETS_PER_ENTRY, TicketId};
 use metadata::response::Response;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{Replication, state};
 
@@ -28,8 +27,7 @@ struct Stock {
 
 impl RepairTickets {
     fn stock(&self) -> MutexGuard<'_, Stock> {
-        // Whatever a panic elsewhere left, every ticket in it is a free one.
-        self.stock.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stock.lock()
     }
 
     fn take(&self, now: LogTime) -> Option<TicketId> {

@@ -1,8 +1,9 @@
 //! Whether somebody is being served, so that work nobody waits for can stand back.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// Requests of one client come in a row, with pauses in which it hashes, unpacks or asks its user.
@@ -33,8 +34,7 @@ impl Clients {
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
-        // Nothing panics between two changes that belong together.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,8 +1,9 @@
 //! Time, as something a test can hold still.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The time of the machine, or of a test. Cheap to clone; clones of a manual clock share its time.
@@ -127,15 +128,11 @@ impl ManualClock {
     }
 
     fn read(&self) -> Reading {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .current()
+        self.0.lock().current()
     }
 
     fn change(&self, change: impl FnOnce(&mut Reading)) {
-        // Each change is a few assignments that cannot panic halfway, so a poisoned lock still guards a whole reading.
-        let mut reading = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reading = self.0.lock();
         *reading = reading.current();
         change(&mut reading);
     }

@@ -2,9 +2,10 @@
 
 use std::convert::Infallible;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -45,10 +46,6 @@ struct State {
     clock: Clock,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The jobs of a task group.
 #[derive(Debug, Default)]
 pub struct Jobs(Mutex<Vec<Weak<Mutex<State>>>>, Announcer);
@@ -66,7 +63,7 @@ impl Jobs {
     /// By name, without those that wait for leadership.
     pub fn list(&self) -> Vec<JobStatus> {
         let status = |job: Arc<Mutex<State>>| {
-            let state = lock(&job);
+            let state = job.lock();
             (!state.is_standing_by).then(|| JobStatus {
                 is_failing: state
                     .tolerated_until
@@ -75,7 +72,8 @@ impl Jobs {
             })
         };
         let mut all = Vec::from_iter(
-            lock(&self.0)
+            self.0
+                .lock()
                 .iter()
                 .filter_map(Weak::upgrade)
                 .filter_map(status),
@@ -97,7 +95,7 @@ impl JobProgress {
 
     fn record(&self, action: &str, tolerance: Duration, error: &str) {
         let error = format!("{error:.ERROR_MAX_CHARS$}");
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state
             .tolerated_until
             .get_or_insert(Instant::now() + tolerance);
@@ -117,12 +115,12 @@ impl JobProgress {
 
     /// If the run fails after this, its back-off starts over. The failures still count.
     pub fn advanced(&self) {
-        lock(&self.0).has_advanced = true;
+        self.0.lock().has_advanced = true;
     }
 
     /// Ends a series of failures. If the run fails after this progress, its back-off starts over.
     pub fn succeeded(&self) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         if state.tolerated_until.take().is_some() {
             tracing::info!(job = state.status.name, "the job works again");
         }
@@ -157,13 +155,13 @@ impl Job {
         interval: Duration,
     ) -> Job {
         let state = JobProgress::default();
-        lock(&state.0).clock = work.clock().clone();
-        lock(&state.0).status = JobStatus {
+        state.0.lock().clock = work.clock().clone();
+        state.0.lock().status = JobStatus {
             name: name.into(),
             interval,
             ..JobStatus::default()
         };
-        let mut jobs = lock(&work.jobs().0);
+        let mut jobs = work.jobs().0.lock();
         jobs.retain(|job| job.strong_count() > 0);
         jobs.push(Arc::downgrade(&state.0));
         Job {
@@ -347,7 +345,7 @@ impl Job {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state.0)
+        self.state.0.lock()
     }
 }
 

@@ -1,8 +1,8 @@
 //! Slowing background work down to a rate.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 /// Lets work through at a number of bytes per second. Shared by everything that keeps to one rate together.
@@ -41,8 +41,7 @@ impl Pacer {
         let micros = bytes
             .saturating_mul(1_000_000)
             .checked_div(bytes_per_second)?;
-        // One assignment: a panic elsewhere leaves a whole value.
-        let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free_at = self.free_at.lock();
         let turn = (*free_at).max(Instant::now());
         *free_at = turn + Duration::from_micros(micros);
         Some(turn)

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -135,8 +136,7 @@ impl Shutdown {
 
 impl Inner {
     fn with_inside<T>(&self, body: impl FnOnce(&mut BTreeMap<&'static str, usize>) -> T) -> T {
-        // The map only counts names for a log line; a panic elsewhere is no reason to lose it.
-        body(&mut self.inside.lock().unwrap_or_else(PoisonError::into_inner))
+        body(&mut self.inside.lock())
     }
 }
 

@@ -5,10 +5,11 @@ use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::AsFd as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
+use parking_lot::Mutex;
 use rustix::net::Shutdown;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
@@ -98,7 +99,7 @@ struct Entered {
 
 impl Addresses {
     fn enter(self: Arc<Self>, address: IpAddr) -> io::Result<Entered> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let under_way = all.entry(address).or_default();
         if *under_way >= HANDSHAKES_EACH_MAX {
             return Err(io::Error::other("too many TLS handshakes from one address"));
@@ -115,7 +116,7 @@ impl Addresses {
 impl Drop for Entered {
     fn drop(&mut self) {
         let addresses = &self.addresses.0;
-        let mut all = addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = addresses.lock();
         if let Some(under_way) = all.get_mut(&self.address) {
             *under_way -= 1;
             if *under_way == 0 {
@@ -158,6 +159,6 @@ mod tests {
         entered.pop();
         assert!(enter(silent).is_ok());
         drop(entered);
-        assert!(addresses.0.lock().unwrap().is_empty());
+        assert!(addresses.0.lock().is_empty());
     }
 }

@@ -1,13 +1,14 @@
 //! Both ends of a cache miss that is forwarded to its owner.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use metadata::ids::NodeId;
 use mirror::MirrorError;
 use mirror::cache::{Cache, Peers};
+use parking_lot::Mutex;
 use proto::mirror::blob_frame::Frame;
 use proto::mirror::mirror_client::MirrorClient;
 use proto::mirror::mirror_server::{Mirror, MirrorServer};
@@ -77,7 +78,7 @@ impl MirrorPeers {
 
     fn client(&self, node: NodeId) -> Option<MirrorClient<Channel>> {
         let made = ((self.directory.address)(node)?, self.dialer.edition());
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         if channels.get(&node).is_none_or(|(known, _)| *known != made) {
             let channel = replication::channel(&self.dialer, node, &made.0, Flow::Paced).ok()?;
             channels.insert(node, (made, channel));

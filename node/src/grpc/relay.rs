@@ -4,7 +4,7 @@
 //! The call names the member in its authority, `relay-ID.argosy`. Only members' addresses are ever dialled.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -13,6 +13,7 @@ use axum::response::Response;
 use consensus::RaftNode;
 use metadata::ids::NodeId;
 use metadata::log::MetadataLog as _;
+use parking_lot::Mutex;
 use replication::peers::Flow;
 use rpc::{Members, OPERATOR_HEADER};
 use tonic::Status;
@@ -52,7 +53,7 @@ impl Relay {
     }
 
     async fn channel(&self, node: NodeId, callers: Callers) -> Result<Channel, Status> {
-        let channels = || self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let channels = || self.channels.lock();
         let way = (self.raft.address_of(node), self.dialer.edition());
         let known = channels()
             .get(&(node, callers))
@@ -108,10 +109,7 @@ impl Relay {
             .oneshot(call)
             .await
             .map_err(|error| {
-                self.channels
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .remove(&(node, callers));
+                self.channels.lock().remove(&(node, callers));
                 rpc::unreachable(node, error)
             })?;
         Ok(response.map(Body::new))

@@ -1,13 +1,14 @@
 //! Judges a node by what becomes of its real pushes and pulls, so that `health` fails even where no check knows why.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
 use metadata::ids::NodeId;
 use oci::Digest;
+use parking_lot::{Mutex, MutexGuard};
 use responses::Fault;
 
 /// Failures count once there are this many, and they have gone on for longer than a failover takes.
@@ -90,7 +91,7 @@ fn traffic(operation: &str) -> Option<(&'static str, StatusCode)> {
 
 impl Outcomes {
     fn current(&self) -> MutexGuard<'_, BTreeMap<&'static str, Series>> {
-        let mut all = self.0.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.series.lock();
         all.retain(|_, series| !series.is_over(runtime::now()));
         self.0
             .has_failures

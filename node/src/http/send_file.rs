@@ -12,12 +12,13 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use registry::{Piece, RegistryError};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
@@ -48,8 +49,7 @@ pub(super) struct FileQueue(Arc<Mutex<VecDeque<FilePart>>>);
 
 impl FileQueue {
     fn lock(&self) -> MutexGuard<'_, VecDeque<FilePart>> {
-        // Nothing panics while it holds the lock.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn placeholder(&self, file: Arc<File>, offset: u64, length_bytes: usize) -> Bytes {

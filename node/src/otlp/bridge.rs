@@ -1,11 +1,12 @@
 //! Shows the counters and gauges of `/metrics` to OpenTelemetry, under the same names.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use opentelemetry::KeyValue;
 use opentelemetry::metrics::{AsyncInstrument, Meter};
+use parking_lot::RwLock;
 use prometheus::proto::{MetricFamily, MetricType};
 use runtime::{Job, Shutdown};
 
@@ -46,7 +47,7 @@ pub(crate) fn export_metrics(collector: Collector, work: &Shutdown) {
             let by_name = families
                 .into_iter()
                 .map(|family| (family.name().to_owned(), family));
-            *latest.write().unwrap_or_else(PoisonError::into_inner) = by_name.collect();
+            *latest.write() = by_name.collect();
         }
     };
     drop(work.spawn(
@@ -63,7 +64,7 @@ fn observe(meter: &Meter, family: &MetricFamily, latest: Latest) {
     );
     let key = name.clone();
     let report = move |instrument: &dyn AsyncInstrument<f64>| {
-        let latest = latest.read().unwrap_or_else(PoisonError::into_inner);
+        let latest = latest.read();
         for metric in latest
             .get(&key)
             .into_iter()

@@ -16,9 +16,9 @@
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use metadata::ids::NodeId;
+use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 
 pub mod assigned;
@@ -103,11 +103,7 @@ impl DataDir {
 
     /// Names this directory: 32 hexadecimal digits, drawn when it was created.
     pub fn disk_id(&self) -> String {
-        self.identity
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .disk_id
-            .clone()
+        self.identity.lock().disk_id.clone()
     }
 
     /// Whether this call of `open` created the directory. A node that was a member before and finds its directory
@@ -118,17 +114,13 @@ impl DataDir {
 
     /// The cluster the directory is bound to, once it is.
     pub fn cluster_id(&self) -> Option<String> {
-        self.identity
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .cluster_id
-            .clone()
+        self.identity.lock().cluster_id.clone()
     }
 
     /// Binds the directory to a cluster, durably and for good. Refuses another one than before, and an id that is
     /// not 1 to 128 printable ASCII characters.
     pub fn bind_cluster(&self, cluster_id: &str) -> Result<(), StorageError> {
-        let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut identity = self.identity.lock();
         let refused = |why| {
             Err(StorageError::Refused {
                 path: self.root.clone(),
@@ -153,7 +145,7 @@ impl DataDir {
 
     /// Binds the directory to the cluster that its old one became after it lost its quorum, durably.
     pub fn rebind_cluster(&self, cluster_id: &str) -> Result<(), StorageError> {
-        let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut identity = self.identity.lock();
         // Two identities of different clusters are refused, and a crash may come between their writes: one has none then.
         identity.unbound().save(&self.root.join(BLOBS))?;
         self.save_cluster(&mut identity, cluster_id)

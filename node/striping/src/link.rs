@@ -1,9 +1,10 @@
 //! The way to one peer: its spare connections, and the traffic that decides how many are used.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use proto::stripe::Empty;
 use proto::stripe::stripes_client::StripesClient;
 use tokio::time::{Instant, sleep};
@@ -98,6 +99,6 @@ impl Link {
     }
 
     fn spare(&self) -> MutexGuard<'_, Vec<(Instant, StripesClient<Channel>)>> {
-        self.spare.lock().unwrap_or_else(PoisonError::into_inner)
+        self.spare.lock()
     }
 }

@@ -1,13 +1,14 @@
 //! The called side, which attaches stripes to the bodies of other calls.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, future};
 use http::HeaderMap;
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
+use parking_lot::{Mutex, MutexGuard};
 use proto::stripe::stripes_server::{SERVICE_NAME, Stripes, StripesServer};
 use proto::stripe::{Empty, Piece};
 use tonic::body::Body;
@@ -33,7 +34,7 @@ impl<T> Drop for Registration<T> {
 
 impl<T> Bodies<T> {
     fn lock(&self) -> MutexGuard<'_, HashMap<u64, T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

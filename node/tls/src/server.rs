@@ -3,10 +3,11 @@
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use access::vault::Vault;
 use metadata::log::MetadataLog;
+use parking_lot::Mutex;
 use runtime::Shutdown;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -133,26 +134,26 @@ impl Tls {
     /// Reads the files again, and so blocks. After an error the previous certificate stays in use.
     pub fn reload(&self) -> Result<(), TlsError> {
         let loaded = Active::load(&self.options, None)?;
-        let mut active = self.active();
+        let mut active = self.active.lock();
         *active = Active::new(loaded.key.or_else(|| active.key.clone()), loaded.clients)?;
         Ok(())
     }
 
     fn install(&self, key: Arc<CertifiedKey>) -> Result<(), TlsError> {
-        let mut active = self.active();
+        let mut active = self.active.lock();
         *active = Active::new(Some(key), active.clients.clone())?;
         Ok(())
     }
 
     /// The certificate in use; `None` until ACME has delivered.
     pub fn certificate(&self) -> Option<Certificate> {
-        let key = self.active().key.clone()?;
+        let key = self.active.lock().key.clone()?;
         Certificate::parse(key.cert.first()?)
     }
 
     /// Whether the certificate in use is for this DNS name or IP address.
     pub fn is_valid_for(&self, host: &str) -> bool {
-        let key = self.active().key.clone();
+        let key = self.active.lock().key.clone();
         key.is_some_and(|key| {
             key.cert
                 .first()
@@ -166,7 +167,7 @@ impl Tls {
         if matches!(self.options.certificate, CertificateSource::Cluster(_)) {
             return Some((Vec::new(), false));
         }
-        let active = self.active();
+        let active = self.active.lock();
         let (key, is_public) = (active.key.clone()?, active.is_public.clone());
         drop(active);
         let verify = || trust::x509::chains_to(&key.cert, trust::web::roots());
@@ -179,7 +180,7 @@ impl Tls {
     /// Whether the cluster's CA has yet to issue the certificate. ACME differs: its challenges must pass a balancer first.
     pub fn awaits_authority(&self) -> bool {
         matches!(self.options.certificate, CertificateSource::Cluster(_))
-            && self.active().key.is_none()
+            && self.active.lock().key.is_none()
     }
 
     /// The response to the HTTP-01 challenge with this token, if it is pending.
@@ -223,7 +224,7 @@ impl Tls {
                 .await?;
             return Ok(None);
         }
-        let config = self.active().config.clone();
+        let config = self.active.lock().config.clone();
         let mut config = config.ok_or_else(|| io::Error::other("no certificate yet"))?;
         if !offers_http2 {
             Arc::make_mut(&mut config).alpn_protocols.clear();
@@ -235,10 +236,6 @@ impl Tls {
         let chain = stream.get_ref().1.peer_certificates();
         let client = chain.and_then(|chain| Certificate::parse(chain.first()?));
         Ok(Some(Accepted { stream, client }))
-    }
-
-    fn active(&self) -> MutexGuard<'_, Active> {
-        self.active.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,9 +4,10 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -87,7 +88,7 @@ impl LiveCredentials {
     /// # Errors
     /// As [`LiveCredentials::new`]; those of before stay.
     pub fn replace(&self, credentials: Credentials) -> Result<(), TrustError> {
-        let mut edition = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut edition = self.0.write();
         *edition = Arc::new(Edition::new(edition.number + 1, credentials)?);
         Ok(())
     }
@@ -100,7 +101,7 @@ impl LiveCredentials {
             return false;
         };
         let now = UnixTime::now();
-        let known = || edition.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || edition.known.lock();
         if known()
             .get(own)
             .is_some_and(|end_ms| now.as_secs() * 1000 < *end_ms)
@@ -175,11 +176,7 @@ impl LiveCredentials {
     }
 
     fn edition(&self) -> Arc<Edition> {
-        // Written in one assignment: a panic elsewhere cannot have left it half done.
-        self.0
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.0.read().clone()
     }
 }
 
@@ -301,7 +298,7 @@ mod tests {
         for _ in 0..KNOWN_MAX + 1 {
             assert!(live.trusts(&chain(&new)));
         }
-        assert_eq!(live.edition().known.lock().unwrap().len(), 2);
+        assert_eq!(live.edition().known.lock().len(), 2);
         assert!(!live.trusts(&[]));
     }
 }

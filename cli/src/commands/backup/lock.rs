@@ -7,9 +7,9 @@
 //! The lock is an object that its owner writes again and again. Left by a process that died, it stays as it is, and is
 //! removed by whoever waits, or ignored if that one may not delete. No clock is compared with another one.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -108,7 +108,7 @@ impl Lock {
     }
 
     fn check_time(&self) -> Result<(), CommandError> {
-        let renewed = *self.renewed.lock().unwrap_or_else(PoisonError::into_inner);
+        let renewed = *self.renewed.lock();
         match renewed.elapsed() < PATIENCE / 2 {
             true => Ok(()),
             false => Err(lost()),
@@ -116,7 +116,7 @@ impl Lock {
     }
 
     fn note(&self, renewed: Instant) {
-        *self.renewed.lock().unwrap_or_else(PoisonError::into_inner) = renewed;
+        *self.renewed.lock() = renewed;
     }
 
     /// Lets others go on.

@@ -1,10 +1,11 @@
 //! Sends blobs from a backup store to a node.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
+use parking_lot::Mutex;
 use proto::admin::backup_client::BackupClient;
 use proto::admin::restore_blob_request::Part as BlobPart;
 use proto::admin::restore_state_request::Part as StatePart;
@@ -145,11 +146,11 @@ pub(super) struct Failure(Arc<Mutex<Option<CommandError>>>);
 
 impl Failure {
     fn note(&self, error: CommandError) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+        *self.0.lock() = Some(error);
     }
 
     pub(super) fn check(self) -> Result<(), CommandError> {
-        let noted = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let noted = self.0.lock().take();
         noted.map_or(Ok(()), Err)
     }
 }

@@ -1,7 +1,7 @@
 //! The manifests of a repository, with or without a tag.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use access::Role;
@@ -10,6 +10,7 @@ use metadata::query::{self, browse};
 use metadata::resource::{self, Invalid};
 use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName, Tag};
+use parking_lot::Mutex;
 use proto::admin::{ListedManifest, ManifestPage};
 use runtime::Age as _;
 
@@ -42,7 +43,7 @@ impl Orders {
         name: &RepositoryName,
         after: Option<(u64, Digest)>,
     ) -> Result<Arc<Order>> {
-        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.0.lock();
         lock().retain(|order| order.made.age() < ORDER_LIFETIME);
         let known = lock().iter().find(|order| order.name == *name).cloned();
         if let Some(known) =

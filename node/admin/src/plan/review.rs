@@ -1,9 +1,10 @@
 //! The caller's conditions on a plan, and the one gate that checks them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::future::Either;
 use metadata::resource::Invalid;
+use parking_lot::{Mutex, MutexGuard};
 use proto::admin::Plan;
 use runtime::DryRun;
 
@@ -119,12 +120,7 @@ impl Review {
     }
 
     fn outcome(&self) -> Option<MutexGuard<'_, Outcome>> {
-        Some(
-            self.outcome
-                .as_ref()?
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
+        Some(self.outcome.as_ref()?.lock())
     }
 
     /// Whether somebody may read the plan before anything changes.

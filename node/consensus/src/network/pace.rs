@@ -5,13 +5,14 @@
 
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
 use metadata::ids::NodeId;
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use trust::Bearer;
@@ -42,16 +43,12 @@ impl Waiting {
             Some(Bearer::Node(node)) => Some(NodeId(node)),
             Some(Bearer::Operator) | None => None,
         };
-        self.asked().insert(node, Instant::now());
+        self.asked.lock().insert(node, Instant::now());
         self.changed.notify_waiters();
     }
 
-    fn asked(&self) -> MutexGuard<'_, HashMap<Option<NodeId>, Instant>> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn waits(&self, node: NodeId) -> bool {
-        let asked = self.asked();
+        let asked = self.asked.lock();
         let last = asked.get(&Some(node)).max(asked.get(&None));
         last.is_some_and(|last| last.elapsed() < WAITING_FOR)
     }

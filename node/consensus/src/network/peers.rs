@@ -2,12 +2,13 @@
 
 use std::collections::{HashMap, HashSet};
 use std::error::Error;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use metadata::ids::NodeId;
 use metadata::profile::BlobDuty;
 use metadata::query::NodeRecord;
+use parking_lot::{Mutex, RwLock};
 use proto::raft::raft_client::RaftClient;
 use runtime::Age as _;
 use runtime::Clock;
@@ -140,7 +141,7 @@ impl Peers {
     }
 
     pub(crate) fn set_blocked(&self, nodes: Vec<NodeId>) {
-        *self.blocked.write().unwrap_or_else(PoisonError::into_inner) = nodes;
+        *self.blocked.write() = nodes;
     }
 
     /// From now on calls to these nodes say which disk is meant.
@@ -148,25 +149,24 @@ impl Peers {
         let disks = nodes
             .iter()
             .filter_map(|known| Some((known.node.0, known.disk_id.parse().ok()?)));
-        *self.disks.write().unwrap_or_else(PoisonError::into_inner) = disks.collect();
+        *self.disks.write() = disks.collect();
     }
 
     pub(crate) fn set_edges(&self, nodes: &[NodeRecord]) {
         let edges = nodes
             .iter()
             .filter(|known| known.profile.blobs == BlobDuty::Cache);
-        *self.edges.write().unwrap_or_else(PoisonError::into_inner) =
-            edges.map(|known| known.node).collect();
+        *self.edges.write() = edges.map(|known| known.node).collect();
     }
 
     pub(crate) fn is_edge(&self, node: NodeId) -> bool {
-        let edges = self.edges.read().unwrap_or_else(PoisonError::into_inner);
+        let edges = self.edges.read();
         edges.contains(&node)
     }
 
     /// Closes the idle connections, except those that `stays` picks. Calls in progress complete first.
     pub(crate) fn close_idle(&self, stays: impl Fn(Lane, NodeId) -> bool) {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         channels.retain(|(lane, node, _), cached| {
             cached.used_at.age() < IDLE_TIMEOUT || stays(*lane, *node)
         });
@@ -175,14 +175,14 @@ impl Peers {
     /// The last entry that the node has acknowledged to this one in the term in which this one leads; 0: none.
     pub(crate) fn acknowledged(&self, node: NodeId, term: u64) -> u64 {
         let acknowledged = self.acknowledged.lock();
-        let acknowledged = acknowledged.unwrap_or_else(PoisonError::into_inner);
+        let acknowledged = acknowledged;
         let of_term = acknowledged.get(&node.0).filter(|(of, _)| *of == term);
         of_term.map_or(0, |(_, index)| *index)
     }
 
     pub(crate) fn note_acknowledged(&self, node: NodeId, term: u64, index: u64) {
         let acknowledged = self.acknowledged.lock();
-        let mut acknowledged = acknowledged.unwrap_or_else(PoisonError::into_inner);
+        let mut acknowledged = acknowledged;
         let known = acknowledged.entry(node.0).or_default();
         // Answers come in any order.
         *known = (*known).max((term, index));
@@ -198,7 +198,7 @@ impl Peers {
         if let Some(configured) = self.configured.get(&node) {
             return Some(configured.clone());
         }
-        let found = self.found.read().unwrap_or_else(PoisonError::into_inner);
+        let found = self.found.read();
         found
             .get(&node)
             .map(String::as_str)
@@ -213,11 +213,11 @@ impl Peers {
 
     /// From now on `node` is reached at `address`, unless the configuration says where it is. Returns whether that is new.
     pub(crate) fn set_found(&self, node: NodeId, address: &str) -> bool {
-        let mut found = self.found.write().unwrap_or_else(PoisonError::into_inner);
+        let mut found = self.found.write();
         let is_new = found.insert(node.0, address.to_owned()).as_deref() != Some(address);
         if is_new {
             // Nodes that move again and again must not leave a connection at every place they were at.
-            let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut channels = self.channels.lock();
             channels.retain(|(_, known, at), _| *known != node || at == address);
         }
         is_new
@@ -244,15 +244,10 @@ impl Peers {
     }
 
     fn channel(&self, lane: Lane, node: NodeId, address: &str) -> Result<Channel, Status> {
-        if self
-            .blocked
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .contains(&node)
-        {
+        if self.blocked.read().contains(&node) {
             return Err(Status::unavailable("the link passes only small packets"));
         }
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         let (key, edition) = ((lane, node, address.to_owned()), self.dialer.edition());
         let used_at = runtime::now();
         if let Some(cached) = channels.get_mut(&key).filter(|one| one.edition == edition) {
@@ -320,7 +315,7 @@ impl Peers {
                 request.metadata_mut().insert(name, value);
             }
         }
-        let disks = self.disks.read().unwrap_or_else(PoisonError::into_inner);
+        let disks = self.disks.read();
         if let Some(disk) = disks.get(&target.0) {
             request.metadata_mut().insert(DISK_HEADER, disk.clone());
         }

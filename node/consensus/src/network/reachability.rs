@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 use std::fmt::Display;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use metadata::ids::NodeId;
+use parking_lot::Mutex;
 use runtime::Age as _;
 
 /// Shorter failures are not worth a warning.
@@ -22,7 +22,7 @@ pub(crate) struct Reachability(Mutex<HashMap<NodeId, Outage>>);
 
 impl Reachability {
     pub(crate) fn note(&self, peer: NodeId, failure: Option<impl Display>) {
-        let mut outages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outages = self.0.lock();
         let Some(error) = failure else {
             if let Some(outage) = outages.remove(&peer).filter(|outage| outage.is_logged) {
                 let seconds = outage.since.age().as_secs();

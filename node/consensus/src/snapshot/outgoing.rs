@@ -6,10 +6,11 @@
 //!
 //! Making a copy and removing its files take long. The apply loop looks at what is kept, so that is not locked meanwhile.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metadata::ids::LogIndex;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::Age as _;
 use storage::error::StorageError;
 use storage::state::{Applied, StateCheckpoint, StateStore};
@@ -69,7 +70,7 @@ impl Outgoing {
 
     /// A copy that has applied `index`: the one there is, or a new one in its place. Blocking.
     pub(crate) fn lend(self: Arc<Self>, index: LogIndex) -> Result<Lent, StorageError> {
-        let changing = self.changing();
+        let changing = self.changing.lock();
         let copy = match self.lend_kept(index) {
             Some(copy) => copy,
             None => self.make()?,
@@ -119,7 +120,7 @@ impl Outgoing {
 
     /// Gives up the copy, so that the log may be purged behind what the state has applied now, which this returns. Blocking.
     pub(crate) fn give_up(&self) -> Result<Applied, StorageError> {
-        let _changing = self.changing();
+        let _changing = self.changing.lock();
         let given_up = self.kept().take();
         drop(given_up);
         self.state.applied()
@@ -127,14 +128,14 @@ impl Outgoing {
 
     /// A node has all of the copy, and its answer was lost: unless others are getting it, the copy goes. Blocking.
     pub(crate) fn arrived(&self) {
-        let _changing = self.changing();
+        let _changing = self.changing.lock();
         let given_up = self.kept().take_if(|kept| kept.lent == 0);
         drop(given_up);
     }
 
     /// Gives up a copy that nobody came back for, or that another leader sends now. Blocking.
     pub(crate) fn review(&self, is_replaced: bool) {
-        let _changing = self.changing();
+        let _changing = self.changing.lock();
         let is_idle = |kept: &Kept| kept.lent == 0 && kept.touched.age() > self.resume;
         let given_up = self.kept().take_if(|kept| is_replaced || is_idle(kept));
         drop(given_up);
@@ -148,12 +149,8 @@ impl Outgoing {
         }
     }
 
-    fn changing(&self) -> MutexGuard<'_, ()> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn kept(&self) -> MutexGuard<'_, Option<Kept>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kept.lock()
     }
 }
 

@@ -3,13 +3,14 @@
 use std::collections::HashMap;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use metadata::ids::LogIndex;
 use metadata::query;
 use oci::{Digest, RepositoryName};
+use parking_lot::{Mutex, MutexGuard};
 use proto::mirror::blob_frame::{Frame, Start};
 use proto::mirror::{BlobFrame, FetchRequest};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -70,7 +71,7 @@ impl State {
     }
 
     fn fills(&self) -> MutexGuard<'_, HashMap<(String, Digest), Fill>> {
-        self.fills.lock().unwrap_or_else(PoisonError::into_inner)
+        self.fills.lock()
     }
 }
 

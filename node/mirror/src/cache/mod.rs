@@ -18,7 +18,7 @@ mod upstreams;
 mod view;
 
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock, RwLock};
+use std::sync::{Arc, LazyLock};
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
@@ -26,6 +26,7 @@ use metadata::ids::NodeId;
 use metadata::log::MetadataLog;
 use metadata::placement::Topology;
 use oci::{Algorithm, Digest, RepositoryName};
+use parking_lot::RwLock;
 use proto::mirror::{BlobFrame, FetchRequest, FetchedManifest};
 use proto::resource::{RemoteSecret, Upstream};
 use registry::Registry;

@@ -4,7 +4,7 @@ mod fetch;
 mod withdraw;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metadata::command::{ChangeResources, Command};
@@ -17,6 +17,7 @@ use metadata::log;
 use metadata::resource::{self, ABSENT, Stored};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Algorithm, Hasher, ImageName, Platforms, glob_matches};
+use parking_lot::Mutex;
 use proto::resource::{ImageSet, SetMember, SetProgress};
 use runtime::Age as _;
 use runtime::Job;
@@ -41,10 +42,7 @@ impl<T: Clone> Derived<T> {
         view: &dyn MetadataView,
         derive: impl FnOnce() -> std::result::Result<T, ViewError>,
     ) -> std::result::Result<T, ViewError> {
-        let (revision, mut known) = (
-            resource::revision(view)?,
-            self.0.lock().unwrap_or_else(PoisonError::into_inner),
-        );
+        let (revision, mut known) = (resource::revision(view)?, self.0.lock());
         let value = match known.take() {
             Some((at, value)) if at == revision => value,
             _ => derive()?,

@@ -1,6 +1,6 @@
 //! Which upstream, if any, serves a repository name.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use metadata::event;
@@ -10,6 +10,7 @@ use metadata::query::{self, browse};
 use metadata::resource::{self, Invalid, Kind};
 use metadata::view::{MetadataView, ViewError};
 use oci::RepositoryName;
+use parking_lot::Mutex;
 use proto::resource::{CachedManifest, Upstream};
 use runtime::Job;
 
@@ -244,11 +245,7 @@ impl Cache {
     pub(super) fn table(&self) -> Result<Arc<Table>> {
         self.local.look(|view| {
             let revision = Some(resource::revision(view)?);
-            let known = self
-                .table
-                .read()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clone();
+            let known = self.table.read().clone();
             if known.revision == revision {
                 return Ok(known);
             }
@@ -269,7 +266,7 @@ impl Cache {
                 entries,
                 is_plain,
             });
-            *self.table.write().unwrap_or_else(PoisonError::into_inner) = table.clone();
+            *self.table.write() = table.clone();
             Ok(table)
         })
     }
@@ -301,9 +298,7 @@ impl Cache {
     /// A refusal says nothing here: Docker Hub also refuses names that do not exist.
     pub(super) fn observe<T>(&self, entry: &Entry, outcome: Result<T>) -> Result<T> {
         match &outcome {
-            Ok(_) | Err(MirrorError::NotFound(_)) => {
-                *entry.outage.lock().unwrap_or_else(PoisonError::into_inner) = None
-            }
+            Ok(_) | Err(MirrorError::NotFound(_)) => *entry.outage.lock() = None,
             Err(MirrorError::Denied(_)) => {}
             Err(error) => self.warn(entry, error),
         }
@@ -313,7 +308,7 @@ impl Cache {
     /// Only a warning in `health`, since the fault is usually outside this cluster.
     pub(super) fn warn(&self, entry: &Entry, error: &MirrorError) {
         const ACTION: &str = "fetch from an upstream";
-        let mut outage = entry.outage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outage = entry.outage.lock();
         let job = || {
             Job::new(
                 &self.work,

@@ -1,11 +1,12 @@
 //! Answers Basic and Bearer challenges.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use reqwest::header::{CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use reqwest::{Client, Response, Url};
@@ -136,19 +137,13 @@ impl Authenticator {
         self.tokens.remove(scopes);
         let may_repeat = chosen.is_some();
         if may_repeat {
-            *self.challenge() = chosen;
+            *self.challenge.lock() = chosen;
         }
         Ok(may_repeat)
     }
 
-    fn challenge(&self) -> MutexGuard<'_, Option<Challenge>> {
-        self.challenge
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn was_challenged(&self) -> bool {
-        self.challenge().is_some()
+        self.challenge.lock().is_some()
     }
 
     pub(super) fn has_login(&self) -> bool {
@@ -157,7 +152,7 @@ impl Authenticator {
 
     /// For a registry that serves strangers too, and shows them less.
     pub(super) fn offer_password(&self) {
-        self.challenge().get_or_insert(Challenge::Basic);
+        self.challenge.lock().get_or_insert(Challenge::Basic);
     }
 
     /// `None` until the registry has challenged a request. `scopes` are separated by spaces.
@@ -166,7 +161,7 @@ impl Authenticator {
         client: &Client,
         scopes: &str,
     ) -> Result<Option<HeaderValue>> {
-        let Some(challenge) = self.challenge().clone() else {
+        let Some(challenge) = self.challenge.lock().clone() else {
             return Ok(None);
         };
         self.tokens

@@ -1,8 +1,8 @@
 //! Tells a link that breaks now and then from a registry that is down.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// A longer break is an outage, which the job reports and waits out.
@@ -22,7 +22,7 @@ pub(super) struct Link(Mutex<Events>);
 
 impl Link {
     fn events(&self) -> MutexGuard<'_, Events> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Bytes have arrived.

@@ -1,6 +1,5 @@
 //! What an operator asks of garbage collection.
 
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -133,11 +132,8 @@ impl Registry {
 
     fn gc_local(&self, trash: TrashUsage) -> Local {
         let activity = &self.gc.activity;
-        let last = activity
-            .last_round
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let scan = activity.scan.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = activity.last_round.lock();
+        let scan = activity.scan.lock();
         let (rounds, busy_rounds) = self.gc_rounds();
         Local {
             node: self.log.node_id(),

@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use metadata::command::Command;
 use metadata::ids::LogIndex;
 use oci::{Digest, RepositoryName};
+use parking_lot::{Mutex, MutexGuard};
 use runtime::Age as _;
 use tokio::time::Instant;
 
@@ -116,7 +116,7 @@ pub(crate) struct Claims(Mutex<State>);
 
 impl Claims {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// True if a collection may have missed this claim, which must then go through the log.

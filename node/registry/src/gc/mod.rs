@@ -25,10 +25,11 @@ pub(crate) mod stepper;
 mod sweeper;
 pub(crate) mod verifier;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 pub use admin::{Candidate, GcStatus, Listed, Local, LocalCopy, OpenTicket};

@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use metadata::apply::{DELETED_TTL_MS, MAX_BLOBS_PER_COMMAND, MAX_MANIFESTS_PER_COMMAND};
@@ -100,8 +100,7 @@ impl Registry {
         if round != GcRound::default() {
             activity.busy_rounds.fetch_add(1, Ordering::Relaxed);
         }
-        let last = activity.last_round.lock();
-        *last.unwrap_or_else(PoisonError::into_inner) = Some((runtime::now(), round.clone()));
+        *activity.last_round.lock() = Some((runtime::now(), round.clone()));
         Ok(round)
     }
 
@@ -261,9 +260,9 @@ impl Registry {
         let candidates: HashSet<_> = blobs.iter().map(|blob| blob.digest).collect();
         let scanned = Arc::new(AtomicU64::new(0));
         let scan = &self.gc.activity.scan;
-        *scan.lock().unwrap_or_else(PoisonError::into_inner) = Some(scanned.clone());
+        *scan.lock() = Some(scanned.clone());
         let verdict = verify(&self.log, candidates, &scanned).await;
-        *scan.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *scan.lock() = None;
         round.verified_manifests = scanned.load(Ordering::Relaxed);
         verdict
     }

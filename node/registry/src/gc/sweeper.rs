@@ -8,8 +8,8 @@
 
 use std::collections::BTreeSet;
 use std::future::ready;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
@@ -18,6 +18,7 @@ use metadata::ids::{LogIndex, LogTime};
 use metadata::placement::PlacementRules;
 use metadata::query;
 use oci::Digest;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::Age as _;
 use runtime::Job;
 use storage::blob::{self, Unlink, WalkCursor};
@@ -64,7 +65,7 @@ impl Stuck {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<Digest>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

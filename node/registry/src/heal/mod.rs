@@ -32,12 +32,13 @@ mod trim;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use metadata::ids::NodeId;
 use oci::Digest;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{Job, Pacer};
 use tokio::sync::{Notify, Semaphore};
 
@@ -112,8 +113,7 @@ impl Heal {
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {
-        // Counters and hints: a panic elsewhere is no reason to lose them.
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.lock()
     }
 }
 

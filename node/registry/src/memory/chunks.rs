@@ -1,10 +1,11 @@
 //! Verified chunks of the blobs that several clients pull at once, so that a rollout reads and checks each only once.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use oci::Digest;
+use parking_lot::{Mutex, MutexGuard};
 use storage::blob::CHUNK_BYTES;
 use tokio::sync::{OnceCell, OwnedSemaphorePermit};
 
@@ -57,7 +58,7 @@ impl Chunks {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

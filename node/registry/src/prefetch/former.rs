@@ -1,7 +1,6 @@
 //! The earlier image of a set's tag, which an edge keeps and serves until the new one is whole.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use metadata::ids::LogIndex;
@@ -69,11 +68,7 @@ impl Registry {
     }
 
     fn held_platforms(&self, name: &RepositoryName, tag: &Tag) -> Option<Platforms> {
-        let held = self
-            .warming
-            .held_tags
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let held = self.warming.held_tags.read();
         held.get(&(name.clone(), tag.clone())).cloned()
     }
 

@@ -1,7 +1,7 @@
 //! Brings one image into an edge's cache, with all its platforms, signatures and other referrers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
@@ -9,6 +9,7 @@ use metadata::placement::Topology;
 use metadata::query::{self, Attachments};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, Platforms, RepositoryName};
+use parking_lot::{Mutex, MutexGuard};
 use replication::cache::Rank;
 use replication::error::ReplicationError;
 use runtime::Job;
@@ -106,7 +107,7 @@ pub(crate) struct Warming {
     turns: tokio::sync::Semaphore,
     pub(super) rescan: Arc<tokio::sync::Notify>,
     pub(super) pulls: super::usage::Pulls,
-    pub(super) held_tags: std::sync::RwLock<super::former::HeldTags>,
+    pub(super) held_tags: parking_lot::RwLock<super::former::HeldTags>,
 }
 
 impl Default for Warming {
@@ -116,14 +117,14 @@ impl Default for Warming {
             turns: tokio::sync::Semaphore::new(WARMED_AT_ONCE),
             rescan: Arc::default(),
             pulls: super::usage::Pulls::default(),
-            held_tags: std::sync::RwLock::default(),
+            held_tags: parking_lot::RwLock::default(),
         }
     }
 }
 
 impl Warming {
     fn pending(&self) -> MutexGuard<'_, BTreeMap<EdgeImage, Option<String>>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! An edge holds the image sets of its region whole, and reports how far it is.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
@@ -263,11 +263,7 @@ impl Registry {
             let (cache, mut tags) = (registry.replication.cache(), HeldTags::new());
             let sets =
                 registry.look(|view| wanted(view, cache, registry.log.node_id(), &mut tags))?;
-            *registry
-                .warming
-                .held_tags
-                .write()
-                .unwrap_or_else(PoisonError::into_inner) = tags;
+            *registry.warming.held_tags.write() = tags;
             Ok(sets.value)
         });
         read.await

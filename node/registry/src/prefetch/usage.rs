@@ -3,8 +3,8 @@
 //! Blob reads do not show that: a client that has an image checks only its tag, and signatures are verified once.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use metadata::event::{self, Event};
@@ -12,6 +12,7 @@ use metadata::profile::BlobDuty;
 use metadata::query::{self, Attachments, browse};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName, Tag};
+use parking_lot::{Mutex, MutexGuard};
 use replication::cache::Rank;
 
 use super::PAGE;
@@ -36,7 +37,7 @@ pub(crate) struct Pulls {
 
 impl Pulls {
     fn images(&self) -> MutexGuard<'_, HashSet<Image>> {
-        self.images.lock().unwrap_or_else(PoisonError::into_inner)
+        self.images.lock()
     }
 }
 

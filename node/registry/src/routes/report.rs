@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use metadata::ids::NodeId;
 use metadata::placement::Topology;
+use parking_lot::Mutex;
 use proto::admin::{RouteExplanation, RouteTarget};
 use proto::resource::Route;
 use runtime::Age as _;
@@ -62,20 +62,12 @@ fn warnings(routes: &str, region: &str, targets: &[Target]) -> Vec<String> {
 impl Registry {
     /// A proxy in `http.trusted_proxies` has terminated a client's TLS, or the configuration says that one will.
     pub fn note_tls_proxy(&self) {
-        *self
-            .proxied
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(runtime::now());
+        *self.proxied.0.lock() = Some(runtime::now());
     }
 
     fn route_targets(&self, topology: &Topology, route: &Route) -> Vec<Target> {
         let own = self.own_offer();
-        let proxied = *self
-            .proxied
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let proxied = *self.proxied.0.lock();
         let connection = if proxied.is_some_and(|at| at.age() < PROXY_REMEMBERED) {
             Connection::TlsProxy
         } else if is_https(&own) {

@@ -1,11 +1,10 @@
 //! What the cache is told about its blobs: which must stay, and which are worth least.
 
-use std::sync::Mutex;
-
 use oci::Digest;
+use parking_lot::Mutex;
 
+use super::Cache;
 use super::order::{Order, Rank};
-use super::{Cache, lock};
 
 /// Keeps blobs from eviction until it is dropped.
 pub struct Hold<'a> {
@@ -15,7 +14,7 @@ pub struct Hold<'a> {
 
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
-        let mut order = lock(self.order);
+        let mut order = self.order.lock();
         self.blobs.iter().for_each(|blob| order.release(blob));
     }
 }
@@ -24,7 +23,7 @@ impl Cache {
     /// Covers those that arrive later too. `None` until the cache is open.
     pub fn hold(&self, blobs: Vec<Digest>) -> Option<Hold<'_>> {
         let order = self.order.get()?;
-        let mut locked = lock(order);
+        let mut locked = order.lock();
         blobs.iter().for_each(|blob| locked.hold(*blob));
         Some(Hold { order, blobs })
     }
@@ -40,14 +39,14 @@ impl Cache {
     pub fn set_rank(&self, digest: &Digest, rank: Rank) {
         self.order
             .get()
-            .inspect(|order| lock(order).set_rank(digest, rank));
+            .inspect(|order| order.lock().set_rank(digest, rank));
     }
 
     /// [`Cache::set_rank`], unless that would lower it.
     pub fn raise(&self, digest: &Digest, rank: Rank) {
         self.order
             .get()
-            .inspect(|order| lock(order).raise(digest, rank));
+            .inspect(|order| order.lock().raise(digest, rank));
     }
 }
 

@@ -1,10 +1,11 @@
 //! One peer: its channels and its health.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use metadata::ids::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use striping::{Budget, Direction, Link, Striped};
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -131,30 +132,26 @@ impl Connection {
         }
     }
 
-    fn channels(&self) -> MutexGuard<'_, Channels> {
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn bulk_channels(&self) -> Bulk {
         let open = || Bulk {
             eager: self.dialer.connect_lazy(&self.endpoint),
             paced: self.dialer.connect_lazy(&self.paced_endpoint),
             short: self.dialer.connect_lazy(&self.paced_endpoint),
         };
-        self.channels().bulk.get_or_insert_with(open).clone()
+        self.channels.lock().bulk.get_or_insert_with(open).clone()
     }
 
     pub(super) fn has_bulk(&self) -> bool {
-        self.channels().bulk.is_some()
+        self.channels.lock().bulk.is_some()
     }
 
     pub(super) fn close_bulk(&self) {
-        self.channels().bulk = None;
+        self.channels.lock().bulk = None;
     }
 
     /// For a peer that is no longer pinged. Only its round-trip time stays true for long.
     pub(super) fn close(&self) {
-        *self.channels() = Channels::default();
+        *self.channels.lock() = Channels::default();
         *self.suspicion() = Suspicion::default();
         *self.detour() = None;
         *self.contact() = Contact::new();
@@ -211,7 +208,12 @@ impl Connection {
     /// For small calls.
     pub(super) fn control(&self) -> Client {
         let open = || self.dialer.connect_lazy(&self.endpoint);
-        let channel = self.channels().control.get_or_insert_with(open).clone();
+        let channel = self
+            .channels
+            .lock()
+            .control
+            .get_or_insert_with(open)
+            .clone();
         transport::client(Striped::never(channel))
     }
 
@@ -225,13 +227,11 @@ impl Connection {
     }
 
     pub(super) fn suspicion(&self) -> MutexGuard<'_, Suspicion> {
-        self.suspicion
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.suspicion.lock()
     }
 
     pub(super) fn detour(&self) -> MutexGuard<'_, Option<Arc<Connection>>> {
-        self.detour.lock().unwrap_or_else(PoisonError::into_inner)
+        self.detour.lock()
     }
 
     pub(super) fn answered(&self, round_trip: Duration) {
@@ -245,7 +245,7 @@ impl Connection {
     }
 
     pub(super) fn contact(&self) -> MutexGuard<'_, Contact> {
-        self.contact.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contact.lock()
     }
 
     pub(super) fn failed(&self) {
@@ -272,8 +272,7 @@ impl Connection {
     }
 
     fn with_health<T>(&self, body: impl FnOnce(&mut Health) -> T) -> T {
-        // Written in one assignment each time; a panic elsewhere cannot have left it half done.
-        body(&mut self.health.lock().unwrap_or_else(PoisonError::into_inner))
+        body(&mut self.health.lock())
     }
 }
 

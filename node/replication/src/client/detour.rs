@@ -1,6 +1,6 @@
 //! Reaches a peer through a third node while the direct link is cut. That node passes the bytes on without storing them.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use metadata::ids::NodeId;
 
@@ -23,13 +23,7 @@ impl GrpcPeers {
 
     /// After a round of pings.
     pub(super) fn review_detours(&self) {
-        let all = Vec::from_iter(
-            self.connections
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .values()
-                .cloned(),
-        );
+        let all = Vec::from_iter(self.connections.lock().values().cloned());
         for direct in &all {
             let is_cut = direct.pinged_at().is_some() && direct.contact().silence() >= UNREACHED;
             let can_relay = |via: &&Arc<Connection>| {

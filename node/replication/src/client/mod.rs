@@ -10,8 +10,8 @@ mod push;
 mod upload;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -20,6 +20,7 @@ use futures::{StreamExt, TryStreamExt};
 use metadata::ids::{LogIndex, NodeId, TicketId};
 use metadata::log::MetadataLog;
 use oci::{Algorithm, Digest};
+use parking_lot::{Mutex, MutexGuard};
 use proto::blob as wire;
 use runtime::{Clients, Shutdown};
 use storage::blob::StagedReader;
@@ -173,7 +174,7 @@ impl GrpcPeers {
     }
 
     fn demand(&self) -> MutexGuard<'_, Demand> {
-        self.demand.lock().unwrap_or_else(PoisonError::into_inner)
+        self.demand.lock()
     }
 
     fn pinged(&self, node: NodeId) -> Option<Arc<Connection>> {
@@ -183,10 +184,7 @@ impl GrpcPeers {
     /// The connection to a node, made anew when its address or the credentials of this one have changed.
     fn connection(&self, node: NodeId) -> Result<Arc<Connection>, PeerError> {
         let address = (self.directory.address)(node).ok_or(PeerError::UnknownNode(node))?;
-        let mut connections = self
-            .connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut connections = self.connections.lock();
         if let Some(known) = connections.get(&node)
             && known.address == address
             && known.edition == self.dialer.edition()
@@ -204,11 +202,7 @@ impl GrpcPeers {
     }
 
     fn known(&self, node: NodeId) -> Option<Arc<Connection>> {
-        self.connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&node)
-            .cloned()
+        self.connections.lock().get(&node).cloned()
     }
 }
 

@@ -1,7 +1,6 @@
 //! Gets the offers of route targets that this node does not ping all the time. An edge has them from the leader.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -9,6 +8,7 @@ use metadata::ids::NodeId;
 use metadata::log::{self, MetadataLog};
 use metadata::profile::BlobDuty;
 use metadata::query;
+use parking_lot::{Mutex, MutexGuard};
 use proto::blob::{Downloads, PingRequest};
 use tokio::time::{Instant, timeout};
 
@@ -32,7 +32,7 @@ pub(super) struct RelayedOffers {
 
 impl RelayedOffers {
     fn known(&self) -> MutexGuard<'_, BTreeMap<NodeId, Relayed>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     pub(super) fn get(&self, node: NodeId) -> Option<(Downloads, Duration)> {

@@ -1,7 +1,7 @@
 //! Pings the members, each at its pace.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -82,10 +82,7 @@ impl GrpcPeers {
             due.extend(is_due.then(|| self.ping(node, pace)));
         }
         join_all(due).await;
-        let mut connections = self
-            .connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut connections = self.connections.lock();
         connections.retain(|node, _| paces.contains_key(node));
     }
 

@@ -6,12 +6,13 @@
 //! chunk.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use metadata::ids::NodeId;
 use oci::{Digest, Hasher};
+use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::Replication;
@@ -165,7 +166,6 @@ impl Direct {
     pub(super) fn stop_reading_ahead(&self) {
         self.position
             .lock()
-            .unwrap_or_else(PoisonError::into_inner)
             .take_if(|position| position.ahead.is_some());
     }
 
@@ -181,14 +181,11 @@ impl Direct {
 
     /// Taken out for as long as a read takes. Two reads of one reader at once open two streams, and one is dropped.
     fn take(&self) -> Option<Position> {
-        self.position
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take()
+        self.position.lock().take()
     }
 
     fn put(&self, position: Position) {
-        *self.position.lock().unwrap_or_else(PoisonError::into_inner) = Some(position);
+        *self.position.lock() = Some(position);
     }
 }
 

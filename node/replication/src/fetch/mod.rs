@@ -23,14 +23,15 @@ mod tests;
 mod transfer;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
 use metadata::ids::NodeId;
 use metadata::profile::BlobDuty;
 use oci::Digest;
+use parking_lot::Mutex;
 use storage::blob::StagedReader;
 use tokio::sync::{Semaphore, watch};
 
@@ -149,8 +150,7 @@ impl Fetches {
         &self,
         body: impl FnOnce(&mut HashMap<Digest, Arc<watch::Sender<State>>>) -> T,
     ) -> T {
-        // Every change of the map is one call; a panic elsewhere leaves it whole.
-        body(&mut self.running.lock().unwrap_or_else(PoisonError::into_inner))
+        body(&mut self.running.lock())
     }
 
     /// New readers start a new transfer from now on. Another transfer that was started meanwhile stays.

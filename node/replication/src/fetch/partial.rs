@@ -1,10 +1,10 @@
 //! The first bytes of transfers that an outage has ended. The next transfer of the blob continues from them.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use oci::Digest;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::Job;
 use storage::blob::StagedBlob;
 use tokio::time::Instant;
@@ -23,7 +23,7 @@ pub(super) struct Partials(Mutex<VecDeque<(Digest, StagedBlob, Instant)>>);
 
 impl Partials {
     fn lock(&self) -> MutexGuard<'_, VecDeque<(Digest, StagedBlob, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns what is to be discarded.

@@ -2,11 +2,11 @@
 //! node does not fail every retry of a client.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use metadata::ids::NodeId;
 use oci::Digest;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// How long a source stays suspect. Scrubbing finds and repairs the damage in its own time.
@@ -20,7 +20,7 @@ pub(super) struct Suspects(Mutex<VecDeque<(NodeId, Digest, Instant)>>);
 
 impl Suspects {
     pub(super) fn add(&self, node: NodeId, digest: Digest) {
-        let mut suspects = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut suspects = self.0.lock();
         suspects.retain(|(_, _, since)| since.elapsed() < MEMORY);
         if suspects.len() == REMEMBERED {
             suspects.pop_front();
@@ -29,12 +29,12 @@ impl Suspects {
     }
 
     pub(super) fn remove(&self, node: NodeId, digest: &Digest) {
-        let mut suspects = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut suspects = self.0.lock();
         suspects.retain(|(suspect, blob, _)| *suspect != node || blob != digest);
     }
 
     pub(super) fn contains(&self, node: NodeId, digest: &Digest) -> bool {
-        let suspects = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let suspects = self.0.lock();
         suspects.iter().any(|(suspect, blob, since)| {
             *suspect == node && blob == digest && since.elapsed() < MEMORY
         })
@@ -62,7 +62,7 @@ mod tests {
         for node in 0..2_000 {
             suspects.add(NodeId(node), one);
         }
-        assert_eq!(suspects.0.lock().unwrap().len(), REMEMBERED);
+        assert_eq!(suspects.0.lock().len(), REMEMBERED);
         assert!(suspects.contains(NodeId(1_999), &one));
     }
 }

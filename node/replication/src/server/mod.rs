@@ -9,13 +9,14 @@ mod upload;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use metadata::ids::{LogIndex, TicketId};
 use oci::Digest;
+use parking_lot::{Mutex, MutexGuard};
 use proto::blob as wire;
 use proto::blob::blob_service_server::{BlobService, BlobServiceServer};
 use proto::blob::push_blob_request::Part;
@@ -177,7 +178,7 @@ impl Shared {
     }
 
     fn report(&self) -> MutexGuard<'_, wire::PingReply> {
-        self.report.lock().unwrap_or_else(PoisonError::into_inner)
+        self.report.lock()
     }
 
     async fn keep_report(self: Arc<Self>) {

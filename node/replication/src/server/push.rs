@@ -5,7 +5,7 @@
 //! be broken; it takes over.
 
 use std::pin::pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use metadata::ids::NodeId;
@@ -309,8 +309,7 @@ impl Shared {
         &self,
         body: impl FnOnce(&mut std::collections::HashMap<String, Running>) -> T,
     ) -> T {
-        // Every change of the map is one call; a panic elsewhere leaves it whole.
-        body(&mut self.pushes.lock().unwrap_or_else(PoisonError::into_inner))
+        body(&mut self.pushes.lock())
     }
 }
 

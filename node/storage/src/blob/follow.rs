@@ -2,10 +2,11 @@
 
 use std::fs::File;
 use std::io::IoSliceMut;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use rustix::io::ReadWriteFlags;
 use tokio::sync::watch;
 
@@ -48,7 +49,7 @@ impl Feed {
 
     /// The bytes, while they are in memory.
     pub(super) fn memory(&self) -> Option<Bytes> {
-        match &*lock(&self.content) {
+        match &*self.content.lock() {
             Content::Memory(bytes) => Some(bytes.clone()),
             Content::File(_) | Content::Gone => None,
         }
@@ -56,7 +57,7 @@ impl Feed {
 
     /// Appends to what is in memory. Copies, so that a small blob does not keep a large network buffer alive.
     pub(super) fn append(&self, more: &[u8]) {
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         let Content::Memory(bytes) = &mut *content else {
             return;
         };
@@ -73,7 +74,7 @@ impl Feed {
 
     /// From now on the first `readable_bytes` are read from `file`.
     pub(super) fn publish(&self, file: &Arc<File>, readable_bytes: u64) {
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         if !matches!(*content, Content::File(_)) {
             *content = Content::File(Arc::clone(file));
         }
@@ -83,7 +84,7 @@ impl Feed {
 
     /// Nothing can be read any more.
     pub(super) fn discard(&self) {
-        *lock(&self.content) = Content::Gone;
+        *self.content.lock() = Content::Gone;
     }
 
     pub(super) fn reader(&self) -> StagedReader {
@@ -150,7 +151,7 @@ impl StagedReader {
             usize::try_from(rest).map_or(READ_BYTES, |rest| rest.min(limit_bytes).min(READ_BYTES));
         self.furthest
             .fetch_max(offset.saturating_add(len as u64), Ordering::Relaxed);
-        let content = lock(&self.content).clone();
+        let content = self.content.lock().clone();
         match content {
             Content::Gone => Err(BlobError::Gone),
             _ if len == 0 => Ok(Bytes::new()),
@@ -185,8 +186,4 @@ fn read_exact(file: &File, offset: u64, mut buffer: Vec<u8>) -> Result<Bytes, Bl
         read if read == buffer.len() => Ok(buffer.into()),
         _ => Err(BlobError::Gone),
     }
-}
-
-fn lock(content: &Mutex<Content>) -> MutexGuard<'_, Content> {
-    content.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,10 +3,11 @@
 //! SHA-256 is the slowest step of a push and cannot be split, so its thread should never wait.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use oci::{Algorithm, Hasher};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::CHUNK_BYTES;
 use super::budget::Share;
@@ -97,20 +98,18 @@ impl Hashing {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Does the work itself unless a thread is at it, so that it never waits for a thread to start.
     fn wait(&self, is_done: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
         let mut state = self.lock();
         while !is_done(&state) {
-            state = if state.sums.is_some() {
-                self.drain(state)
+            if state.sums.is_some() {
+                state = self.drain(state);
             } else {
-                self.changed
-                    .wait(state)
-                    .unwrap_or_else(PoisonError::into_inner)
-            };
+                self.changed.wait(&mut state);
+            }
         }
         state
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use metadata::ids::TicketId;
 use metadata::log::{self, MetadataLog};
 use oci::Digest;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::Clock;
 
 use super::checksum::checksums;
@@ -88,7 +89,7 @@ impl MemoryBlobs {
     }
 
     fn lock(&self) -> MutexGuard<'_, Contents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,7 +1,9 @@
 //! Which upload names are in use in this process.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::error::BlobError;
 
@@ -12,13 +14,13 @@ pub(super) struct Names(Arc<Mutex<HashSet<String>>>);
 impl Names {
     /// Whether nobody uses a name at this moment.
     pub(super) fn is_free(&self, name: &str) -> bool {
-        let names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let names = self.0.lock();
         !names.contains(name)
     }
 
     /// Takes a name until the claim is dropped.
     pub(super) fn claim(&self, name: &str) -> Result<NameClaim, BlobError> {
-        let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.0.lock();
         if names.insert(name.to_owned()) {
             Ok(NameClaim {
                 names: self.clone(),
@@ -40,10 +42,6 @@ pub(super) struct NameClaim {
 
 impl Drop for NameClaim {
     fn drop(&mut self) {
-        self.names
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(&self.name);
+        self.names.0.lock().remove(&self.name);
     }
 }

@@ -3,9 +3,9 @@
 
 use std::fs::File;
 use std::io::IoSliceMut;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::io::{ReadWriteFlags, preadv2};
 
 use super::CHUNK_BYTES;
@@ -16,7 +16,7 @@ const SPARES_MAX: usize = 16;
 static SPARES: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
 
 fn spares() -> MutexGuard<'static, Vec<Vec<u8>>> {
-    SPARES.lock().unwrap_or_else(PoisonError::into_inner)
+    SPARES.lock()
 }
 
 struct Buffer(Vec<u8>);

@@ -4,9 +4,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use runtime::Age as _;
 use rustix::fs::{StatVfs, StatVfsMountFlags};
 use rustix::io::Errno;
@@ -149,13 +149,13 @@ impl Disk {
     pub(super) fn note_not_created(&self, path: &Path, error: &io::Error) {
         if error.kind() == io::ErrorKind::PermissionDenied {
             let directory = path.ancestors().skip(1).find(|above| above.is_dir());
-            *self.refusing() = directory.map(Path::to_owned);
+            *self.refusing.lock() = directory.map(Path::to_owned);
         }
     }
 
     /// Tries a write where the last one was refused.
     fn still_refuses(&self) -> bool {
-        let Some(directory) = self.refusing().clone() else {
+        let Some(directory) = self.refusing.lock().clone() else {
             return false;
         };
         let probe = directory.join(PROBE);
@@ -165,17 +165,13 @@ impl Disk {
         }
         // A concurrent check may have removed it.
         drop(std::fs::remove_file(probe));
-        self.refusing().take_if(|last| *last == directory);
+        self.refusing.lock().take_if(|last| *last == directory);
         false
-    }
-
-    fn refusing(&self) -> MutexGuard<'_, Option<PathBuf>> {
-        self.refusing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Describes [`BlobHealth::ReadOnly`].
     pub(super) fn read_only_reason(&self) -> String {
-        match &*self.refusing() {
+        match &*self.refusing.lock() {
             Some(directory) => format!(
                 "is read-only: check the owner and mode of {}",
                 directory.display()
@@ -242,7 +238,7 @@ impl Disk {
     }
 
     fn sample(&self) -> MutexGuard<'_, Option<(Instant, u64)>> {
-        self.sample.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sample.lock()
     }
 
     /// Whether the index can write so much without filling its disk.

@@ -9,10 +9,10 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use oci::Digest;
+use parking_lot::Mutex;
 use runtime::Age as _;
 
 use super::TrashUsage;
@@ -139,12 +139,8 @@ impl Trash {
             self.uncount(replaced.len());
         }
         self.count(size_bytes);
-        self.arrivals().insert(place, runtime::now());
+        self.arrivals.lock().insert(place, runtime::now());
         Ok(true)
-    }
-
-    fn arrivals(&self) -> MutexGuard<'_, HashMap<PathBuf, Instant>> {
-        self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The file of a blob in the trash, if it is there.
@@ -166,7 +162,7 @@ impl Trash {
         limit: usize,
         disk: &Disk,
     ) -> Result<TrashUsage, BlobError> {
-        let mut kept = self.listed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.listed.lock();
         let (mut listed, mut is_fresh) = (std::mem::take(&mut *kept), false);
         // A caller asks about a later time to empty the trash early.
         let ahead = now.duration_since(super::files::now()).unwrap_or_default();
@@ -185,7 +181,8 @@ impl Trash {
             // A clock that went back makes a file look new: its bytes still count.
             let age = now.duration_since(entry.since).unwrap_or_default();
             let arrived = self
-                .arrivals()
+                .arrivals
+                .lock()
                 .get(&entry.path)
                 .copied()
                 .unwrap_or(self.opened);
@@ -198,7 +195,7 @@ impl Trash {
             failpoints::hit("trash_before_remove").map_err(BlobError::io("remove", &entry.path))?;
             files::remove(&entry.path)?;
             self.uncount(entry.size_bytes);
-            self.arrivals().remove(&entry.path);
+            self.arrivals.lock().remove(&entry.path);
             gone.files += 1;
             gone.bytes += entry.size_bytes;
         }
@@ -209,7 +206,8 @@ impl Trash {
         let listed = runtime::now();
         let mut entries = self.entries()?;
         let present = HashSet::<&PathBuf>::from_iter(entries.iter().map(|entry| &entry.path));
-        self.arrivals()
+        self.arrivals
+            .lock()
             .retain(|path, at| *at >= listed || present.contains(path));
         entries.sort_by_key(|entry| std::cmp::Reverse(entry.since));
         Ok(entries)

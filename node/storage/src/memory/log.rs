@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::error::StorageError;
 use crate::log::{LogEnds, LogStore, Synced};
@@ -30,10 +30,6 @@ impl MemoryLogStore {
     /// An empty log.
     pub fn new() -> MemoryLogStore {
         MemoryLogStore::default()
-    }
-
-    fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -68,7 +64,7 @@ impl Contents {
 
 impl LogStore for MemoryLogStore {
     fn ends(&self) -> Result<LogEnds, StorageError> {
-        let contents = self.contents();
+        let contents = self.contents.lock();
         let last = contents
             .entries
             .last_key_value()
@@ -85,7 +81,7 @@ impl LogStore for MemoryLogStore {
         if range.is_empty() {
             return Ok(found);
         }
-        for (index, entry) in self.contents().entries.range(range) {
+        for (index, entry) in self.contents.lock().entries.range(range) {
             found_bytes = found_bytes.saturating_add(entry.len());
             if found_bytes > max_bytes && !found.is_empty() {
                 break;
@@ -96,22 +92,19 @@ impl LogStore for MemoryLogStore {
     }
 
     fn append(&self, entries: Vec<(u64, Bytes)>, synced: Synced) -> Result<(), StorageError> {
-        let _appending = self
-            .appending
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        self.contents().append(entries)?;
+        let _appending = self.appending.lock();
+        self.contents.lock().append(entries)?;
         synced(Ok(()));
         Ok(())
     }
 
     fn truncate_from(&self, index: u64) -> Result<(), StorageError> {
-        self.contents().entries.split_off(&index);
+        self.contents.lock().entries.split_off(&index);
         Ok(())
     }
 
     fn purge_through(&self, index: u64, marker: Bytes) -> Result<(), StorageError> {
-        let mut contents = self.contents();
+        let mut contents = self.contents.lock();
         if contents
             .purged
             .as_ref()
@@ -133,7 +126,7 @@ impl LogStore for MemoryLogStore {
     }
 
     fn hard_state(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
-        Ok(self.contents().hard_state.get(name).cloned())
+        Ok(self.contents.lock().hard_state.get(name).cloned())
     }
 
     fn sync_age(&self) -> Duration {
@@ -141,7 +134,10 @@ impl LogStore for MemoryLogStore {
     }
 
     fn set_hard_state(&self, name: &str, value: Bytes, _sync: bool) -> Result<(), StorageError> {
-        self.contents().hard_state.insert(name.to_owned(), value);
+        self.contents
+            .lock()
+            .hard_state
+            .insert(name.to_owned(), value);
         Ok(())
     }
 }

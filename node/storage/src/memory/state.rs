@@ -2,11 +2,12 @@
 
 use std::io::{Read, Write};
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 use metadata::changes::Changes;
 use metadata::memory::MemoryView;
 use metadata::view::{MetadataView, ViewError};
+use parking_lot::{Mutex, RwLock};
 
 use crate::error::StorageError;
 use crate::snapshot_stream::{SnapshotReader, SnapshotWriter};
@@ -33,7 +34,7 @@ impl MemoryStateStore {
     }
 
     fn contents(&self) -> Arc<Contents> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current.read())
     }
 }
 
@@ -50,8 +51,8 @@ impl StateStore for MemoryStateStore {
     }
 
     fn commit(&self, changes: Changes, applied: Applied) -> Result<(), StorageError> {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writer.lock();
+        let mut current = self.current.write();
         let contents = Arc::make_mut(&mut current);
         contents.view.commit(changes, applied.index);
         contents.applied = applied;
@@ -72,7 +73,7 @@ impl StateStore for MemoryStateStore {
     }
 
     fn install(&self, source: &mut dyn Read) -> Result<Applied, StorageError> {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writer.lock();
         let mut reader = SnapshotReader::new(source)?;
         let mut changes = Changes::new();
         while reader.next_frame(&mut |key, value| {
@@ -85,7 +86,7 @@ impl StateStore for MemoryStateStore {
             view,
             applied: applied.clone(),
         };
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(contents);
+        *self.current.write() = Arc::new(contents);
         Ok(applied)
     }
 }

@@ -4,10 +4,11 @@ mod recent;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use rocksdb::{ColumnFamilyDescriptor, ReadOptions, WriteBatch, WriteOptions};
 
 use self::recent::Recent;
@@ -121,12 +122,7 @@ impl RocksLog {
     }
 
     fn tail(&self) -> MutexGuard<'_, Tail> {
-        // The tail changes only after its write succeeded, in one step: a panic elsewhere cannot tear it.
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn vote(&self) -> MutexGuard<'_, Option<Bytes>> {
-        self.vote.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tail.lock()
     }
 
     fn corrupt(&self, what: &'static str) -> StorageError {
@@ -287,7 +283,7 @@ impl LogStore for RocksLog {
 
     fn hard_state(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
         if name == VOTE {
-            return Ok(self.vote().clone());
+            return Ok(self.vote.lock().clone());
         }
         load_hard_state(&self.database, name)
     }
@@ -305,7 +301,7 @@ impl LogStore for RocksLog {
             let written = self.database.write(batch);
             written.map_err(StorageError::database("write the hard state"))?;
             if name == VOTE {
-                *self.vote() = Some(value.clone());
+                *self.vote.lock() = Some(value.clone());
             }
             Ok(())
         };
@@ -317,7 +313,7 @@ impl LogStore for RocksLog {
             return self.sync.hard_state(None)?();
         }
         let durable = {
-            let mut votes = self.votes.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut votes = self.votes.lock();
             batch.put_cf(&state, VOTES, (*votes + 1).to_be_bytes());
             write(batch)?;
             *votes += 1;

@@ -2,14 +2,15 @@
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use bytes::Bytes;
 use metadata::changes::Changes;
 use metadata::floors::{Floors, Stepping, Visit};
 use metadata::ids::LogIndex;
 use metadata::view::{MetadataView, ViewError};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{
     BoundColumnFamily, Cache, PrefixRange, ReadOptions, SnapshotWithThreadMode, WriteBatch,
@@ -104,15 +105,15 @@ impl RocksState {
     }
 
     fn generation(&self) -> Arc<Generation> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current.read())
     }
 
     fn version(&self) -> Result<Arc<Version>, ViewError> {
-        if let Some(version) = &*self.version.read().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(version) = &*self.version.read() {
             return Ok(Arc::clone(version));
         }
         // Made under the lock, so that a commit which the snapshot misses drops it afterwards.
-        let mut slot = self.version.write().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.version.write();
         let version = match slot.take() {
             Some(version) => version,
             None => Arc::new(Version::of(self.generation(), Floors::default())?),
@@ -122,7 +123,7 @@ impl RocksState {
 
     /// The current version's floors, as they will be after `changes`. To be called under the writer's lock.
     fn floors_after(&self, changes: &Changes) -> Floors {
-        let version = self.version.read().unwrap_or_else(PoisonError::into_inner);
+        let version = self.version.read();
         let mut floors = version
             .as_ref()
             .map(|one| one.floors.take())
@@ -136,7 +137,7 @@ impl RocksState {
     /// To be called under the writer's lock, after `changes` were written.
     fn advance_version(&self, changes: Option<Changes>, floors: Floors) {
         let next = Version::of(self.generation(), floors).ok();
-        let mut slot = self.version.write().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.version.write();
         let outdated = slot.take();
         *slot = next.map(|next| match outdated.as_ref().zip(changes) {
             Some((previous, changes)) => Arc::new(next.after(previous, changes)),
@@ -148,7 +149,7 @@ impl RocksState {
 
     /// The right to change the state.
     fn writer(&self) -> Result<MutexGuard<'_, ()>, StorageError> {
-        let guard = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let guard = self.writer.lock();
         if self.is_failed.load(Ordering::Acquire) {
             Err(StorageError::Closed)
         } else {
@@ -173,7 +174,7 @@ impl RocksState {
             self.is_failed.store(true, Ordering::Release);
             return Err(StorageError::database("install a snapshot")(error));
         }
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.write();
         let previous = std::mem::replace(&mut *current, Arc::new(next));
         drop(current);
         // Readers in flight keep it until they are done.
@@ -257,11 +258,7 @@ impl StateStore for RocksState {
     }
 
     fn left_checkpoint(&self) -> Option<Box<dyn StateCheckpoint>> {
-        let left = self
-            .left
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let left = self.left.lock().take();
         left.map(|checkpoint| Box::new(checkpoint) as Box<dyn StateCheckpoint>)
     }
 

@@ -3,12 +3,13 @@
 //! It takes all requests that have arrived, syncs the write-ahead log once, and answers them in order. It is also
 //! the only writer of the high-water mark, so the mark needs no lock and can never overtake a sync.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use runtime::Age as _;
 
 use super::Database;
@@ -109,7 +110,7 @@ impl LogSync {
 
     /// How long the group that is being synced has been; zero when there is none.
     pub(super) fn age(&self) -> Duration {
-        let started = *self.started.lock().unwrap_or_else(PoisonError::into_inner);
+        let started = *self.started.lock();
         started.map_or(Duration::ZERO, |started| started.age())
     }
 
@@ -175,7 +176,7 @@ impl SyncThread {
     }
 
     fn note_started(&self, at: Option<Instant>) {
-        *self.started.lock().unwrap_or_else(PoisonError::into_inner) = at;
+        *self.started.lock() = at;
     }
 
     fn commit(&mut self, group: Vec<Request>) {

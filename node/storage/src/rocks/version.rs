@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::{Bound, ControlFlow};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use metadata::changes::Changes;
 use metadata::floors::Floors;
 use metadata::ids::LogIndex;
 use metadata::view::{MetadataView, ViewError};
+use parking_lot::RwLock;
 use quick_cache::DefaultHashBuilder;
 
 use super::generation::Generation;
@@ -108,12 +109,7 @@ impl Version {
 
     /// Takes the lookups of `previous`, from which it differs by at most `changes`.
     pub(super) fn after(self, previous: &Version, changes: Changes) -> Version {
-        let mut lookups = std::mem::take(
-            &mut *previous
-                .lookups
-                .write()
-                .unwrap_or_else(PoisonError::into_inner),
-        );
+        let mut lookups = std::mem::take(&mut *previous.lookups.write());
         lookups.apply(changes);
         Version {
             lookups: RwLock::new(lookups),
@@ -123,14 +119,14 @@ impl Version {
 
     fn remember(&self, key: &[u8], value: Option<&Vec<u8>>) {
         if value.is_none_or(|value| value.len() < VALUE_MAX_BYTES)
-            && let Ok(mut lookups) = self.lookups.try_write()
+            && let Some(mut lookups) = self.lookups.try_write()
         {
             lookups.insert(key.to_vec(), value.cloned());
         }
     }
 
     fn remember_scan(&self, prefix: &[u8], rows: Rows, bytes: usize) {
-        if let Ok(mut lookups) = self.lookups.try_write()
+        if let Some(mut lookups) = self.lookups.try_write()
             && lookups.reserve(bytes)
         {
             lookups.scans.insert(prefix.to_vec(), (rows, bytes));
@@ -140,7 +136,7 @@ impl Version {
 
 impl MetadataView for Version {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ViewError> {
-        let lookups = self.lookups.read().unwrap_or_else(PoisonError::into_inner);
+        let lookups = self.lookups.read();
         if let Some(value) = lookups.values.get(key) {
             return Ok(value.clone());
         }
@@ -160,11 +156,7 @@ impl MetadataView for Version {
         if after.is_some() {
             return self.floors.scan(view, prefix, after, visit);
         }
-        let known = self
-            .lookups
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .rows(prefix);
+        let known = self.lookups.read().rows(prefix);
         if let Some(rows) = known {
             let _ = rows.iter().try_for_each(|(key, value)| visit(key, value));
             return Ok(());

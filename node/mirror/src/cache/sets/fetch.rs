@@ -49,7 +49,7 @@ struct Pass<'a> {
     platforms: Platforms,
     blobs: Turns<Digest>,
     /// Upstreams that are down or limit us, so that ten thousand images do not each wait for them.
-    outages: std::sync::Mutex<HashMap<String, MirrorError>>,
+    outages: parking_lot::Mutex<HashMap<String, MirrorError>>,
 }
 
 impl Worker {
@@ -82,7 +82,7 @@ impl Worker {
             set: &set,
             platforms: Platforms::parse(&set.body.platforms).unwrap_or_default(),
             blobs: Turns::default(),
-            outages: std::sync::Mutex::default(),
+            outages: parking_lot::Mutex::default(),
         };
         let images = stream::iter(members).map(|member| Box::pin(pass.settle(member.name)));
         images
@@ -236,11 +236,7 @@ impl Pass<'_> {
         reference: &Reference,
     ) -> Result<Digest> {
         let (cache, upstream) = (&self.worker.cache, &target.upstream);
-        let outages = || {
-            self.outages
-                .lock()
-                .unwrap_or_else(std::sync::PoisonError::into_inner)
-        };
+        let outages = || self.outages.lock();
         if let Some(error) = outages().get(&upstream.name) {
             return Err(error.clone());
         }

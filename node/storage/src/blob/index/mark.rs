@@ -5,9 +5,11 @@
 //! is remembered here, as the log of Raft does (`rocks::hwm`): at most a second late, and when the index is closed.
 
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::database::Database;
 use crate::error::{REPLACE, StorageError};
@@ -97,7 +99,7 @@ impl Drop for IndexMark {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn follow(&self, path: &Path, mut written: u64) {
@@ -124,7 +126,7 @@ impl Shared {
         let mut state = self.state();
         while state.reached <= written && !state.is_stopping {
             state.is_idle = true;
-            state = (self.changed.wait(state)).unwrap_or_else(PoisonError::into_inner);
+            self.changed.wait(&mut state);
         }
         let due = runtime::now() + DELAY;
         while !state.is_stopping {
@@ -132,9 +134,7 @@ impl Shared {
             if left.is_zero() {
                 break;
             }
-            state = (self.changed.wait_timeout(state, left))
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
+            self.changed.wait_for(&mut state, left);
         }
         (state.reached, state.is_stopping)
     }

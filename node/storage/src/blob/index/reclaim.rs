@@ -5,10 +5,11 @@
 //! Instead its collection is off, and on for one pass whenever enough has been removed to be worth copying
 //! what is left: a body is copied at most twice for each byte that comes back.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
+use parking_lot::Mutex;
 use rocksdb::{BottommostLevelCompaction, CompactOptions};
 
 use super::database::{Database, Family, family};
@@ -61,7 +62,7 @@ impl Reclaimer {
     /// Abandons a pass under way. If there was one, the database takes no more writes after this.
     pub(super) fn stop(&self) {
         self.pass.is_stopped.store(true, Ordering::Release);
-        if let Some(thread) = self.thread().take() {
+        if let Some(thread) = self.thread.lock().take() {
             self.pass.database.cancel_all_background_work(true);
             // A panic there is none of this thread, which may be in the middle of a drop.
             let _ = thread.join();
@@ -74,7 +75,7 @@ impl Reclaimer {
             .name("blob-reclaim".to_owned())
             .spawn(move || pass.run())
         {
-            Ok(thread) => *self.thread() = Some(thread),
+            Ok(thread) => *self.thread.lock() = Some(thread),
             Err(error) => {
                 self.pass.is_running.store(false, Ordering::Release);
                 tracing::warn!(
@@ -83,10 +84,6 @@ impl Reclaimer {
                 );
             }
         }
-    }
-
-    fn thread(&self) -> MutexGuard<'_, Option<JoinHandle<()>>> {
-        self.thread.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

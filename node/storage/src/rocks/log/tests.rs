@@ -281,7 +281,7 @@ fn appends_share_a_sync() {
             let sender = sender.clone();
             let (log, next) = (&log, &next);
             scope.spawn(move || {
-                let mut next = next.lock().expect("nobody panics");
+                let mut next = next.lock();
                 let index = *next;
                 let synced: Synced = Box::new(move |outcome| {
                     outcome.expect("durable");
