@@ -124,7 +124,7 @@ impl Invocation {
             flags += &format!(
                 "--{} {} ",
                 flag.replace('_', "-"),
-                quoted(&values.join(","))
+                input::shell_word(&values.join(","))
             );
         }
         Invocation {
@@ -139,15 +139,6 @@ impl Invocation {
     /// The whole command for these words.
     pub(crate) fn command(&self, words: &str) -> String {
         format!("clusterctl {}{words}", self.flags)
-    }
-}
-
-/// One word for a shell.
-fn quoted(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-:=,@+".contains(&byte);
-    match !text.is_empty() && text.bytes().all(is_plain) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
     }
 }
 

@@ -233,12 +233,7 @@ fn without_node_id(command_line: &[String]) -> String {
 
 /// One word for a shell.
 pub fn quoted(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-:=,@+".contains(&byte);
-    if !text.is_empty() && text.bytes().all(is_plain) {
-        return text;
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
+    input::shell_word(&path.to_string_lossy())
 }
 
 #[cfg(test)]
@@ -247,14 +242,6 @@ mod tests {
 
     use super::*;
     use crate::config;
-
-    #[test]
-    fn words_with_blanks_and_quotes_stay_one_word() {
-        assert_eq!(quoted(Path::new("/var/lib/argosy")), "/var/lib/argosy");
-        assert_eq!(quoted(Path::new("/my data")), "'/my data'");
-        assert_eq!(quoted(Path::new("it's")), r"'it'\''s'");
-        assert_eq!(quoted(Path::new("")), "''");
-    }
 
     #[test]
     fn the_number_of_the_node_is_left_out_of_its_command_line() {

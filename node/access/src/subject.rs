@@ -71,15 +71,7 @@ impl Name {
 
     /// The name as one word of a shell command.
     pub fn quoted(&self) -> String {
-        if self
-            .0
-            .chars()
-            .all(|c| c.is_alphanumeric() || "._-@+".contains(c))
-        {
-            self.0.clone()
-        } else {
-            format!("'{}'", self.0.replace('\'', r"'\''"))
-        }
+        input::shell_word(&self.0)
     }
 
     /// The name as text.

@@ -15,6 +15,7 @@ mod plural;
 mod print;
 mod rate;
 mod scrub;
+mod shell;
 mod toml;
 
 pub use duration::{DurationError, duration, period};
@@ -25,3 +26,4 @@ pub use plural::{counted, plural};
 pub use print::{printable, printable_lines, without_password};
 pub use rate::bytes_per_second;
 pub use scrub::{scrubbed, without_logins};
+pub use shell::shell_word;

@@ -358,15 +358,8 @@ pub(super) fn show_token(
         Ok(created) => created.token,
         Err(error) => return redirect(call, back, Err(error)),
     };
-    let command = format!(
-        "docker login {} --username '{}'",
-        call.host(),
-        owner
-            .rsplit(':')
-            .next()
-            .unwrap_or(owner)
-            .replace('\'', r"'\''")
-    );
+    let name = input::shell_word(owner.rsplit(':').next().unwrap_or(owner));
+    let command = format!("docker login {} --username {name}", call.host());
     page(
         "New token",
         "",
