@@ -12,6 +12,7 @@ use crate::{Admin, AdminError, Principal, Result, deadline, documents};
 
 /// Proposals under way at once, so that they share commits.
 pub(crate) const PROPOSALS_AT_ONCE: usize = 64;
+const ATTEMPTS: usize = 5;
 const ARCHIVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 const NOT_ARCHIVED: &str =
     "the change holds, but the bucket does not have it yet: losing the disk now would undo it";
@@ -90,6 +91,19 @@ impl From<Vec<Command>> for Proposal {
             ..Proposal::default()
         }
     }
+}
+
+/// Repeats `attempt`, which plans and proposes, while it returns `None` because a concurrent change has outdated its plan.
+pub(crate) async fn replanning<T, F>(attempt: impl Fn() -> F) -> Result<T>
+where
+    F: Future<Output = Result<Option<T>>>,
+{
+    for _ in 0..ATTEMPTS {
+        if let Some(outcome) = attempt().await? {
+            return Ok(outcome);
+        }
+    }
+    Err(AdminError::Conflict)
 }
 
 impl Admin {

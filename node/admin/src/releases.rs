@@ -25,11 +25,11 @@ use proto::resource::{Release, ReleasedTag};
 
 use self::file::Move;
 pub(crate) use self::file::parse;
+use crate::change::replanning;
 use crate::plan::Planner;
 use crate::{AdminError, Governance, Principal, Result, blocking};
 
 const MANIFESTS_MAX: usize = 5000;
-const ATTEMPTS: usize = 5;
 
 /// A manifest that leaves its repository.
 struct Promoted {
@@ -413,7 +413,7 @@ impl Governance {
         dry_run: bool,
         plan: impl Fn(&mut Draft<'_>) -> Result<(Release, LogIndex)>,
     ) -> Result<NamedRelease> {
-        for _ in 0..ATTEMPTS {
+        replanning(|| async {
             let planned = self.admin.read_unchecked(|view| {
                 let mut draft = Draft {
                     governance: self,
@@ -441,16 +441,14 @@ impl Governance {
             self.check_pull_rules(promoted).await?;
             pending.map_or(Ok(()), Err)?;
             let sources = released.into_iter().map(|(from, ..)| from).collect();
-            if self
+            let is_done = self
                 .commit(principal, (publish, sources), planner, dry_run)
-                .await?
-            {
-                return Ok(NamedRelease {
-                    name: name.to_owned(),
-                    release: Some(release),
-                });
-            }
-        }
-        Err(AdminError::Conflict)
+                .await?;
+            Ok(is_done.then(|| NamedRelease {
+                name: name.to_owned(),
+                release: Some(release),
+            }))
+        })
+        .await
     }
 }

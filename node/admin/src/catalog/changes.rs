@@ -11,10 +11,9 @@ use metadata::view::MetadataView;
 use oci::RepositoryName;
 
 use super::{Catalog, unknown};
+use crate::change::replanning;
 use crate::plan::{Planner, Pulls};
 use crate::{AdminError, Principal, Result, blocking, deadline};
-
-const ATTEMPTS: usize = 5;
 
 /// The state of one repository as the commands so far would leave it.
 pub(super) struct Trial<'v> {
@@ -72,34 +71,37 @@ impl Catalog {
         name: &RepositoryName,
         operation: impl Fn(&mut Trial<'_>) -> Result<T> + Clone + Send + 'static,
     ) -> Result<T> {
-        for _ in 0..ATTEMPTS {
-            self.admin.read_unchecked(|_| Ok(())).await?;
-            let (admin, repository, operation) =
-                (self.admin.clone(), name.clone(), operation.clone());
-            let tried = blocking(move || admin.look(|view| try_out(view, &repository, operation)));
-            let (outcome, commands, mut planner, pulls) = tried.await?;
-            if let Some(states) = &self.states {
-                pulls.note(&states.policies, &mut planner).await;
-            }
-            self.admin.admit(planner, false)?;
-            let (log, who) = (self.admin.log.clone(), principal.name().to_owned());
-            let proposed = self.admin.tracked(async move {
-                for command in commands {
-                    if let Response::Rejected(_) =
-                        log.propose(command, &who, deadline()).await?.response
-                    {
-                        return Ok(false);
-                    }
-                }
-                Ok(true)
-            });
-            let is_done = proposed.await;
-            self.usages.remove(name);
-            if is_done? {
-                return Ok(outcome);
-            }
+        replanning(move || self.try_change(principal, name, operation.clone())).await
+    }
+
+    async fn try_change<T: Send + 'static>(
+        &self,
+        principal: &Principal,
+        name: &RepositoryName,
+        operation: impl Fn(&mut Trial<'_>) -> Result<T> + Send + 'static,
+    ) -> Result<Option<T>> {
+        self.admin.read_unchecked(|_| Ok(())).await?;
+        let (admin, repository) = (self.admin.clone(), name.clone());
+        let tried = blocking(move || admin.look(|view| try_out(view, &repository, operation)));
+        let (outcome, commands, mut planner, pulls) = tried.await?;
+        if let Some(states) = &self.states {
+            pulls.note(&states.policies, &mut planner).await;
         }
-        Err(AdminError::Conflict)
+        self.admin.admit(planner, false)?;
+        let (log, who) = (self.admin.log.clone(), principal.name().to_owned());
+        let proposed = self.admin.tracked(async move {
+            for command in commands {
+                if let Response::Rejected(_) =
+                    log.propose(command, &who, deadline()).await?.response
+                {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        });
+        let is_done = proposed.await;
+        self.usages.remove(name);
+        Ok(is_done?.then_some(outcome))
     }
 }
 

@@ -17,8 +17,9 @@ use proto::resource::{Release, Rewind};
 use tokio::sync::Semaphore;
 
 use super::past::Past;
+use super::records;
 use super::since::Since;
-use super::{ATTEMPTS, records};
+use crate::change::replanning;
 use crate::plan::{Action, Planner};
 use crate::{AdminError, Governance, Principal, Result, blocking};
 
@@ -222,7 +223,7 @@ impl Governance {
         let pattern = self.may_rewind(principal, request.repositories.trim())?;
         let to_unix_ms = parse_time(&request.to, self.admin.now_ms())?;
         let _turn = principal.authority()?.long_call()?;
-        for _ in 0..ATTEMPTS {
+        replanning(|| async {
             let wanted = pattern.clone();
             let (mut past, warnings) = self
                 .plan(move |governance, view| governance.plan_rewind(view, &wanted, to_unix_ms))
@@ -255,7 +256,7 @@ impl Governance {
                     .commit_past(principal, &mut past, &warnings, request.dry_run)
                     .await?
                 {
-                    continue;
+                    return Ok(None);
                 } else if request.dry_run {
                     name.clear();
                 } else {
@@ -268,7 +269,7 @@ impl Governance {
             let skipped_count = past.skipped.len() as u64;
             past.tags.truncate(LISTED_MAX);
             past.skipped.truncate(LISTED_MAX);
-            return Ok(RewindReply {
+            Ok(Some(RewindReply {
                 name,
                 rewind: Some(rewind),
                 tags: past.tags,
@@ -276,9 +277,9 @@ impl Governance {
                 skipped_count,
                 warnings,
                 restored,
-            });
-        }
-        Err(AdminError::Conflict)
+            }))
+        })
+        .await
     }
 
     /// The images that it restored stay, without their tags.

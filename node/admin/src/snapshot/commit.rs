@@ -13,13 +13,12 @@ use super::kinds::{self, Imports};
 use super::report::{ImportReport, ImportStatus, obstacle};
 use super::verdict::{Job, Verdict};
 use super::{RECORDS_MAX, Snapshots, records, tags};
+use crate::change::replanning;
 use crate::{AdminError, Result, blocking};
 
 const PRUNED_PER_ENTRY: usize = 256;
 /// The largest entry takes seconds to apply.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(300);
-/// How often the commit is planned again after a concurrent change.
-const ATTEMPTS: usize = 5;
 
 impl Snapshots {
     /// The one entry that changes the tags. It is rejected, and planned again, if a tag or a resource changed meanwhile.
@@ -28,60 +27,69 @@ impl Snapshots {
         job: &Arc<Job>,
         manifests: Vec<PutManifest>,
     ) -> Result<ImportReport> {
-        let mut unstored = job.set.as_ref();
-        for _ in 0..ATTEMPTS {
+        if let Some(set) = &job.set {
             let verdict = self.judge(job).await?;
             if let Some(status) = obstacle(job, &verdict) {
                 return Ok(ImportReport::of(job, verdict, status));
             }
-            if let Some(set) = unstored.take() {
-                self.stage_set(set, &verdict).await?;
-                continue;
-            }
-            let command = Publish {
-                removes_tags: false,
-                manifests: manifests.clone(),
-                removed: Vec::new(),
-                restored: Vec::new(),
-                repositories: tags::updates(&verdict.tags),
-                planned_at: verdict.planned_at,
-                record: verdict
-                    .signer
-                    .as_ref()
-                    .map(|signer| record(job, signer, verdict.planned_at, self.admin.now_ms()))
-                    .transpose()?,
-            };
-            let published = if command.manifests.is_empty()
-                && command.repositories.is_empty()
-                && command.record.is_none()
-            {
-                Ok(verdict.planned_at)
-            } else {
-                self.publish(command, &verdict).await
-            };
-            match published {
-                Err(AdminError::Conflict) => {}
-                published => {
-                    let published = published?;
-                    self.local(verdict.subject())
-                        .note_selections(&verdict.selections)
-                        .await?;
-                    if let Some(set) = &job.set {
-                        self.store_set(set, &verdict.subject()).await?;
-                    }
-                    let (mut verdict, revision) = self.prune(job, verdict, published).await?;
-                    self.forget_old_imports().await;
-
-                    let lagging = self.admin.peers.await_revision(revision).await.into_iter();
-                    verdict.warnings.extend(lagging.map(|node| format!("node {node} did not confirm the import; it shows the tags once it has caught up")));
-                    return Ok(ImportReport {
-                        revision,
-                        ..ImportReport::of(job, verdict, ImportStatus::Imported)
-                    });
-                }
-            }
+            self.stage_set(set, &verdict).await?;
         }
-        Err(AdminError::Conflict)
+        replanning(|| self.try_commit(job, &manifests)).await
+    }
+
+    async fn try_commit(
+        &self,
+        job: &Arc<Job>,
+        manifests: &[PutManifest],
+    ) -> Result<Option<ImportReport>> {
+        let verdict = self.judge(job).await?;
+        if let Some(status) = obstacle(job, &verdict) {
+            return Ok(Some(ImportReport::of(job, verdict, status)));
+        }
+        let command = Publish {
+            removes_tags: false,
+            manifests: manifests.to_vec(),
+            removed: Vec::new(),
+            restored: Vec::new(),
+            repositories: tags::updates(&verdict.tags),
+            planned_at: verdict.planned_at,
+            record: verdict
+                .signer
+                .as_ref()
+                .map(|signer| record(job, signer, verdict.planned_at, self.admin.now_ms()))
+                .transpose()?,
+        };
+        let published = if command.manifests.is_empty()
+            && command.repositories.is_empty()
+            && command.record.is_none()
+        {
+            Ok(verdict.planned_at)
+        } else {
+            self.publish(command, &verdict).await
+        };
+        let published = match published {
+            Err(AdminError::Conflict) => return Ok(None),
+            published => published?,
+        };
+        self.local(verdict.subject())
+            .note_selections(&verdict.selections)
+            .await?;
+        if let Some(set) = &job.set {
+            self.store_set(set, &verdict.subject()).await?;
+        }
+        let (mut verdict, revision) = self.prune(job, verdict, published).await?;
+        self.forget_old_imports().await;
+
+        let lagging = self.admin.peers.await_revision(revision).await.into_iter();
+        verdict.warnings.extend(lagging.map(|node| {
+            format!(
+                "node {node} did not confirm the import; it shows the tags once it has caught up"
+            )
+        }));
+        Ok(Some(ImportReport {
+            revision,
+            ..ImportReport::of(job, verdict, ImportStatus::Imported)
+        }))
     }
 
     pub(super) fn local(&self, subject: String) -> mirror::Local {
