@@ -1,9 +1,10 @@
 //! The cluster as its members report it, for `status`, `health` and `member list`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use proto::admin::{EdgeSummary, Member, StatusReply};
+use proto::status::{absent_line, differing_replication};
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::loss::BrokenImages;
@@ -59,21 +60,16 @@ async fn ask(endpoints: &Endpoints, first: &StatusReply, member: &Member) -> Row
     }
 }
 
-/// Whether a node is in contact with a quorum. Version 0.1.0 only reports whether it is ready.
-pub(crate) fn has_quorum(reply: &StatusReply) -> bool {
-    reply.has_quorum.unwrap_or(reply.ready)
-}
-
 /// A member of the first node's cluster that has a quorum; the first node if it has.
 pub(crate) fn with_quorum<'a>(first: &'a StatusReply, rows: &'a [Row]) -> Option<&'a StatusReply> {
     let replies = rows.iter().filter_map(|row| row.reply.as_ref());
     let mut replies = [first].into_iter().chain(replies);
-    replies.find(|reply| reply.cluster_id == first.cluster_id && has_quorum(reply))
+    replies.find(|reply| reply.cluster_id == first.cluster_id && reply.reaches_quorum())
 }
 
 /// Whether a node lacks the quorum that another has, so that its view of the cluster is outdated.
 pub(crate) fn is_cut_off(reply: &StatusReply, rows: &[Row]) -> bool {
-    !has_quorum(reply) && with_quorum(reply, rows).is_some()
+    !reply.reaches_quorum() && with_quorum(reply, rows).is_some()
 }
 
 /// Replaces the first node's view of the cluster, also in `rows`, if only another node has a quorum.
@@ -94,18 +90,12 @@ pub(crate) fn leader(first: &StatusReply, rows: &[Row]) -> Option<u64> {
 
 /// Why nodes are not ready.
 pub(crate) fn unready(rows: &[Row]) -> Vec<String> {
-    let reason = |row: &Row| {
-        let id = row.member.id;
-        match &row.reply {
-            None => Some(row.refusal.as_ref().map_or_else(
-                || format!("node {id} is unreachable"),
-                |why| format!("node {id} does not take part: {why}"),
-            )),
-            Some(reply) if !reply.ready => {
-                Some(format!("node {id} is not ready: {}", reply.reason))
-            }
-            Some(_) => None,
-        }
+    let reason = |row: &Row| match &row.reply {
+        Some(reply) => reply.unready_line(),
+        None => Some(absent_line(
+            row.member.id,
+            row.refusal.as_deref().unwrap_or_default(),
+        )),
     };
     rows.iter().filter_map(reason).collect()
 }
@@ -139,20 +129,7 @@ pub(crate) fn versions(rows: &[Row]) -> impl Iterator<Item = String> {
 /// What each voter's `[replication]` asks for, if they differ.
 pub(crate) fn differing_settings(rows: &[Row]) -> Vec<String> {
     let voters = rows.iter().filter(|row| row.member.voter);
-    let replies = voters.filter_map(|row| row.reply.as_ref());
-    let replies = replies.filter(|reply| reply.configured_copies > 0);
-    let counts = |reply: &StatusReply| (reply.configured_copies, reply.configured_write_copies);
-    if replies.clone().map(counts).collect::<BTreeSet<_>>().len() < 2 {
-        return Vec::new();
-    }
-    let line = |reply: &StatusReply| {
-        let (copies, write_copies) = counts(reply);
-        let id = reply.node_id;
-        format!(
-            "[replication] differs: node {id} asks for copies {copies}, write_copies {write_copies}"
-        )
-    };
-    replies.map(line).collect()
+    differing_replication(voters.filter_map(|row| row.reply.as_ref()))
 }
 
 /// The first broken images. Only nodes that report a loss are asked.

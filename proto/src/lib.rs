@@ -73,6 +73,7 @@ schema! {
 mod edges;
 pub mod operations;
 mod plan;
+pub mod status;
 
 pub use edges::SILENT_EDGE_CONNECT_TIMEOUT;
 

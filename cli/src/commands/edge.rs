@@ -108,7 +108,7 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
     let state = |row: &Row| match &row.reply {
         None => "unreachable",
         Some(reply) if reply.ready => "ready",
-        Some(reply) if overview::has_quorum(reply) => "not ready",
+        Some(reply) if reply.reaches_quorum() => "not ready",
         Some(_) => "cut off",
     };
     let cells = |row: &Row| {

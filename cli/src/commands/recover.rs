@@ -12,7 +12,6 @@ use serde::Serialize;
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::Format;
-use crate::overview;
 
 /// What to do.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -128,7 +127,7 @@ async fn ask_all(endpoints: &Endpoints) -> Result<Vec<StatusReply>, CommandError
 /// Chooses among those that answered as an election would: the log that ends with the latest leader, then the longest (Raft,
 /// section 5.4.1).
 fn plan(replies: &[StatusReply]) -> Result<Plan, String> {
-    if let Some(reply) = replies.iter().find(|reply| overview::has_quorum(reply)) {
+    if let Some(reply) = replies.iter().find(|reply| reply.reaches_quorum()) {
         let node = reply.node_id;
         return Err(format!(
             "the quorum is not lost: node {node} is in contact with one"

@@ -241,7 +241,7 @@ fn node_as_json(row: &Row, rows: &[Row]) -> Value {
             "last_log_index": reply.last_log_index, "committed_index": reply.committed_index,
             "applied_index": reply.applied_index, "lag_entries": lag(reply, rows),
             "blobs": reply.local_blobs, "repairs_running": reply.repairs_running,
-            "has_quorum": overview::has_quorum(reply), "damaged_blobs": reply.damaged_blobs,
+            "has_quorum": reply.reaches_quorum(), "damaged_blobs": reply.damaged_blobs,
             "configured_copies": reply.configured_copies, "configured_write_copies": reply.configured_write_copies,
             "disk_total_bytes": disk.total_bytes, "disk_free_bytes": disk.free_bytes,
         });

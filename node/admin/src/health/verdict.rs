@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use input::plural;
 use proto::admin::{HealthVerdict, Member, StatusReply};
+use proto::status::{absent_line, differing, differing_replication};
 
 use super::edges;
 
@@ -25,17 +26,15 @@ pub(crate) fn verdict(own: &StatusReply, others: &[StatusReply]) -> HealthVerdic
 fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     let mut all = Vec::from_iter(others.iter().chain([own]));
     all.sort_by_key(|status| status.node_id);
-    let has_quorum = same_cluster(own, others).any(reaches_quorum);
+    let has_quorum = same_cluster(own, others).any(StatusReply::reaches_quorum);
     let speaker = speaker(own, others);
     let mut problems =
         Vec::from_iter((!has_quorum).then(|| "the cluster has no quorum".to_owned()));
     problems.extend(absent_members(own, &all));
-    let unready = all
+    let expected = all
         .iter()
-        .filter(|status| !status.ready && !edges::is_returning(own, status.node_id));
-    problems.extend(
-        unready.map(|status| format!("node {} is not ready: {}", status.node_id, status.reason)),
-    );
+        .filter(|status| !edges::is_returning(own, status.node_id));
+    problems.extend(expected.filter_map(|status| status.unready_line()));
     let (mut warnings, mut jobs) = (differing_settings(own, &all), Vec::new());
     if !has_quorum {
         warnings.extend(unseen_quorum(own, &all));
@@ -89,11 +88,6 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     }
 }
 
-/// Version 0.1.0 only reports whether it is ready.
-fn reaches_quorum(status: &StatusReply) -> bool {
-    status.has_quorum.unwrap_or(status.ready)
-}
-
 /// The statuses with the cluster ID of `own`. After a recovery, another cluster can respond at a member's address.
 pub(crate) fn same_cluster<'a>(
     own: &'a StatusReply,
@@ -113,7 +107,7 @@ pub(crate) fn speaker<'a>(own: &'a StatusReply, others: &'a [StatusReply]) -> &'
 
 /// Ranks the nodes that could speak for the cluster. A node with cut links can have the newest state, and still miss its peers.
 fn authority(status: &StatusReply) -> (bool, bool, u64) {
-    let has_quorum = reaches_quorum(status);
+    let has_quorum = status.reaches_quorum();
     let is_leader = has_quorum && status.leader_id == Some(status.node_id);
     (is_leader, has_quorum, status.applied_index)
 }
@@ -150,15 +144,6 @@ fn differing_timeouts(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
     differing("[raft]", timeouts.collect())
 }
 
-/// A line for each node, unless all say the same.
-fn differing(setting: &str, nodes: Vec<(u64, String)>) -> Vec<String> {
-    let differs = nodes.windows(2).any(|pair| pair[0].1 != pair[1].1);
-    let lines = nodes.into_iter().filter(|_| differs);
-    lines
-        .map(|(id, value)| format!("{setting} differs: node {id} {value}"))
-        .collect()
-}
-
 fn absent_members(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
     let is_excused = |member: &Member| own.tolerates_absence(member) && member.refusal.is_empty();
     let silent = own.members.iter().filter(|member| {
@@ -174,8 +159,8 @@ fn absent_members(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
                  `clusterctl member remove {id}` completes the replacement",
                 new.id
             ),
-            (None, "") => format!("node {id} is unreachable{}", edges::overdue(own, member)),
-            (None, refusal) => format!("node {id} does not take part: {refusal}"),
+            (None, "") => absent_line(id, "") + &edges::overdue(own, member),
+            (None, refusal) => absent_line(id, refusal),
         }
     }));
     let foreign = all.iter().filter(|status| {
@@ -219,17 +204,8 @@ fn differing_settings(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
             .iter()
             .any(|member| member.id == id && member.voter)
     };
-    let voters = all
-        .iter()
-        .filter(|status| status.configured_copies > 0 && is_voter(status.node_id));
-    let asked = voters.map(|status| {
-        let (copies, write_copies) = (status.configured_copies, status.configured_write_copies);
-        (
-            status.node_id,
-            format!("asks for copies {copies}, write_copies {write_copies}"),
-        )
-    });
-    differing("[replication]", asked.collect())
+    let voters = all.iter().filter(|status| is_voter(status.node_id));
+    differing_replication(voters.copied())
 }
 
 #[cfg(test)]
