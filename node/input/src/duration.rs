@@ -30,6 +30,17 @@ pub fn period(text: &str) -> Result<Duration, DurationError> {
     Ok(parsed)
 }
 
+/// Milliseconds as [`duration`] reads them back, such as `3d 12h`.
+pub fn show_duration(ms: u64) -> String {
+    const DAY_MS: u64 = 86_400_000;
+    let rest = humantime::format_duration(Duration::from_millis(ms % DAY_MS));
+    match (ms / DAY_MS, ms % DAY_MS) {
+        (0, _) => rest.to_string(),
+        (days, 0) => format!("{days}d"),
+        (days, _) => format!("{days}d {rest}"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::test_runner::{Config, RngSeed};

@@ -18,7 +18,7 @@ mod scrub;
 mod shell;
 mod toml;
 
-pub use duration::{DurationError, duration, period};
+pub use duration::{DurationError, duration, period, show_duration};
 pub use limits::{InputError, Limits};
 pub use members::{Members, members};
 pub use moment::moment;

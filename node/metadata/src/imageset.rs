@@ -111,6 +111,12 @@ pub fn origins(view: &dyn MetadataView, original: &str) -> Result<Vec<SetOrigin>
     Ok(found.into_iter().map(|found| found.body).collect())
 }
 
+/// Whether an imported set has images of this registry. Origins are stored under `HOST/REPOSITORY`.
+pub fn is_imported_host(view: &dyn MetadataView, host: &str) -> Result<bool, ViewError> {
+    let first = resource::list::<Origins>(view, &format!("{host}/"), None, 1)?;
+    Ok(!first.is_empty())
+}
+
 fn origin_of(member: &SetMember) -> SetOrigin {
     let host = member.original.split('/').next().unwrap_or_default();
     SetOrigin {

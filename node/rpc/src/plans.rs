@@ -15,7 +15,7 @@ use crate::reply::Reply;
 use crate::status::of_admin;
 
 /// Before each gRPC message: a flag for compression, and the length.
-const PREFIX_BYTES: usize = 5;
+pub const PREFIX_BYTES: usize = 5;
 
 struct PlansService(Routes);
 

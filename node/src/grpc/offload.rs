@@ -11,6 +11,7 @@ use futures::{StreamExt as _, stream};
 use prost::Message as _;
 use proto::admin::PlannedCall;
 use proto::operations::Operation;
+use rpc::PREFIX_BYTES;
 use runtime::offload::Pool;
 use storage::failpoints::hit;
 use tonic::Status;
@@ -32,8 +33,6 @@ const LIGHT: &[&str] = &[
 const PLANNED: &str = "Plans/Run";
 /// A planned call beyond this size carries a whole file of resources.
 const SMALL_BYTES: usize = 64 << 10;
-/// Before each gRPC message: a flag for compression, and the length.
-const PREFIX_BYTES: usize = 5;
 
 /// All callers on this port are operators, so it is each kind of call that has a share.
 pub(super) struct Pools {

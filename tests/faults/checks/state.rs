@@ -13,7 +13,7 @@ use crate::report::{Check, Report};
 const COMPARE_TIME: Duration = Duration::from_secs(400);
 /// How long missing copies may take, on a busy machine.
 const COPY_TIME: Duration = Duration::from_secs(400);
-/// File descriptors that a node keeps for itself (`deploy/README.md`, "Limits").
+/// File descriptors that a node keeps for itself (`deploy/docs/configuration.md`, "Limits").
 const DESCRIPTORS_MAX: usize = 128;
 /// How long a node may take to give up connections that broke, on a busy machine.
 const RELEASE_TIME: Duration = Duration::from_secs(180);

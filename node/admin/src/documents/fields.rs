@@ -10,7 +10,6 @@ use serde_json::{Map, Value};
 
 pub(super) type Parsed<T> = Result<T, Invalid>;
 
-const DAY_MS: u64 = 86_400_000;
 const ITEMS_MAX: usize = 1000;
 /// The lists that select everything when they have no item.
 const SELECTORS: [&str; 2] = ["repositories", "tags"];
@@ -191,15 +190,6 @@ pub(super) fn tag_pattern(key: &str, pattern: String) -> Parsed<String> {
         .map_err(|_| wrong(key, "a tag, with * for any characters"))
 }
 
-pub(crate) fn show_duration(ms: u64) -> String {
-    let rest = humantime::format_duration(Duration::from_millis(ms % DAY_MS));
-    match (ms / DAY_MS, ms % DAY_MS) {
-        (0, _) => rest.to_string(),
-        (days, 0) => format!("{days}d"),
-        (days, _) => format!("{days}d {rest}"),
-    }
-}
-
 /// Exact, so that it reads back the same.
 pub(super) fn show_size(bytes: u64) -> String {
     let units = [
@@ -220,6 +210,7 @@ pub(super) fn show_size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use input::show_duration;
     use proptest::test_runner::{Config, RngSeed};
 
     use super::*;

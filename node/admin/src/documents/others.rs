@@ -4,6 +4,7 @@ use access::kinds::{
     Disabled, Grants, Locks, Memberships, PasswordPolicy, Robots, SsoIdentities, Tokens, Users,
 };
 use access::{Name, Role, Rule, Subject};
+use input::show_duration;
 use metadata::query::browse;
 use metadata::resource::{self, Invalid, SINGLETON};
 use metadata::view::{MetadataView, ViewError};
@@ -15,7 +16,7 @@ use serde_json::{Value, json};
 use trust::signing::PublicKey;
 use webhook::{AllowedHosts, Webhooks};
 
-use super::fields::{Fields, Parsed, show_duration, show_size};
+use super::fields::{Fields, Parsed, show_size};
 use super::{Described, Handling, sync};
 use crate::Remotes;
 use crate::snapshot::TrustedKeys;

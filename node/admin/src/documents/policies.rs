@@ -6,6 +6,7 @@ use ::policy::retention::{Retentions, UNTAGGED};
 use ::policy::scan::{self, Scans};
 use ::policy::signature::Signatures;
 use access::Subject;
+use input::show_duration;
 use metadata::policy::{self, Immutables, QuotaUsages, Quotas};
 use metadata::resource::{self, Invalid, Stored};
 use metadata::view::{MetadataView, ViewError};
@@ -15,7 +16,7 @@ use proto::resource::{
 use serde_json::{Value, json};
 
 use super::Described;
-use super::fields::{Fields, Parsed, show_duration, show_size, tag_pattern};
+use super::fields::{Fields, Parsed, show_size, tag_pattern};
 use crate::teams::overlapping;
 
 fn nonzero(ms: u64) -> Option<String> {

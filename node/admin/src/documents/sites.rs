@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use access::Name;
+use input::show_duration;
 use metadata::edges::EdgePolicies;
 use metadata::imageset::{IMAGES_MAX, ImageSets};
 use metadata::pattern::RepositoryPattern;
@@ -16,7 +17,7 @@ use registry::routes::{self, Routes};
 use serde_json::{Value, json};
 
 use super::Described;
-use super::fields::{Fields, Parsed, show_duration};
+use super::fields::{Fields, Parsed};
 use crate::teams::Delegated;
 
 impl Delegated for EdgePolicies {}

@@ -1,8 +1,7 @@
 //! The edges' part of the verdict. They may be absent for as long as the operator allows.
 
+use input::show_duration;
 use proto::admin::{EdgeSummary, Member, StatusReply};
-
-use crate::documents::fields::show_duration;
 
 pub(super) fn summary(own: &StatusReply, all: &[&StatusReply]) -> Option<EdgeSummary> {
     let status = |id| all.iter().copied().find(|status| status.node_id == id);

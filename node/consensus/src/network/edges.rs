@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use proto::raft as wire;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::client::{Connection, Rpc, failed};
-use super::peers::{Lane, Route};
+use super::peers::Lane;
+use super::pipeline::Call;
 use crate::types::TypeConfig;
 
 /// A quarter of the time after which an edge with the default timeouts has lost its quorum (rule 10.9).
@@ -30,13 +30,7 @@ pub(super) struct Heartbeats {
     sent_at: Option<Instant>,
     /// A unary call comes first, and again after each failure: only that can fence a node, and every version has it.
     has_responded: bool,
-    stream: Option<HeartbeatStream>,
-}
-
-struct HeartbeatStream {
-    requests: mpsc::Sender<wire::AppendRequest>,
-    responses: Streaming<wire::AppendResponse>,
-    route: Route,
+    stream: Option<Call>,
 }
 
 impl Connection {
@@ -83,24 +77,14 @@ impl Connection {
     ) -> Result<wire::AppendResponse, Status> {
         let (route, ended) = (self.route(), || Status::unavailable("the call has ended"));
         // Also for an open stream, because this fails for a blocked link.
-        let mut client = self
-            .peers
+        self.peers
             .client(Lane::Control, self.target, &route.address)?;
         let open = self.heartbeats.stream.take();
         let mut stream = if let Some(open) = open.filter(|open| open.route == route) {
             open.requests.try_send(message).map_err(|_| ended())?;
             open
         } else {
-            let (requests, outgoing) = mpsc::channel(1);
-            requests.try_send(message).map_err(|_| ended())?;
-            let call = self
-                .peers
-                .request(self.target, ReceiverStream::new(outgoing));
-            HeartbeatStream {
-                requests,
-                responses: client.append_stream(call).await?.into_inner(),
-                route,
-            }
+            self.open_call(Lane::Control, route, message).await?
         };
         let response = stream.responses.message().await?.ok_or_else(ended)?;
         self.heartbeats.stream = Some(stream);

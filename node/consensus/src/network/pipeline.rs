@@ -26,10 +26,33 @@ const IN_FLIGHT_BYTES: usize = 1 << 20;
 type Append = AppendEntriesRequest<TypeConfig>;
 type Outcome = Rpc<AppendResult<TypeConfig>>;
 
-struct Call {
-    requests: mpsc::Sender<wire::AppendRequest>,
-    responses: Streaming<wire::AppendResponse>,
-    route: Route,
+/// An open `AppendStream`.
+pub(super) struct Call {
+    pub(super) requests: mpsc::Sender<wire::AppendRequest>,
+    pub(super) responses: Streaming<wire::AppendResponse>,
+    pub(super) route: Route,
+}
+
+impl Connection {
+    pub(super) async fn open_call(
+        &mut self,
+        lane: Lane,
+        route: Route,
+        first: wire::AppendRequest,
+    ) -> Result<Call, Status> {
+        let (requests, outgoing) = mpsc::channel(IN_FLIGHT_MAX);
+        // A new channel has room.
+        let _ = requests.try_send(first);
+        let mut client = self.peers.client(lane, self.target, &route.address)?;
+        let request = self
+            .peers
+            .request(self.target, ReceiverStream::new(outgoing));
+        Ok(Call {
+            requests,
+            responses: client.append_stream(request).await?.into_inner(),
+            route,
+        })
+    }
 }
 
 struct InFlight {
@@ -153,17 +176,9 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
             let _ = call.requests.try_send(message);
             return Ok(());
         }
-        let Connection { peers, target, .. } = &*self.connection;
-        let (requests, outgoing) = mpsc::channel(IN_FLIGHT_MAX);
-        let _ = requests.try_send(message);
-        let mut client = peers.client(Lane::Entries, *target, &route.address)?;
-        let opened = client.append_stream(peers.request(*target, ReceiverStream::new(outgoing)));
+        let opened = self.connection.open_call(Lane::Entries, route, message);
         let opened = tokio::time::timeout(APPEND_TIMEOUT, opened).await;
-        self.call = Some(Call {
-            requests,
-            responses: opened.map_err(|_| timed_out())??.into_inner(),
-            route,
-        });
+        self.call = Some(opened.map_err(|_| timed_out())??);
         Ok(())
     }
 

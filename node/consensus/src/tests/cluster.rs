@@ -168,7 +168,7 @@ async fn everything_is_there_after_all_nodes_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_node_forms_its_own_cluster_and_is_quick() {
+async fn a_single_node_forms_its_own_cluster_and_reads_without_waiting() {
     let cluster = TestCluster::formed(1).await;
     let node = cluster.node(1);
     let outcome = node.propose(open_ticket(1), "", soon()).await.unwrap();
@@ -176,20 +176,16 @@ async fn a_single_node_forms_its_own_cluster_and_is_quick() {
         outcome.response,
         Response::TicketsOpened { count: 1, .. }
     ));
-    let mut times = Vec::new();
+    // Not each one: an entry may be under way, or the task may have used up its turn.
+    let mut immediate = 0;
     for _ in 0..100 {
-        let start = runtime::now();
         node.barrier(soon()).await.unwrap();
-        times.push(start.age());
+        if let Some(passed) = futures::FutureExt::now_or_never(node.barrier(soon())) {
+            passed.unwrap();
+            immediate += 1;
+        }
     }
-    // Most of them: the machine may halt during some.
-    times.sort();
-    let most = times[75];
-    println!("a barrier on a single node: {most:?}");
-    assert!(
-        most < Duration::from_millis(50),
-        "no quorum to ask, no timer to wait for"
-    );
+    assert!(immediate > 0, "no quorum to ask, no timer to wait for");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

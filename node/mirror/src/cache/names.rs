@@ -191,12 +191,6 @@ fn leading_host(name: &RepositoryName) -> Option<&str> {
     first.filter(|first| first.contains(['.', '_']) || *first == "localhost")
 }
 
-/// Whether an imported set has images of this registry. Origins are stored under `HOST/REPOSITORY`.
-fn is_imported_host(view: &dyn MetadataView, host: &str) -> Read<bool> {
-    let first = resource::list::<imageset::Origins>(view, &format!("{host}/"), None, 1)?;
-    Ok(!first.is_empty())
-}
-
 fn meaning(
     view: &dyn MetadataView,
     table: &Table,
@@ -223,7 +217,7 @@ fn meaning(
             meaning.imports = imports;
             if named.is_none() {
                 // The default upstream must not answer for a registry that is known to be another.
-                if meaning.target.is_some() && is_imported_host(view, host)? {
+                if meaning.target.is_some() && imageset::is_imported_host(view, host)? {
                     meaning.target = None;
                 }
                 meaning.target = table.by_host_prefix(name).or(meaning.target);
