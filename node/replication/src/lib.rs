@@ -8,7 +8,7 @@
 //! **Must not know** HTTP, repositories' contents, who may do what, or how the log is replicated.
 //!
 //! [`Replication`] is what services use; [`client::GrpcPeers`] and [`server::BlobServer`] are the two ends of the
-//! wire; [`memory::MemoryPeers`] replaces both in tests of services.
+//! wire; `memory::MemoryPeers` replaces both in tests of services.
 
 pub mod cache;
 pub mod client;
@@ -18,6 +18,7 @@ mod demand;
 pub mod error;
 mod fetch;
 mod follow;
+#[cfg(feature = "doubles")]
 pub mod memory;
 pub mod objects;
 mod options;

@@ -10,6 +10,7 @@
 //! Everything here blocks on the disk, except the async methods of [`blob::BlobStore`]: call it from threads that may.
 
 pub mod blob;
+#[cfg(feature = "doubles")]
 pub mod contract;
 pub mod durable;
 pub mod error;
@@ -17,6 +18,7 @@ pub mod failpoints;
 mod fsync;
 pub mod layout;
 pub mod log;
+#[cfg(feature = "doubles")]
 pub mod memory;
 pub mod offline;
 pub mod reserve;

@@ -14,6 +14,7 @@ mod follow;
 mod hashing;
 mod index;
 mod locks;
+#[cfg(feature = "doubles")]
 mod memory;
 mod names;
 pub mod offline;
@@ -49,6 +50,7 @@ pub use care::{
     Verified, Walk, WalkCursor,
 };
 pub use directory::DirectoryBlobs;
+#[cfg(feature = "doubles")]
 pub use memory::MemoryBlobs;
 pub use options::BlobOptions;
 pub use reader::BlobReader;
