@@ -1,8 +1,11 @@
 //! Compiles every `*/v1/*.proto` of this package. protox is a protobuf compiler in Rust: no `protoc` is needed.
 
 use std::error::Error;
+use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::{env, fs};
+
+use tonic_prost_build::FileDescriptorSet;
 
 /// Messages that are also the JSON of the REST API and of `clusterctl`.
 const JSON: &[&str] = &[
@@ -129,6 +132,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let files = protox::compile(&schemas, [&root])?;
     // Without the feature only messages are generated, so that tonic is not needed to name them.
     let grpc = env::var_os("CARGO_FEATURE_GRPC").is_some();
+    let out = PathBuf::from(env::var("OUT_DIR")?);
+    fs::write(out.join("servers.rs"), servers(&files)?)?;
     let derive = "#[derive(serde::Serialize, utoipa::ToSchema)]";
     JSON.iter()
         .fold(tonic_prost_build::configure(), |builder, name| {
@@ -161,4 +166,44 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build_server(grpc)
         .compile_fds(files)?;
     Ok(())
+}
+
+/// A constructor in `src/servers.rs` for each administrative service that has no streams.
+fn servers(files: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
+    let files = files.file.iter();
+    let files = files.filter(|file| file.package() == "argosy.admin.v1");
+    let mut code = String::new();
+    for service in files.flat_map(|file| &file.service) {
+        let mut methods = service.method.iter();
+        if methods.any(|method| method.client_streaming() || method.server_streaming()) {
+            continue;
+        }
+        let name = service.name();
+        let function = snake_case(name);
+        write!(
+            code,
+            "server!({function}, {function}_server, {name}, {name}Server"
+        )?;
+        for method in &service.method {
+            write!(
+                code,
+                ", {:?} => {}",
+                method.name(),
+                snake_case(method.name())
+            )?;
+        }
+        code.push_str(");\n");
+    }
+    Ok(code)
+}
+
+fn snake_case(name: &str) -> String {
+    let mut snake = String::new();
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && !snake.is_empty() {
+            snake.push('_');
+        }
+        snake.push(letter.to_ascii_lowercase());
+    }
+    snake
 }

@@ -73,6 +73,8 @@ schema! {
 mod edges;
 pub mod operations;
 mod plan;
+#[cfg(feature = "grpc")]
+pub mod servers;
 pub mod status;
 
 pub use edges::SILENT_EDGE_CONNECT_TIMEOUT;

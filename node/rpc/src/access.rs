@@ -8,6 +8,7 @@ use metadata::ids::LogIndex;
 use metadata::log::MetadataLog as _;
 use proto::admin as wire;
 use proto::admin::access_server::{Access, AccessServer};
+use proto::servers;
 use tonic::{Request, Response};
 
 use super::caller::open;
@@ -20,8 +21,11 @@ pub(super) struct AccessService {
     raft: Arc<RaftNode>,
 }
 
-pub(super) fn service(admin: Admin, raft: Arc<RaftNode>) -> AccessServer<AccessService> {
-    AccessServer::new(AccessService { admin, raft })
+pub(super) fn service(
+    admin: Admin,
+    raft: Arc<RaftNode>,
+) -> servers::Server<AccessServer<AccessService>> {
+    servers::access(AccessService { admin, raft })
 }
 
 #[tonic::async_trait]

@@ -6,6 +6,7 @@ use admin::{Admin, EventFilter};
 use metadata::event::EventRetention;
 use proto::admin as wire;
 use proto::admin::audit_server::{Audit, AuditServer};
+use proto::servers;
 use tonic::{Request, Response};
 
 use super::caller::open;
@@ -36,8 +37,8 @@ impl Auditor {
 
 pub(super) struct AuditService(Admin);
 
-pub(super) fn service(admin: Admin) -> AuditServer<AuditService> {
-    AuditServer::new(AuditService(admin))
+pub(super) fn service(admin: Admin) -> servers::Server<AuditServer<AuditService>> {
+    servers::audit(AuditService(admin))
 }
 
 #[tonic::async_trait]

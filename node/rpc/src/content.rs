@@ -3,6 +3,7 @@
 use admin::catalog::{Catalog, Query, TagOrder};
 use proto::admin as wire;
 use proto::admin::content_server::{Content, ContentServer};
+use proto::servers;
 use tonic::Request;
 
 use super::caller::open;
@@ -12,8 +13,8 @@ const PAGE: usize = 500;
 
 pub(super) struct ContentService(Catalog);
 
-pub(super) fn service(catalog: Catalog) -> ContentServer<ContentService> {
-    ContentServer::new(ContentService(catalog))
+pub(super) fn service(catalog: Catalog) -> servers::Server<ContentServer<ContentService>> {
+    servers::content(ContentService(catalog))
 }
 
 #[tonic::async_trait]

@@ -9,6 +9,7 @@ use oci::{Digest, Platforms, Reference, RepositoryName};
 use proto::admin::edge_server::{Edge, EdgeServer};
 use proto::admin::warm_reply::State;
 use proto::admin::{EdgeCache, WarmImage, WarmReply};
+use proto::servers;
 use registry::{Caller, Freshness, Registry, RegistryError, WarmState};
 use tonic::{Request, Response, Status};
 
@@ -23,8 +24,11 @@ pub(super) struct EdgeService {
     upstreams: Arc<Cache>,
 }
 
-pub(super) fn service(registry: Arc<Registry>, upstreams: Arc<Cache>) -> EdgeServer<EdgeService> {
-    EdgeServer::new(EdgeService {
+pub(super) fn service(
+    registry: Arc<Registry>,
+    upstreams: Arc<Cache>,
+) -> servers::Server<EdgeServer<EdgeService>> {
+    servers::edge(EdgeService {
         registry,
         upstreams,
     })

@@ -5,6 +5,7 @@ use std::time::Duration;
 use admin::{Admin, EventFilter};
 use proto::admin as wire;
 use proto::admin::events_server::{Events, EventsServer};
+use proto::servers;
 use tonic::Request;
 
 use super::caller::open;
@@ -14,8 +15,8 @@ const PAGE: usize = 200;
 
 pub(super) struct EventsService(Admin);
 
-pub(super) fn service(admin: Admin) -> EventsServer<EventsService> {
-    EventsServer::new(EventsService(admin))
+pub(super) fn service(admin: Admin) -> servers::Server<EventsServer<EventsService>> {
+    servers::events(EventsService(admin))
 }
 
 #[tonic::async_trait]

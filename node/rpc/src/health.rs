@@ -3,6 +3,7 @@
 use admin::cluster::Cluster;
 use proto::admin::health_server::{Health, HealthServer};
 use proto::admin::{HealthRequest, HealthVerdict, ListRequestsRequest, RequestList};
+use proto::servers;
 use tonic::Request;
 
 use super::caller::Caller;
@@ -10,8 +11,8 @@ use super::reply::{Reply, reply};
 
 pub(super) struct HealthService(Cluster);
 
-pub(super) fn service(cluster: Cluster) -> HealthServer<HealthService> {
-    HealthServer::new(HealthService(cluster))
+pub(super) fn service(cluster: Cluster) -> servers::Server<HealthServer<HealthService>> {
+    servers::health(HealthService(cluster))
 }
 
 #[tonic::async_trait]

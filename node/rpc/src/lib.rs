@@ -27,12 +27,15 @@ mod reply;
 mod sites;
 mod snapshot;
 pub mod status;
+#[cfg(test)]
+mod tests;
 mod upgrade;
 mod web;
 
 use std::sync::Arc;
 
 use consensus::RaftNode;
+use proto::servers;
 use registry::Registry;
 use tonic::service::Routes;
 
@@ -90,10 +93,10 @@ impl Adapters {
             .add_service(sites::service(self.governance.clone()))
             .add_service(policies::service(self.governance))
             .add_service(remotes::service(self.remotes))
-            .add_service(self.gc.with_catalog(self.catalog.clone()).into_service())
+            .add_service(servers::gc(self.gc.with_catalog(self.catalog.clone())))
             .add_service(content::service(self.catalog))
-            .add_service(self.heal.into_service())
-            .add_service(self.placement.into_service())
+            .add_service(servers::heal(self.heal))
+            .add_service(servers::placement(self.placement))
             .add_service(self.backup.into_service());
         plans::around(routes)
     }

@@ -3,8 +3,9 @@
 use admin::{Held, Review, ReviewOptions};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http_body_util::{BodyExt as _, Full};
-use proto::admin::plans_server::{Plans, PlansServer};
+use proto::admin::plans_server::Plans;
 use proto::admin::{PlannedCall, PlannedReply};
+use proto::servers;
 use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status};
 use tower::ServiceExt as _;
@@ -23,7 +24,7 @@ struct PlansService(Routes);
 pub(super) fn around(routes: Routes) -> Routes {
     routes
         .clone()
-        .add_service(PlansServer::new(PlansService(routes.prepare())))
+        .add_service(servers::plans(PlansService(routes.prepare())))
 }
 
 impl PlansService {

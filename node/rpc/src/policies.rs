@@ -3,6 +3,7 @@
 use admin::Governance;
 use proto::admin as wire;
 use proto::admin::policies_server::{Policies, PoliciesServer};
+use proto::servers;
 use tonic::Request;
 
 use super::caller::open;
@@ -10,8 +11,8 @@ use super::reply::{OPERATOR, Reply, changed, reply};
 
 pub(super) struct PoliciesService(Governance);
 
-pub(super) fn service(governance: Governance) -> PoliciesServer<PoliciesService> {
-    PoliciesServer::new(PoliciesService(governance))
+pub(super) fn service(governance: Governance) -> servers::Server<PoliciesServer<PoliciesService>> {
+    servers::policies(PoliciesService(governance))
 }
 
 #[tonic::async_trait]

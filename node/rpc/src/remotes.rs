@@ -3,6 +3,7 @@
 use admin::Remotes;
 use proto::admin as wire;
 use proto::admin::remotes_server::{self, RemotesServer};
+use proto::servers;
 use tonic::Request;
 
 use super::caller::open;
@@ -10,8 +11,8 @@ use super::reply::{OPERATOR, Reply, changed, reply};
 
 pub(super) struct RemotesService(Remotes);
 
-pub(super) fn service(remotes: Remotes) -> RemotesServer<RemotesService> {
-    RemotesServer::new(RemotesService(remotes))
+pub(super) fn service(remotes: Remotes) -> servers::Server<RemotesServer<RemotesService>> {
+    servers::remotes(RemotesService(remotes))
 }
 
 #[tonic::async_trait]

@@ -3,6 +3,7 @@
 use admin::Governance;
 use proto::admin as wire;
 use proto::admin::sites_server::{Sites, SitesServer};
+use proto::servers;
 use tonic::Request;
 
 use crate::caller::open;
@@ -10,8 +11,8 @@ use crate::reply::{Reply, reply};
 
 pub(super) struct SitesService(Governance);
 
-pub(super) fn service(governance: Governance) -> SitesServer<SitesService> {
-    SitesServer::new(SitesService(governance))
+pub(super) fn service(governance: Governance) -> servers::Server<SitesServer<SitesService>> {
+    servers::sites(SitesService(governance))
 }
 
 #[tonic::async_trait]

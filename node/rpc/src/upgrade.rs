@@ -3,14 +3,15 @@
 use admin::Admin;
 use proto::admin::upgrade_server::{Upgrade, UpgradeServer};
 use proto::admin::{UpgradeRequest, UpgradeStatus};
+use proto::servers;
 use tonic::Request;
 
 use super::reply::{OPERATOR, Reply, reply};
 
 pub(super) struct UpgradeService(Admin);
 
-pub(super) fn service(admin: Admin) -> UpgradeServer<UpgradeService> {
-    UpgradeServer::new(UpgradeService(admin))
+pub(super) fn service(admin: Admin) -> servers::Server<UpgradeServer<UpgradeService>> {
+    servers::upgrade(UpgradeService(admin))
 }
 
 #[tonic::async_trait]

@@ -4,6 +4,7 @@ use admin::{Principal, Review};
 use bytes::Bytes;
 use http::request::Parts;
 use http_body_util::Full;
+use proto::servers;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Code, Status};
@@ -45,12 +46,9 @@ impl WebCalls {
             .add_service(events::service(adapters.admin))
             .add_service(crate::sites::service(adapters.governance.clone()))
             .add_service(policies::service(adapters.governance))
-            .add_service(
-                adapters
-                    .gc
-                    .with_catalog(adapters.catalog.clone())
-                    .into_service(),
-            )
+            .add_service(servers::gc(
+                adapters.gc.with_catalog(adapters.catalog.clone()),
+            ))
             .add_service(content::service(adapters.catalog));
         WebCalls(plans::around(routes).prepare())
     }

@@ -4,6 +4,7 @@ use proto::admin::autopilot_client::AutopilotClient;
 use proto::admin::autopilot_server::{Autopilot, AutopilotServer};
 use proto::admin::{AutopilotStatus, AutopilotStatusRequest, ConfigureAutopilotRequest};
 use proto::resource::AutopilotSettings;
+use proto::servers;
 use rpc::{Reply, status::of_autopilot};
 use tonic::{Request, Response};
 
@@ -11,8 +12,8 @@ use super::AdminParts;
 
 pub(super) struct AutopilotService(AdminParts);
 
-pub(super) fn service(parts: AdminParts) -> AutopilotServer<AutopilotService> {
-    AutopilotServer::new(AutopilotService(parts))
+pub(super) fn service(parts: AdminParts) -> servers::Server<AutopilotServer<AutopilotService>> {
+    servers::autopilot(AutopilotService(parts))
 }
 
 #[tonic::async_trait]

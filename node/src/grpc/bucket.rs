@@ -12,6 +12,7 @@ use proto::admin::{
     BucketStatus, BucketStatusRequest, BucketSweep, ClaimBucketRequest, LeaveBucketRequest,
     ObjectCursor, RestoreBucketReply, RestoreBucketRequest, SweepBucketRequest,
 };
+use proto::servers;
 use rpc::{Auditor, Reply, reply};
 use tonic::{Request, Status};
 
@@ -29,8 +30,8 @@ pub(super) fn service(
     raft: Arc<RaftNode>,
     admin: Admin,
     bucket: Option<Arc<Restorer>>,
-) -> BucketServer<BucketService> {
-    BucketServer::new(BucketService {
+) -> servers::Server<BucketServer<BucketService>> {
+    servers::bucket(BucketService {
         admin,
         raft,
         bucket,

@@ -6,6 +6,7 @@ use proto::admin::{
     DiagnosticsReport, DiagnosticsRequest, ListRequestsRequest, LocalUsage, LocalUsageRequest,
     RequestList,
 };
+use proto::servers;
 use rpc::Reply;
 use tonic::{Request, Response, Status};
 
@@ -37,8 +38,8 @@ pub(super) fn report(harmless: &Harmless, metrics: String) -> DiagnosticsReport 
     }
 }
 
-pub(super) fn service(reporter: Reporter) -> DiagnosticsServer<Reporter> {
-    DiagnosticsServer::new(reporter)
+pub(super) fn service(reporter: Reporter) -> servers::Server<DiagnosticsServer<Reporter>> {
+    servers::diagnostics(reporter)
 }
 
 #[tonic::async_trait]

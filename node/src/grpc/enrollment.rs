@@ -11,6 +11,7 @@ use metadata::log::{self, MetadataLog as _};
 use proto::admin as wire;
 use proto::admin::enrollment_client::EnrollmentClient;
 use proto::admin::enrollment_server::{Enrollment, EnrollmentServer};
+use proto::servers;
 use rpc::{
     Auditor, Reply,
     status::{of_autopilot, of_log, of_view},
@@ -24,8 +25,8 @@ const OVERLAP_MAX_MS: u64 = 366 * 86_400_000;
 
 pub(super) struct EnrollmentService(AdminParts);
 
-pub(super) fn service(parts: AdminParts) -> EnrollmentServer<EnrollmentService> {
-    EnrollmentServer::new(EnrollmentService(parts))
+pub(super) fn service(parts: AdminParts) -> servers::Server<EnrollmentServer<EnrollmentService>> {
+    servers::enrollment(EnrollmentService(parts))
 }
 
 #[tonic::async_trait]

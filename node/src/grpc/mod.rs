@@ -155,7 +155,7 @@ pub(crate) fn server(
         .add_service(mirror::service(services.cache))
         .add_service(services.blobs.into_service())
         .add_service(services.join.into_service())
-        .add_service(services.admin.into_service())
+        .add_service(proto::servers::admin(services.admin))
         .into_axum_router()
         .layer(axum::Extension(administration))
         .layer(axum::middleware::from_fn_with_state(

@@ -6,7 +6,7 @@ use metadata::ids::NodeId;
 use metadata::log::MetadataLog as _;
 use metadata::memory::MemoryLog;
 use proto::admin as wire;
-use proto::admin::sites_server::{Sites, SitesServer};
+use proto::admin::sites_server::Sites;
 
 use super::*;
 
@@ -71,7 +71,7 @@ async fn a_call_that_forgets_its_review_fails_and_no_dry_run_becomes_real() {
             principal: Principal::Operator,
             review: Review::default(),
         });
-        let plans = PlansService(Routes::new(SitesServer::new(Forgetful(log.clone()))));
+        let plans = PlansService(Routes::new(servers::sites(Forgetful(log.clone()))));
         let status = plans.run(request).await.unwrap_err();
         assert_eq!(status.code(), Code::Internal, "{status}");
         assert_eq!(log.committed() != before, is_changed);
