@@ -79,7 +79,7 @@ def service():
     run(COMPOSE_FILE.with_name("build") / "packages", "systemd")
     with tempfile.TemporaryDirectory() as home, Booted(home) as machine:
         wait_for(lambda: machine.answers("systemctl show --property Version", "Version="), "systemd answers", 30)
-        check(machine.type("systemd-analyze verify /mnt/argosy.service 2>&1") == "", "systemd complains about the unit")
+        check(machine.type("systemd-analyze verify --man=no /mnt/argosy.service 2>&1") == "", "systemd complains about the unit")
         machine.type(INSTALL)
         ready = "curl -s -o /dev/null -w %{http_code} http://127.0.0.1:5000/readyz"
         wait_for(lambda: machine.answers(ready, "200"), "the service is ready", 30)

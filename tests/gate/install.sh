@@ -89,6 +89,8 @@ install_for_full() {
     done
     # For the planted vulnerability database.
     deploy/build/packages golang-github-coreos-bbolt-dev
+    # The tests of the unit boot it in a container.
+    deploy/build/packages systemd
 }
 
 # Uses the running docker daemon, or starts one that stop_docker ends.
