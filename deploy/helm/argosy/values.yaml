@@ -40,6 +40,7 @@ tls:
   existingSecret: ""
 
 # Any keys of deploy/docs/configuration.md, by section. Keys that the chart sets are refused.
+# The chart moves the keys of a bucket or backup store, given here or in extraEnv, to a Secret.
 config:
   registry:
     # Keeps pulls working without a quorum. A tag may then be stale.

@@ -1,5 +1,6 @@
 """The chart against a real API server and StatefulSet controller."""
 
+import base64
 import json
 import tomllib
 
@@ -7,7 +8,7 @@ import pytest
 import yaml
 
 from e2e.kubernetes.release import CHART, IMAGE
-from harness.cluster import wait_for
+from harness.cluster import binary, wait_for
 from harness.registry import Unexpected
 from harness.shell import run
 
@@ -39,6 +40,17 @@ EVERYTHING = {
     "extraVolumes": [{"name": "roots", "configMap": {"name": "roots"}}],
     "extraVolumeMounts": [{"name": "roots", "mountPath": "/etc/roots"}],
 }
+# Every key contains "hush".
+BUCKET = {"access_key_id": "hush-id", "secret_access_key": 'hush "<&$$', "options": ["aws_session_token=hush,1"]}
+KEYS = {
+    "config": {"bucket": {"url": "s3://images", **BUCKET}, "limits": {"blob_max_bytes": 10**10}},
+    "extraEnv": [
+        {"name": "AWS_REGION", "value": "eu-1"},
+        {"name": "AWS_SECRET_ACCESS_KEY", "value": "hush$$(x)"},
+        {"name": "AZURE_STORAGE_ACCOUNT_KEY", "value": "hush=="},
+        {"name": "GOOGLE_SERVICE_ACCOUNT_KEY", "value": '{\n"private_key": "hush"}'},
+    ],
+}
 # Stands in for the Prometheus Operator's definition, and accepts any fields.
 SERVICE_MONITOR = """
 apiVersion: apiextensions.k8s.io/v1
@@ -56,7 +68,7 @@ spec:
 """
 
 
-@pytest.mark.parametrize("values", [{}, EVERYTHING], ids=["defaults", "everything"])
+@pytest.mark.parametrize("values", [{}, EVERYTHING, KEYS], ids=["defaults", "everything", "keys"])
 def test_lint(values):
     run("helm", "lint", "--strict", CHART, IMAGE, "--values=-", stdin=json.dumps(values))
 
@@ -80,6 +92,65 @@ def test_a_cloud_identity_labels_and_assigned_user_ids():
     assert ("ServiceAccount", False) not in found
     assert found["StatefulSet", False]["spec"]["template"]["spec"]["serviceAccountName"] == "own"
     assert [found[kind, False]["subjects"][0]["name"] for kind in ("RoleBinding", "ClusterRoleBinding")] == ["own"] * 2
+
+
+def by_kind(values):
+    text = run("helm", "template", "argosy", CHART, IMAGE, "--values=-", stdin=json.dumps(values))
+    return {one["kind"]: one for one in yaml.safe_load_all(text) if one}
+
+
+def variables(stateful_set):
+    return stateful_set["spec"]["template"]["spec"]["containers"][0]["env"]
+
+
+def test_the_keys_of_buckets_reach_a_node_only_through_a_secret(tmp_path):
+    found = by_kind(KEYS)
+    secret = found.pop("Secret")
+    assert "hush" not in json.dumps(found)
+    assert {"name": "AWS_REGION", "value": "eu-1"} in variables(found["StatefulSet"])
+    given = {}
+    for variable in variables(found["StatefulSet"]):
+        if source := variable.get("valueFrom", {}).get("secretKeyRef"):
+            assert source["name"] == secret["metadata"]["name"]
+            given[variable["name"]] = base64.b64decode(secret["data"][source["key"]]).decode()
+    assert given["AWS_SECRET_ACCESS_KEY"] == "hush$(x)"
+    assert given["GOOGLE_SERVICE_ACCOUNT_KEY"] == KEYS["extraEnv"][-1]["value"]
+
+    file = tmp_path / "argosy.toml"
+    file.write_text(found["ConfigMap"]["data"]["argosy-0.toml"])
+    read = tomllib.loads(run(binary(), "config", "convert", "--config", file, **given))
+    assert {section: read[section] for section in KEYS["config"]} == KEYS["config"]
+
+
+@pytest.mark.parametrize("key", ["hush-id", "hush=="], ids=["config", "extraEnv"])
+def test_a_new_key_replaces_the_pods(key):
+    changed = json.loads(json.dumps(KEYS).replace(key, "new"))
+    assert by_kind(changed)["StatefulSet"]["spec"]["template"] != by_kind(KEYS)["StatefulSet"]["spec"]["template"]
+
+
+def test_variables_from_an_existing_secret_stay_as_given_and_override_config():
+    own = [
+        {"name": "ARGOSY__BUCKET__SECRET_ACCESS_KEY", "valueFrom": {"secretKeyRef": {"name": "own", "key": "key"}}},
+        {"name": "AWS_SECRET_ACCESS_KEY", "value": "$(ARGOSY__BUCKET__SECRET_ACCESS_KEY)"},
+    ]
+    found = by_kind({"config": {"bucket": {"secret_access_key": "hush"}}, "extraEnv": own})
+    assert [one for one in variables(found["StatefulSet"]) if "ACCESS_KEY" in one["name"]] == own
+    assert "Secret" not in found
+    assert "hush" not in json.dumps(found)
+
+
+def test_an_upgrade_moves_the_keys_to_a_secret_and_a_rollback_returns_them(release, tmp_path):
+    def exposed():
+        return release.api.kubectl("get", "configmap,statefulset", "argosy", "--output=json").count("hush")
+
+    run("git", "archive", "--output", tmp_path / "chart.tgz", "f708eef5:deploy/helm", cwd=CHART.parents[2])
+    release.api.helm("install", "argosy", tmp_path / "chart.tgz", IMAGE, "--values=-", stdin=json.dumps(KEYS))
+    before = exposed()
+    release.api.helm("upgrade", "argosy", CHART, "--reuse-values")
+    assert exposed() == 0 < before
+    assert release.secret("argosy-storage-env")["AZURE_STORAGE_ACCOUNT_KEY"] == "hush=="
+    release.api.helm("rollback", "argosy", "1")
+    assert exposed() == before
 
 
 def test_the_chart_names_this_version():

@@ -29,6 +29,49 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{ .Values.auth.existingSecret | default (printf "%s-admin" (include "argosy.name" .)) }}
 {{- end }}
 
+{{- define "argosy.storageSecret" -}}
+{{ include "argosy.name" . }}-storage-env
+{{- end }}
+
+{{/*
+Moves the keys of buckets and backup stores out of `config.bucket` and `extraEnv`. Returns JSON: the `moved` keys of
+`config.bucket`, the pods' further `env`, and the `data` of the Secret to which that refers.
+*/}}
+{{- define "argosy.storage" -}}
+{{- /* `options` may hold a session token or a service account's key. */}}
+{{- $moved := pick (.Values.config.bucket | default dict) "access_key_id" "secret_access_key" "options" }}
+{{- $given := .Values.extraEnv | default list }}
+{{- $names := list }}
+{{- range $given }}{{ $names = append $names .name }}{{ end }}
+{{- $data := dict }}
+{{- $env := list }}
+{{- range $key, $value := $moved }}
+  {{- $name := printf "ARGOSY__BUCKET__%s" (upper $key) }}
+  {{- if and $value (not (has $name $names)) }}
+    {{- $_ := set $data $name (include "argosy.toml" $value | b64enc) }}
+    {{- $env = append $env (dict "name" $name) }}
+  {{- end }}
+{{- end }}
+{{- range $given }}
+  {{- $value := .value | default "" | toString }}
+  {{- $isKey := regexMatch "^(AWS|AZURE|GOOGLE|ARGOSY__BUCKET|REGISTRY_STORAGE)_.*(KEY|SECRET|TOKEN|OPTIONS)" .name }}
+  {{- /* Kubernetes expands $(NAME) and $$ only in a pod spec. */}}
+  {{- if and $isKey $value (not (regexMatch `\$\([\w.-]+\)` (replace "$$" "" $value))) }}
+    {{- $_ := set $data .name (replace "$$" "$" $value | b64enc) }}
+    {{- $env = append $env (dict "name" .name) }}
+  {{- else }}
+    {{- $env = append $env (deepCopy .) }}
+  {{- end }}
+{{- end }}
+{{- range $env }}
+  {{- if and (hasKey $data .name) (eq (len .) 1) }}
+    {{- /* Optional, because a rollback deletes the Secret while pods that name it may still restart. */}}
+    {{- $_ := set . "valueFrom" (dict "secretKeyRef" (dict "name" (include "argosy.storageSecret" $) "key" .name "optional" true)) }}
+  {{- end }}
+{{- end }}
+{{- dict "moved" (keys $moved) "env" $env "data" $data | toJson }}
+{{- end }}
+
 {{- define "argosy.image" -}}
 {{- $image := .Values.image -}}
 {{ required "image.repository is required" $image.repository }}{{ if $image.digest }}@{{ $image.digest }}{{ else }}:{{ $image.tag | default .Chart.AppVersion }}{{ end }}

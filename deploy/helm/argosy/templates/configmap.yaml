@@ -3,6 +3,10 @@ One file per pod. Only pod 0 may bootstrap, and only when all other pods report 
 scale-up can form a second cluster. Later, an empty pod asks the others for a node ID.
 */ -}}
 {{- $name := include "argosy.name" . }}
+{{- $config := deepCopy .Values.config }}
+{{- range (include "argosy.storage" . | fromJson).moved }}
+  {{- $_ := unset $config.bucket . }}
+{{- end }}
 {{- $members := list }}
 {{- range until (int .Values.replicas) }}
   {{- $pod := printf "%s-%d" $name . }}
@@ -25,7 +29,7 @@ data:
   {{- $_ := set $own "registry" (dict "read_level" "available") }}
   {{- end }}
   {{ $pod }}.toml: |
-    {{- range $section, $keys := mergeOverwrite (deepCopy $.Values.config) $own }}
+    {{- range $section, $keys := mergeOverwrite (deepCopy $config) $own }}
     [{{ $section }}]
     {{- range $key, $value := $keys }}
     {{ $key }} = {{ include "argosy.toml" $value }}

@@ -1,4 +1,5 @@
 {{- $name := include "argosy.name" . }}
+{{- $storage := include "argosy.storage" . | fromJson }}
 {{- $stopSeconds := add .Values.shutdown.noticeSeconds .Values.shutdown.drainSeconds 15 }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -21,6 +22,9 @@ spec:
       annotations:
         {{- /* Leaves out the member list: scaling, or replacing a node, must not restart the others. */}}
         checksum/config: {{ toJson .Values.config | sha256sum | quote }}
+        {{- with $storage.data }}
+        checksum/storage: {{ toJson . | sha256sum | quote }}
+        {{- end }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -74,7 +78,7 @@ spec:
             - name: ARGOSY__REGISTRY__READ_LEVEL
               value: tags
             {{- end }}
-            {{- with .Values.extraEnv }}
+            {{- with $storage.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
           ports:
