@@ -11,7 +11,6 @@ mod carried;
 mod certificates;
 mod checks;
 pub mod commit;
-pub mod config;
 pub mod credentials;
 mod descriptors;
 mod disks;
@@ -48,3 +47,5 @@ mod stores;
 mod takeover;
 pub mod telemetry;
 mod volume;
+
+pub use ::config;

@@ -226,6 +226,13 @@ pub(crate) const ROOMS: &[Room] = &[
             ],
         )
     },
+    room(
+        "config",
+        &[
+            "input", "oci", "metadata", "proto", "striping", "storage", "registry", "access",
+            "tls", "webhook", "mirror", "bucket", "policy", "admin",
+        ],
+    ),
     room("delta", &[]),
     room("archive", &["oci", "trust", "airgap"]),
     Room {
@@ -279,7 +286,8 @@ pub(crate) const ROOMS: &[Room] = &[
     room("model-tests", &[]),
 ];
 
-const ALL_OF_THE_NODE: [&str; 24] = [
+const ALL_OF_THE_NODE: [&str; 25] = [
+    "config",
     "objects",
     "rpc",
     "responses",
@@ -376,6 +384,7 @@ pub(crate) const HOMES: &[(&str, &[&str])] = &[
         "http",
         &[
             "node",
+            "config",
             "responses",
             "web",
             "striping",
@@ -396,7 +405,7 @@ pub(crate) const HOMES: &[(&str, &[&str])] = &[
     ),
     ("object_store", &["cli", "objects", "bucket", "mirror"]),
     ("clap", &["node", "cli"]),
-    ("toml", &["node", "cli", "admin"]),
+    ("toml", &["node", "config", "cli", "admin"]),
     ("anyhow", &["node", "cli"]),
-    ("tracing-subscriber", &["node"]),
+    ("tracing-subscriber", &["node", "config"]),
 ];

@@ -133,7 +133,7 @@ pub(super) fn check(raw: &RawConfig, advertised: &str) -> Result<Option<TlsOptio
 
 impl TlsSection {
     /// `hosts` in a form that nodes can compare. The certificate also names the node's own address, which differs.
-    pub(crate) fn host_list(&self) -> String {
+    pub fn host_list(&self) -> String {
         let hosts = BTreeSet::from_iter(self.hosts.iter().map(|host| normalized(host)));
         Vec::from_iter(hosts).join(",")
     }

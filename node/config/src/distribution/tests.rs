@@ -1,7 +1,7 @@
 use proptest::test_runner::{Config, RngSeed};
 
 use super::*;
-use crate::config::{Loaded, load_with_distribution};
+use crate::{Loaded, load_with_distribution};
 
 fn load(yaml: Option<&str>, variables: &[(&str, &str)]) -> Result<Loaded, ConfigError> {
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -277,7 +277,7 @@ fn secrets_are_converted_but_never_shown() {
     ];
     let loaded = load(None, &variables).unwrap();
     assert!(!format!("{}{loaded:?}", loaded.describe()).contains("hunter2"));
-    let converted: crate::config::RawConfig = toml::from_str(&loaded.converted()).unwrap();
+    let converted: crate::RawConfig = toml::from_str(&loaded.converted()).unwrap();
     assert_eq!(converted, loaded.config.raw);
     assert_eq!(converted.mirror.password.0, "[hunter2]");
     assert_eq!(

@@ -65,7 +65,8 @@ impl Default for ScanSection {
     }
 }
 
-pub(crate) fn options(raw: &RawConfig) -> Result<policy::Options, ConfigError> {
+/// The options of retention and scanning.
+pub fn options(raw: &RawConfig) -> Result<policy::Options, ConfigError> {
     let scan = &raw.scan;
     let parts = scan.database.split_once(':');
     let database = parts.and_then(|(name, tag)| {

@@ -7,7 +7,7 @@ use super::check::{ConfigError, invalid};
 use super::values::Secret;
 
 /// Sets the webhooks of the configuration apart from those that somebody added.
-pub(crate) const WEBHOOK_PREFIX: &str = "config-";
+pub const WEBHOOK_PREFIX: &str = "config-";
 
 /// `[notifications]`
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -32,7 +32,8 @@ pub struct Endpoint {
 }
 
 impl NotificationsSection {
-    pub(crate) fn webhooks(&self) -> Result<Vec<AddWebhookRequest>, ConfigError> {
+    /// A webhook for each endpoint.
+    pub fn webhooks(&self) -> Result<Vec<AddWebhookRequest>, ConfigError> {
         let mut requests: Vec<AddWebhookRequest> = Vec::new();
         for endpoint in &self.endpoints {
             let request = AddWebhookRequest {

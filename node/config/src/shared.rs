@@ -42,14 +42,15 @@ fn keys(table: &Table) -> impl Iterator<Item = (&String, &String, &Value)> {
     })
 }
 
-pub(crate) fn set(table: &mut Table, section: &str, key: &str, value: impl Into<Value>) {
+/// Sets one key, and adds its section if necessary.
+pub fn set(table: &mut Table, section: &str, key: &str, value: impl Into<Value>) {
     if let Value::Table(keys) = table.entry(section).or_insert_with(|| Table::new().into()) {
         keys.insert(key.to_owned(), value.into());
     }
 }
 
 /// Other sections may hold secrets or name files, so only their names are included.
-pub(crate) fn encode(raw: &RawConfig) -> String {
+pub fn encode(raw: &RawConfig) -> String {
     let [own, defaults] =
         [raw, &RawConfig::default()].map(|raw| Table::try_from(raw).unwrap_or_default());
     let (mut passed, mut others) = (Table::new(), Vec::new());
@@ -68,7 +69,7 @@ pub(crate) fn encode(raw: &RawConfig) -> String {
 }
 
 /// The settings, and the names of the sections that were left out.
-pub(crate) fn decode(text: &str) -> Option<(Table, String)> {
+pub fn decode(text: &str) -> Option<(Table, String)> {
     input::Limits::SMALL.check_toml(text).ok()?;
     let (given, mut passed): (Table, _) = (text.parse().ok()?, Table::new());
     for (section, key, value) in

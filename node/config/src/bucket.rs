@@ -64,7 +64,8 @@ impl Default for BucketSection {
 }
 
 impl BucketSection {
-    pub(crate) fn options(&self) -> Result<Option<BucketOptions>, ConfigError> {
+    /// `None` without a bucket.
+    pub fn options(&self) -> Result<Option<BucketOptions>, ConfigError> {
         if *self == BucketSection::default() {
             return Ok(None);
         }

@@ -30,7 +30,8 @@ impl Default for BackupSection {
 }
 
 impl BackupSection {
-    pub(crate) fn schedule(&self) -> Option<BackupSchedule> {
+    /// The schedule that the section asks for, if it names a store.
+    pub fn schedule(&self) -> Option<BackupSchedule> {
         (!self.to.is_empty()).then(|| BackupSchedule {
             store: self.to.trim().to_owned(),
             interval_ms: self.interval_ms,

@@ -7,7 +7,7 @@ use std::path::Path;
 use yaml_serde::Value;
 
 use super::yaml::{LIMITS, variable, yaml};
-use crate::config::{ConfigError, Source};
+use crate::{ConfigError, Source};
 
 /// Compose passes an unset variable as an empty one, which must not open the registry or move it off its volume.
 const GUARDS: [&str; 3] = [

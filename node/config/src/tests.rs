@@ -276,7 +276,7 @@ fn duties_fit_their_cluster() {
 #[test]
 fn the_example_shows_every_key_with_its_default() {
     let path =
-        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/config.example.toml");
+        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/config.example.toml");
     let text = std::fs::read_to_string(path).expect("deploy/config.example.toml");
     let example: toml::Table = toml::from_str(&text).expect("the example parses");
     let defaults = toml::Table::try_from(RawConfig::default()).expect("defaults serialise");

@@ -3,7 +3,7 @@
 use toml::{Table, Value};
 
 use super::{Setting, Translator, refuse};
-use crate::config::{ConfigError, Source};
+use crate::{ConfigError, Source};
 
 type Outcome = Result<(), ConfigError>;
 

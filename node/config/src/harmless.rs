@@ -58,13 +58,15 @@ const URLS: &[&str] = &[
 
 /// One node's settings, and the texts that were left out of them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Harmless {
-    pub(crate) settings: String,
+pub struct Harmless {
+    /// As TOML.
+    pub settings: String,
     hidden: Vec<String>,
 }
 
 impl Harmless {
-    pub(crate) fn of(raw: &RawConfig) -> Harmless {
+    /// Hides every setting that is not known to be harmless.
+    pub fn of(raw: &RawConfig) -> Harmless {
         let [own, defaults] =
             [raw, &RawConfig::default()].map(|raw| Table::try_from(raw).unwrap_or_default());
         let (mut harmless, mut all) = (Harmless::default(), Value::Table(own));
@@ -126,7 +128,7 @@ impl Harmless {
     }
 
     /// A message without the hidden settings, and without the secrets of URLs and arguments.
-    pub(crate) fn scrub(&self, text: &str) -> String {
+    pub fn scrub(&self, text: &str) -> String {
         let without = |text: String, secret: &String| text.replace(secret, HIDDEN);
         input::scrubbed(&self.hidden.iter().fold(text.to_owned(), without))
     }

@@ -29,7 +29,7 @@ const CRATES: &[&str] = &[
 ///
 /// # Errors
 /// What is wrong with it.
-pub(crate) fn normalized(filter: &str) -> Result<String, String> {
+pub fn normalized(filter: &str) -> Result<String, String> {
     let directives = filter
         .split(',')
         .map(str::trim)

@@ -1,6 +1,8 @@
 //! Configuration: every key, its default, and what makes it valid.
 //!
 //! Defaults < settings of Docker's registry < TOML file < environment (`ARGOSY__SECTION__KEY`) < flags. A [`Config`] that exists is valid.
+//!
+//! This crate must not know listeners or a running node.
 
 mod auth;
 mod backup;
@@ -10,16 +12,16 @@ mod distribution;
 mod edge;
 mod enroll;
 mod gc;
-pub(crate) mod harmless;
+pub mod harmless;
 mod heal;
 mod limits;
 mod load;
-pub(crate) mod log_filter;
+pub mod log_filter;
 mod mirror;
 mod notifications;
-pub(crate) mod policy;
+pub mod policy;
 mod sections;
-pub(crate) mod shared;
+pub mod shared;
 mod telemetry;
 #[cfg(test)]
 mod tests;
@@ -40,7 +42,7 @@ pub use gc::{GcSection, Untagged};
 pub use heal::{RepairSection, ScrubSection};
 pub use limits::LimitsSection;
 pub use load::{Loaded, Source, load, load_with_distribution};
-pub(crate) use notifications::WEBHOOK_PREFIX;
+pub use notifications::WEBHOOK_PREFIX;
 pub use notifications::{Endpoint, NotificationsSection};
 pub use sections::{
     BlobDuty, ClusterSection, GrpcSection, HttpSection, Member, NodeSection, RaftSection,
@@ -80,7 +82,7 @@ pub struct Config {
     /// gRPC addresses of the other nodes in `cluster.members`.
     pub seeds: Vec<String>,
     /// The node runs inside `init --restore`, and changes nothing outside its data directory but the bucket's lease.
-    pub(crate) is_secluded: bool,
+    pub is_secluded: bool,
 }
 
 impl Config {

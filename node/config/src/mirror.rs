@@ -56,7 +56,8 @@ impl Default for MirrorSection {
 }
 
 impl MirrorSection {
-    pub(crate) fn helpers(&self) -> Result<BTreeMap<String, PathBuf>, ConfigError> {
+    /// The credential helpers by name.
+    pub fn helpers(&self) -> Result<BTreeMap<String, PathBuf>, ConfigError> {
         let helper = |text: &String| match text.split_once('=') {
             Some((name, program)) if !name.is_empty() && !program.is_empty() => {
                 Ok((name.trim().to_owned(), program.trim().into()))
@@ -70,7 +71,8 @@ impl MirrorSection {
         self.credential_helpers.iter().map(helper).collect()
     }
 
-    pub(crate) fn upstream(&self) -> Result<Option<Configured>, ConfigError> {
+    /// The default upstream, if one is set.
+    pub fn upstream(&self) -> Result<Option<Configured>, ConfigError> {
         if !self.helpers()?.contains_key(&self.credential_helper)
             && !self.credential_helper.is_empty()
         {
