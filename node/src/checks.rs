@@ -12,7 +12,7 @@ use proto::admin::{Findings, Survival};
 use registry::Registry;
 use tls::Tls;
 
-use crate::takeover::Pending;
+use crate::http::Pending;
 
 pub(crate) const LOST_AUTHORITY: &str = "the CA that clients trust is encrypted with another cluster secret; put that \
     secret back, or replace the CA with `clusterctl certs ca --rotate`";

@@ -206,7 +206,13 @@ pub(crate) fn serve_http(
         clients,
         gate,
     );
-    front.attach(parts.remotes, calls);
+    let remotes = parts.remotes;
+    front.attach(
+        remotes.cache.clone(),
+        remotes.policies.clone(),
+        remotes.pending.clone(),
+        calls,
+    );
     front.record_in(
         parts.requests.clone(),
         parts.outcomes.clone(),

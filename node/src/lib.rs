@@ -7,7 +7,6 @@
 
 pub mod assemble;
 mod backups;
-mod carried;
 mod certificates;
 mod checks;
 pub mod commit;
@@ -22,7 +21,6 @@ pub mod fsck;
 pub mod grpc;
 pub mod hangup;
 pub mod host;
-pub mod http;
 mod journal;
 pub mod kubernetes;
 mod local_socket;
@@ -37,7 +35,6 @@ pub mod remedy;
 mod remotes;
 mod rollback;
 pub mod salvage;
-mod scoped;
 mod search;
 mod security;
 mod seeds;
@@ -49,3 +46,4 @@ pub mod telemetry;
 mod volume;
 
 pub use ::config;
+pub use node_http as http;

@@ -14,8 +14,9 @@ use crate::assemble::StartupError;
 use crate::config::Config;
 use crate::floors::Upper;
 use crate::grpc::MirrorPeers;
+use crate::http::Pending;
 use crate::security::Security;
-use crate::takeover::{Pending, Takeover};
+use crate::takeover::Takeover;
 
 pub(crate) struct Remotes {
     pub(crate) cache: Arc<Cache>,

@@ -15,13 +15,11 @@ use tokio::sync::watch;
 
 use crate::assemble::StartupError;
 use crate::config::{Config, WEBHOOK_PREFIX};
+use crate::http::Pending;
 use crate::journal::restore::Restorer;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const BUCKET_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Why the node serves no images yet; `None` once it does.
-pub(crate) type Pending = watch::Receiver<Option<String>>;
 
 pub(crate) struct Takeover<'a> {
     pub(crate) config: &'a Config,

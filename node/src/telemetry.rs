@@ -12,6 +12,7 @@ use tracing_subscriber::fmt::{self, FormatFields, MakeWriter};
 use tracing_subscriber::prelude::*;
 
 use crate::config::{LogFormat, TelemetrySection, log_filter};
+use crate::http::ACCESS_LOG;
 
 /// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -67,8 +68,6 @@ impl Write for EscapedJson {
     }
 }
 
-/// The target of the lines for requests.
-pub(crate) const ACCESS_LOG: &str = "access_log";
 /// With more, requests wait for standard error: a line that is dropped would hide a pull.
 const QUEUED_LINES: usize = 4096;
 static QUEUE: Mutex<Option<WorkerGuard>> = Mutex::new(None);

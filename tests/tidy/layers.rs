@@ -233,6 +233,29 @@ pub(crate) const ROOMS: &[Room] = &[
             "tls", "webhook", "mirror", "bucket", "policy", "admin",
         ],
     ),
+    room(
+        "node-http",
+        &[
+            "input",
+            "oci",
+            "metadata",
+            "runtime",
+            "trust",
+            "proto",
+            "storage",
+            "replication",
+            "registry",
+            "access",
+            "tls",
+            "mirror",
+            "policy",
+            "admin",
+            "responses",
+            "web",
+            "rpc",
+            "config",
+        ],
+    ),
     room("delta", &[]),
     room("archive", &["oci", "trust", "airgap"]),
     Room {
@@ -286,7 +309,8 @@ pub(crate) const ROOMS: &[Room] = &[
     room("model-tests", &[]),
 ];
 
-const ALL_OF_THE_NODE: [&str; 25] = [
+const ALL_OF_THE_NODE: [&str; 26] = [
+    "node-http",
     "config",
     "objects",
     "rpc",
@@ -375,15 +399,23 @@ pub(crate) const HOMES: &[(&str, &[&str])] = &[
     ("rustls-webpki", &["trust"]),
     ("tokio-rustls", &["trust", "tls"]),
     ("tonic-prost", &["proto", "cli"]),
-    ("axum", &["node", "responses", "web"]),
+    ("axum", &["node", "node-http", "responses", "web"]),
     (
         "hyper",
-        &["node", "consensus", "replication", "mirror", "cli"],
+        &[
+            "node",
+            "node-http",
+            "consensus",
+            "replication",
+            "mirror",
+            "cli",
+        ],
     ),
     (
         "http",
         &[
             "node",
+            "node-http",
             "config",
             "responses",
             "web",

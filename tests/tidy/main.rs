@@ -129,21 +129,17 @@ fn crates_are_not_imported_by_glob() {
     );
 }
 
+/// The import table keeps the HTTP server from naming the gRPC server.
 #[test]
-fn the_fronts_do_not_name_each_other() {
-    let violations = over_rust_files(|_, file| match workspace::relative(&file.path) {
-        place if is_front(&place, "http") => globs::naming(&file.text, "grpc"),
-        place if is_front(&place, "grpc") => globs::naming(&file.text, "http"),
-        _ => Vec::new(),
+fn the_grpc_server_does_not_name_the_http_server() {
+    let violations = over_rust_files(|_, file| {
+        if workspace::relative(&file.path).starts_with("node/src/grpc/") {
+            globs::naming(&file.text, "http")
+        } else {
+            Vec::new()
+        }
     });
-    require_none("fronts", violations);
-}
-
-fn is_front(place: &str, front: &str) -> bool {
-    place
-        .strip_prefix("node/src/")
-        .and_then(|rest| rest.strip_prefix(front))
-        .is_some_and(|rest| rest.starts_with(['/', '.']))
+    require_none("servers", violations);
 }
 
 #[test]
@@ -220,12 +216,7 @@ fn known_tests() -> behaviours::Known {
 }
 
 #[test]
-fn self_test_of_lengths_and_fronts() {
+fn self_test_of_lengths() {
     assert_eq!(file_length(&"x\n".repeat(MAX_FILE_LINES)), None);
     assert!(file_length(&"x\n".repeat(MAX_FILE_LINES + 1)).is_some());
-    assert!(is_front("node/src/http/blobs.rs", "http") && is_front("node/src/http.rs", "http"));
-    assert!(
-        !is_front("node/src/https/blobs.rs", "http")
-            && !is_front("node/registry/src/http/x.rs", "http")
-    );
 }

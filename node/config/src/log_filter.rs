@@ -45,7 +45,8 @@ pub fn normalized(filter: &str) -> Result<String, String> {
         };
         directives.insert(0, general.to_owned());
     }
-    let filter = directives.join(",");
+    // Filters may still name the HTTP server as the module that it was in 0.4.0.
+    let filter = directives.join(",").replace("node::http", "node_http");
     EnvFilter::try_new(&filter).map_err(|error| error.to_string())?;
     Ok(filter)
 }
@@ -95,6 +96,7 @@ mod tests {
             ("Info, consensus=warning", "info,consensus=warn"),
             ("consensus=debug", "warn,consensus=debug"),
             ("off", "off"),
+            ("node::http::trace=debug", "warn,node_http::trace=debug"),
             ("info,tower", "info,tower"),
         ] {
             assert_eq!(normalized(written).as_deref(), Ok(meant));

@@ -3,13 +3,13 @@
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
+use responses::carried::carry;
+use responses::scoped;
 use runtime::Age as _;
 use runtime::trace::{Span, SpanKind, TraceContext};
 use runtime::{REQUEST_ID_HEADER, RequestScope};
 
 use super::guard::OperatorName;
-use crate::carried::carry;
-use crate::scoped;
 
 /// Serves a call, within the scope of the request that it names, if it names one.
 pub(super) async fn follow(call: Request, next: Next) -> Response {

@@ -22,7 +22,7 @@ def test_configuration_reference_lists_every_key():
 
 
 def test_http_reference_lists_every_header():
-    source = "".join(path.read_text() for path in (ROOT / "node/src/http").glob("*.rs") if path.name != "tests.rs")
+    source = "".join(path.read_text() for path in (ROOT / "node/http/src").glob("*.rs") if path.name != "tests.rs")
     source += (ROOT / "node/mirror/src/age.rs").read_text()
     served = set(re.findall(r'"(argosy-[a-z-]+)"', source))
     assert served

@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn errors_need_an_explanation() {
-        let full = "12:00 ERROR node::http::trace: request failed status=500 error=\"append /d/log: No space left on device (os error 28)\"";
+        let full = "12:00 ERROR node_http::trace: request failed status=500 error=\"append /d/log: No space left on device (os error 28)\"";
         let text = format!("12:00 INFO fine\n{full}\nthread main panicked at No space left");
         assert_eq!(unexpected(&text, false).len(), 2);
         assert_eq!(
@@ -115,7 +115,7 @@ mod tests {
         for line in [
             "12:00 ERROR openraft::core::raft_core: RaftCore::main error: when Write Log: refused",
             "12:00 ERROR node: failed to run the node error=raft panicked",
-            "12:00 ERROR node::http::trace: request failed status=500 error=\"the log refused\"",
+            "12:00 ERROR node_http::trace: request failed status=500 error=\"the log refused\"",
             "12:00 ERROR storage::blob: a copy is missing error=Input/output error (os error 5)",
             "12:00 ERROR registry: local copy is damaged or missing digest=sha256:00 what=\"it is not there\" others=2",
         ] {

@@ -9,7 +9,7 @@ use http_body::{Frame, SizeHint};
 use runtime::RequestScope;
 
 /// What a body can carry.
-pub(crate) trait Carried: Unpin + Send + 'static {
+pub trait Carried: Unpin + Send + 'static {
     /// Has a frame made.
     fn around<T>(&self, make: impl FnOnce() -> T) -> T {
         make()
@@ -32,12 +32,12 @@ impl Carried for RequestScope {
 }
 
 /// `response`, whose body carries `carried`.
-pub(crate) fn carry(carried: impl Carried, response: Response) -> Response {
+pub fn carry(carried: impl Carried, response: Response) -> Response {
     response.map(|body| wrap(carried, body))
 }
 
 /// `body`, carrying `carried` unless it is empty.
-pub(crate) fn wrap(carried: impl Carried, body: Body) -> Body {
+pub fn wrap(carried: impl Carried, body: Body) -> Body {
     if body.is_end_stream() {
         return body;
     }

@@ -24,13 +24,14 @@ const REPORT_TIME: Duration = Duration::from_secs(30);
 
 /// Who may send a header, and who else has tried. Clones share the latter.
 #[derive(Clone, Default)]
-pub(crate) struct Proxies {
+pub struct Proxies {
     trusted: Vec<IpNet>,
     refused: watch::Sender<Option<(IpAddr, Instant)>>,
 }
 
 impl Proxies {
-    pub(crate) fn new(trusted: Vec<IpNet>) -> Proxies {
+    /// With an empty list, no header is accepted.
+    pub fn new(trusted: Vec<IpNet>) -> Proxies {
         Proxies {
             trusted,
             ..Proxies::default()
@@ -57,7 +58,7 @@ impl Proxies {
     }
 
     /// It follows the node's name.
-    pub(crate) fn warning(&self) -> Option<String> {
+    pub fn warning(&self) -> Option<String> {
         let (peer, at) = (*self.refused.borrow())?;
         (at.age() < REPORT_TIME).then(|| {
             format!(

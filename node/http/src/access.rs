@@ -5,6 +5,7 @@ use std::sync::Arc;
 use access::{Access, AccessError, Credentials, Mode, Role, Scope, Session};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use config::{AccessLog, Challenge};
 use http::header::{AUTHORIZATION, CACHE_CONTROL, USER_AGENT, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{Method, StatusCode};
@@ -17,7 +18,6 @@ use super::location::Locations;
 use super::peer::Peer;
 use super::request::{Head, has_role};
 use super::{Front, challenge, headers, token};
-use crate::config::{AccessLog, Challenge};
 
 /// The `service` of this registry's own tokens.
 const SERVICE: &str = "argosy";

@@ -7,12 +7,12 @@ use axum::middleware::Next;
 use axum::response::Response;
 use http::Request;
 use responses::HttpError;
+use responses::scoped;
 use runtime::Age as _;
 use runtime::RequestScope;
 
 use super::headers::{self, REQUEST_ID, value};
 use super::measure::Measurement;
-use crate::scoped;
 
 /// So much of an upload's id is logged: owner and ticket, by which the lines of one upload are found. Who knows the
 /// whole id may write to the upload.

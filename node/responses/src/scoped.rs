@@ -1,4 +1,4 @@
-//! Answering within the scope of a request, for both fronts.
+//! Answering within the scope of a request, for the HTTP and the gRPC server.
 
 use axum::response::Response;
 use runtime::RequestScope;
@@ -6,10 +6,7 @@ use runtime::RequestScope;
 use crate::carried::carry;
 
 /// Runs `handler`, and later the body of its answer, as part of the request.
-pub(crate) async fn answer(
-    scope: RequestScope,
-    handler: impl Future<Output = Response>,
-) -> Response {
+pub async fn answer(scope: RequestScope, handler: impl Future<Output = Response>) -> Response {
     let response = scope.clone().run(handler).await;
     carry(scope, response)
 }

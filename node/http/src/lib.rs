@@ -1,7 +1,9 @@
-//! The HTTP front: translates between the distribution API and the registry, decides nothing.
+//! The server of the registry's port: it translates between `/v2/` and the services, and mounts the REST API and the web UI.
 //!
 //! `Route::parse` finds the operation; each handler reads headers, calls one registry operation and writes
 //! headers. Bodies are streams in both directions.
+//!
+//! This crate must not know consensus, the stores or the gRPC port.
 
 mod access;
 mod blobs;
@@ -52,20 +54,20 @@ use oci::{ErrorCode, Route, RouteError};
 use registry::Registry;
 use responses::HttpError;
 use runtime::Clients;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 pub use self::access::{Gate, PENDING, warn_about_open_access};
 pub use self::listener::{HttpHandler, HttpListener, HttpServer};
 pub use ::web::WebServices;
+pub use exchange::ACCESS_LOG;
 pub use location::Locations;
-pub(crate) use outcomes::Outcomes;
-pub(crate) use proxy_protocol::Proxies;
-pub(crate) use routes::Routes;
+pub use outcomes::Outcomes;
+pub use proxy_protocol::Proxies;
+pub use routes::Routes;
 pub use serve::{Https, ServeOptions, serve, serve_either};
 
 use self::access::Need;
 use self::exchange::Exchange;
-use crate::takeover::Pending;
 use request::Head;
 
 /// What the front needs to know of the node's configuration.
@@ -86,6 +88,9 @@ pub struct FrontOptions {
     /// How `Location` names a resource.
     pub locations: Locations,
 }
+
+/// Why the node serves no images yet; `None` once it does.
+pub type Pending = watch::Receiver<Option<String>>;
 
 /// Says whether this node can serve, and if not, why.
 pub type Readiness =
@@ -178,15 +183,21 @@ impl Front {
 
     /// Lets upstreams serve what is not here and policies refuse pulls, holds clients back during a takeover, and
     /// serves the calls of `clusterctl login`.
-    pub(crate) fn attach(&self, remotes: &crate::remotes::Remotes, calls: rpc::WebCalls) {
+    pub fn attach(
+        &self,
+        cache: Arc<mirror::cache::Cache>,
+        policies: Arc<policy::Policies>,
+        pending: Pending,
+        calls: rpc::WebCalls,
+    ) {
         self.calls.get_or_init(|| calls);
-        self.mirror.get_or_init(|| remotes.cache.clone());
-        self.policies.get_or_init(|| remotes.policies.clone());
-        self.pending.get_or_init(|| remotes.pending.clone());
+        self.mirror.get_or_init(|| cache);
+        self.policies.get_or_init(|| policies);
+        self.pending.get_or_init(|| pending);
     }
 
     /// Keeps the requests that were refused, failed or were slow, and names this node in its responses.
-    pub(crate) fn record_in(
+    pub fn record_in(
         &self,
         requests: RecentRequests,
         outcomes: Outcomes,

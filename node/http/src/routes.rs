@@ -14,7 +14,7 @@ use super::{Front, Site, distribution, trace};
 
 /// What a port serves.
 #[derive(Clone)]
-pub(crate) struct Routes {
+pub struct Routes {
     router: Router,
     /// `None` when the router has layers that `/v2/` needs.
     direct: Option<Arc<Front>>,
@@ -30,7 +30,8 @@ impl From<Router> for Routes {
 }
 
 impl Routes {
-    pub(crate) fn of(front: Arc<Front>, site: Site) -> Routes {
+    /// The routes of the registry's port.
+    pub fn of(front: Arc<Front>, site: Site) -> Routes {
         Routes {
             direct: (site.cors_origins.is_empty() && site.prefix.is_empty()).then(|| front.clone()),
             router: front.site_router(site),

@@ -14,16 +14,21 @@ use super::{Https, Proxies, Routes, ServeOptions};
 
 /// Routes that wait for requests.
 pub struct HttpServer {
-    pub(crate) routes: Routes,
-    pub(crate) proxies: Proxies,
-    pub(crate) https: Option<Https>,
-    pub(crate) options: ServeOptions,
-    pub(crate) stop: CancellationToken,
+    /// What it serves.
+    pub routes: Routes,
+    /// Who may send a PROXY header.
+    pub proxies: Proxies,
+    /// `None`: plain HTTP.
+    pub https: Option<Https>,
+    /// Limits and timeouts.
+    pub options: ServeOptions,
+    /// Stops taking requests.
+    pub stop: CancellationToken,
 }
 
 impl HttpServer {
     /// Without TLS or proxies.
-    pub(crate) fn plain(
+    pub fn plain(
         router: axum::Router,
         options: ServeOptions,
         stop: CancellationToken,

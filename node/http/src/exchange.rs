@@ -9,10 +9,12 @@ use access::Scope;
 use admin::requests::Kind;
 use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
+use config::AccessLog;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH};
 use http::{HeaderValue, Method, Request, StatusCode};
 use proto::admin::RecentRequest;
 use registry::error::RegistryError;
+use responses::carried::{self, Carried};
 use responses::{Fault, HttpError};
 use runtime::Age as _;
 use runtime::{RequestScope, Visit};
@@ -23,8 +25,9 @@ use super::outcomes::{Failure, Target};
 use super::peer::Peer;
 use super::request::Head;
 use super::{Front, measure, token, trace};
-use crate::carried::{self, Carried};
-use crate::config::AccessLog;
+
+/// The target of the lines for requests.
+pub const ACCESS_LOG: &str = "access_log";
 
 /// nginx's status for a client that left before the response.
 const CLIENT_LEFT: u16 = 499;
@@ -273,7 +276,7 @@ impl Exchange {
         let (path, reason) = (trace::loggable(parts.uri.path()), self.reason());
         if is_logged {
             tracing::info!(
-                target: crate::telemetry::ACCESS_LOG,
+                target: ACCESS_LOG,
                 principal = self.principal(),
                 %client,
                 method = parts.method.as_str(),

@@ -205,7 +205,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::http::serve::{ServeOptions, serve};
+    use crate::serve::{ServeOptions, serve};
 
     const OPTIONS: ServeOptions = ServeOptions {
         read_buffers_bytes: 1 << 20,

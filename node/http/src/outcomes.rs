@@ -68,7 +68,7 @@ impl Series {
 
 /// One node's failing pushes and pulls. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Outcomes(Arc<Shared>);
+pub struct Outcomes(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
@@ -136,7 +136,7 @@ impl Outcomes {
     }
 
     /// For `health`.
-    pub(crate) fn problems(&self, node: NodeId) -> Vec<String> {
+    pub fn problems(&self, node: NodeId) -> Vec<String> {
         let describe = |(kind, series): (&&str, &Series)| {
             Some(format!(
                 "{kind} fail on node {node}: {}; see `clusterctl requests`",

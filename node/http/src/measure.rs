@@ -8,12 +8,12 @@ use axum::response::Response;
 use http::{Method, Request, StatusCode};
 use prometheus::IntGauge;
 use responses::Failure;
+use responses::carried::{self, Carried};
 use runtime::Age as _;
 use runtime::metrics::{self, Counter, Latency};
 use runtime::trace::{Span, SpanKind, TraceContext};
 
 use super::headers;
-use crate::carried::{self, Carried};
 
 const PROBE: &str = "probe";
 /// nginx's status for a client that left before the response.
