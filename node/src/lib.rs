@@ -1,49 +1,22 @@
 //! One Argosy node.
 //!
-//! This crate is the only one that knows all floors: it reads the configuration, constructs the floors bottom up
-//! ([`assemble`]) and puts the fronts (`http`, `grpc`) on top. It promises that a node which cannot keep its
-//! promises does not start, and that stopping loses nothing acknowledged. It must not decide anything a registry
-//! decides: fronts translate.
+//! This crate is the only one that knows all layers. [`assemble`] constructs them from the configuration, bottom up, and puts
+//! the servers ([`http`], [`grpc`]) on top. `services` is what a node does for itself, and `offline` has the commands for a
+//! stopped node. A node that cannot keep its promises does not start, and stopping loses nothing acknowledged. This crate
+//! must not decide anything that a registry decides.
 
 pub mod assemble;
-mod backups;
-mod certificates;
-mod checks;
 pub mod commit;
-pub mod credentials;
-mod descriptors;
-mod disks;
-pub mod enroll;
-mod fenced;
-mod floors;
-mod fronts;
-pub mod fsck;
 pub mod grpc;
-pub mod hangup;
-pub mod host;
-mod journal;
-pub mod kubernetes;
-mod local_socket;
-mod membership;
 mod metrics;
+mod offline;
 pub mod otlp;
-pub mod preflight;
-mod probes;
-pub mod readiness;
-pub mod recover;
-pub mod remedy;
-mod remotes;
-mod rollback;
-pub mod salvage;
-mod search;
-mod security;
-mod seeds;
-pub mod setup;
+mod services;
 mod startup_error;
-mod stores;
-mod takeover;
 pub mod telemetry;
-mod volume;
 
 pub use ::config;
+pub use assemble::{enroll, host, preflight};
 pub use node_http as http;
+pub use offline::{fsck, recover, salvage, setup};
+pub use services::{credentials, hangup, kubernetes, readiness, remedy};

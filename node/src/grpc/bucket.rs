@@ -16,7 +16,7 @@ use proto::servers;
 use rpc::{Auditor, Reply, reply};
 use tonic::{Request, Status};
 
-use crate::journal::restore::{LoadError, Restorer};
+use crate::services::journal::restore::{LoadError, Restorer};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -125,7 +125,11 @@ impl Enrollment for EnrollmentService {
                 let until = has_overlap.then(|| now_ms + wanted.overlap_ms);
                 authority.rotate(until, OPERATOR).await.map_err(failed)?
             }
-            None => return Err(Status::failed_precondition(crate::checks::LOST_AUTHORITY)),
+            None => {
+                return Err(Status::failed_precondition(
+                    crate::services::checks::LOST_AUTHORITY,
+                ));
+            }
             Some(current) => current,
         };
         Ok(Response::new(wire::AuthorityReply {

@@ -37,7 +37,7 @@ pub use join::Tokens;
 pub use rpc::{BackupFront, GcFront, HealFront, PlacementFront};
 
 use self::server::{GrpcListener as _, GrpcServer};
-use crate::certificates::Keeper;
+use crate::services::certificates::Keeper;
 
 /// Everything the front serves.
 pub struct Services {
@@ -54,7 +54,7 @@ pub struct Services {
     /// Repositories and tags.
     pub catalog: ::admin::catalog::Catalog,
     /// Object storage, if this node has any.
-    pub bucket: Option<Arc<crate::journal::restore::Restorer>>,
+    pub bucket: Option<Arc<crate::services::journal::restore::Restorer>>,
     /// The health verdict.
     pub cluster: ::admin::cluster::Cluster,
     /// Air-gap snapshots.
@@ -95,7 +95,7 @@ pub struct AdminParts {
     /// Told to whoever asks.
     pub grpc_address: String,
     /// For its readiness and its findings.
-    pub(crate) checks: crate::checks::Checks,
+    pub(crate) checks: crate::services::checks::Checks,
     pub(crate) autopilot: Arc<::autopilot::Autopilot>,
     /// What join tokens pass on.
     pub(crate) shared_settings: String,

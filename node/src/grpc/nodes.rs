@@ -44,9 +44,10 @@ impl AdminParts {
         let refusal = rpc::refusal(status)?;
         let ask = async {
             trust::refused_certificate(status)?;
-            let mut client = crate::seeds::connect(&self.raft.address_of(node)?, &self.dialer)
-                .await
-                .ok()?;
+            let mut client =
+                crate::services::seeds::connect(&self.raft.address_of(node)?, &self.dialer)
+                    .await
+                    .ok()?;
             let waits = client.identify(wire::IdentifyRequest {}).await.err()?;
             let is_from_lobby =
                 waits.code() == Code::Unavailable && std::error::Error::source(&waits).is_none();

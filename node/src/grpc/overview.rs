@@ -114,8 +114,8 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         parts.registry.repair_status(),
         parts.checks.findings(),
         parts.checks.survival(),
-        crate::readiness::reason_with(&parts.raft, &*parts.blobs),
-        crate::readiness::full_disk(&parts.registry, &*parts.blobs)
+        crate::services::readiness::reason_with(&parts.raft, &*parts.blobs),
+        crate::services::readiness::full_disk(&parts.registry, &*parts.blobs)
     );
     let (disk, repair) = (disk.unwrap_or_default(), repair.ok());
     let not_ready = parts.checks.not_ready(not_ready.or(full));

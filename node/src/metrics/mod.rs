@@ -21,8 +21,8 @@ use trust::{Credentials, LiveCredentials};
 
 use self::heal::{broken_images, repair, scrub};
 use self::page::Page;
-use crate::certificates;
-use crate::disks::{self, Disks};
+use crate::services::certificates;
+use crate::services::disks::{self, Disks};
 
 /// Reads the metrics of a node's parts.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub(crate) struct Collector {
     pub(crate) work: Shutdown,
     pub(crate) raft: Arc<RaftNode>,
     pub(crate) registry: Arc<Registry>,
-    pub(crate) checks: crate::checks::Checks,
+    pub(crate) checks: crate::services::checks::Checks,
     pub(crate) disks: Disks,
     pub(crate) credentials: LiveCredentials,
     pub(crate) tls: Option<Arc<tls::Tls>>,

@@ -14,7 +14,7 @@ use storage::layout::rollback;
 use tokio::time::Instant;
 
 use crate::config::Config;
-use crate::journal::restore::Restorer;
+use crate::services::journal::restore::Restorer;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);

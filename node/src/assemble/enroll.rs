@@ -17,12 +17,13 @@ use tokio::sync::watch;
 use trust::{Bearer, ClusterSecret, Credentials, Invitation, LiveCredentials};
 
 use crate::assemble::StartupError;
+use crate::assemble::fronts;
+use crate::assemble::host::{Host, HttpServer, System};
 use crate::config::Config;
 use crate::config::harmless::Harmless;
 use crate::grpc::lobby::{self, Lobby};
-use crate::host::{Host, HttpServer, System};
-use crate::local_socket::LocalSocket;
-use crate::{credentials, fronts, seeds};
+use crate::services::local_socket::LocalSocket;
+use crate::services::{credentials, seeds};
 
 const RETRY: Duration = Duration::from_millis(500);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,7 +61,7 @@ pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupE
     if unfinished::path(&root).exists() {
         return Err(StartupError::Unfinished(root));
     }
-    crate::fenced::wait(config, host).await?;
+    crate::assemble::fenced::wait(config, host).await?;
     if config.raw.cluster.enroll {
         assigned::finish_discarding(&root)?;
     }
@@ -112,7 +113,7 @@ pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupE
         }
     }
     close(&work, server).await;
-    crate::fenced::wait(config, host).await?;
+    crate::assemble::fenced::wait(config, host).await?;
     Ok(identify(config).map(drop)?)
 }
 

@@ -10,8 +10,8 @@ use trust::{
     ANY_NODE, Bearer, ClusterSecret, Credentials, Dialer, JoinToken, LiveCredentials, TrustError,
 };
 
-use crate::assemble::StartupError;
 use crate::config::Config;
+use crate::startup_error::StartupError;
 
 /// In the data directory of a node that was told of no other secret.
 pub(crate) const OWN_SECRET: &str = "secret";

@@ -305,7 +305,7 @@ async fn complete(
         .await
         .map_err(failed)?;
     let secret = ClusterSecret::load(&config.raw.cluster.secret_file)?;
-    let credentials = LiveCredentials::new(crate::credentials::issue(config, &secret)?)?;
+    let credentials = LiveCredentials::new(crate::services::credentials::issue(config, &secret)?)?;
     Ok(Outcome {
         token: found::invite(config, &node.raft, &credentials).await?,
         authority,

@@ -14,7 +14,7 @@ use trust::link::Network;
 use trust::{ANY_NODE, Bearer, ClusterSecret, Credentials, Dialer};
 
 use crate::config::Config;
-use crate::volume;
+use crate::services::volume;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(12);

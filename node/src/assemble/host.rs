@@ -10,11 +10,11 @@ use storage::layout::DataDir;
 use tokio::net::TcpListener;
 use trust::link::{Network, Tcp};
 
+pub use crate::assemble::stores::Stores;
 use crate::config::Config;
 pub use crate::grpc::server::{GrpcListener, GrpcServer};
 pub use crate::http::{HttpHandler, HttpListener, HttpServer};
 use crate::startup_error::StartupError;
-pub use crate::stores::Stores;
 
 /// A machine for a node.
 #[async_trait]
@@ -80,7 +80,7 @@ impl Host for System {
 }
 
 async fn listen(key: &'static str, address: &str) -> Result<TcpListener, StartupError> {
-    TcpListener::bind(&*crate::preflight::reachable(address))
+    TcpListener::bind(&*crate::assemble::preflight::reachable(address))
         .await
         .and_then(|listener| {
             // The default of 128 drops a crowd's connections. The kernel caps this at `net.core.somaxconn`.

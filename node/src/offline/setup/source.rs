@@ -97,7 +97,7 @@ impl Source {
 
     /// `clusterctl` with `backup restore`, or with `bucket restore` if there is no backup.
     pub(super) fn command(&self, backup: Option<&str>) -> Command {
-        let mut command = Command::new(crate::backups::clusterctl());
+        let mut command = Command::new(crate::services::backups::clusterctl());
         command.arg("--output=json");
         match backup {
             Some(id) => {

@@ -13,10 +13,10 @@ use registry::Registry;
 use runtime::Shutdown;
 use tokio::sync::watch;
 
-use crate::assemble::StartupError;
 use crate::config::{Config, WEBHOOK_PREFIX};
 use crate::http::Pending;
-use crate::journal::restore::Restorer;
+use crate::services::journal::restore::Restorer;
+use crate::startup_error::StartupError;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const BUCKET_INTERVAL: Duration = Duration::from_millis(500);

@@ -57,10 +57,10 @@ pub(crate) struct Checks {
     pub(crate) raft: Arc<consensus::RaftNode>,
     pub(crate) admin: Admin,
     pub(crate) autopilot: Arc<autopilot::Autopilot>,
-    pub(crate) finding: tokio::sync::watch::Receiver<Option<crate::search::Finding>>,
+    pub(crate) finding: tokio::sync::watch::Receiver<Option<crate::services::search::Finding>>,
     pub(crate) access: Arc<Access>,
     pub(crate) registry: Arc<Registry>,
-    pub(crate) disks: crate::disks::Disks,
+    pub(crate) disks: crate::services::disks::Disks,
     pub(crate) outcomes: crate::http::Outcomes,
     pub(crate) proxies: crate::http::Proxies,
     pub(crate) tls: Option<Arc<Tls>>,
@@ -79,7 +79,7 @@ impl Checks {
             self.finding
                 .borrow()
                 .as_ref()
-                .map(crate::search::Finding::describe),
+                .map(crate::services::search::Finding::describe),
         );
         // A node that waits for its bucket has no quorum for that reason.
         [pending, found, below]
@@ -148,7 +148,7 @@ impl Checks {
         for (stranger, keeps_calling) in self.raft.strangers() {
             note_stranger(&mut findings, &stranger, keeps_calling);
         }
-        if let Some(rival @ crate::search::Finding::Rival(..)) = &*self.finding.borrow() {
+        if let Some(rival @ crate::services::search::Finding::Rival(..)) = &*self.finding.borrow() {
             findings.problems.push(rival.describe());
         }
         self.note_authority(&mut findings);

@@ -11,12 +11,12 @@ use tls::CertificateSource;
 use trust::Dialer;
 
 use crate::assemble::StartupError;
+use crate::assemble::floors::Upper;
+use crate::assemble::security::Security;
 use crate::config::Config;
-use crate::floors::Upper;
 use crate::grpc::MirrorPeers;
 use crate::http::Pending;
-use crate::security::Security;
-use crate::takeover::Takeover;
+use crate::services::takeover::Takeover;
 
 pub(crate) struct Remotes {
     pub(crate) cache: Arc<Cache>,

@@ -16,7 +16,7 @@ use trust::Dialer;
 
 use crate::assemble::{self, StartupError};
 use crate::config::Config;
-use crate::credentials;
+use crate::services::credentials;
 
 /// Replaying the log may take a while.
 const RECOVERY_TIME: Duration = Duration::from_secs(600);
@@ -58,7 +58,7 @@ pub struct Recovered {
 /// # Errors
 /// [`RecoverError`].
 pub async fn run(config: &Config, lost: &BTreeSet<NodeId>) -> Result<Recovered, RecoverError> {
-    let disk = assemble::open_disk(config, &crate::host::System)?;
+    let disk = assemble::open_disk(config, &crate::assemble::host::System)?;
     let me = NodeId(config.raw.node.id);
     let disk_id = disk.directory.disk_id();
     let credentials = credentials::of(config, &disk_id).await?;

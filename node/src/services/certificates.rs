@@ -9,9 +9,9 @@ use runtime::Age as _;
 use runtime::{Clock, Job, Shutdown};
 use trust::{ClusterSecret, Credentials, LiveCredentials, TrustError};
 
-use crate::assemble::StartupError;
 use crate::config::Config;
-use crate::credentials;
+use crate::services::credentials;
+use crate::startup_error::StartupError;
 
 /// Between two looks at the files.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
@@ -92,7 +92,7 @@ impl Keeper {
             reminded: None,
         };
         let clock = work.clock().clone();
-        let mut hangup = crate::hangup::subscribe();
+        let mut hangup = crate::services::hangup::subscribe();
         let job = Job::new(
             work,
             "credentials",

@@ -12,10 +12,11 @@ use runtime::Shutdown;
 use trust::{Dialer, LiveCredentials};
 
 use super::{SetupError, failed};
+use crate::assemble;
+use crate::assemble::security::Security;
 use crate::config::{Config, shared};
 use crate::grpc::Tokens;
-use crate::security::Security;
-use crate::{assemble, credentials};
+use crate::services::credentials;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
@@ -25,7 +26,7 @@ pub(super) async fn cluster(
     config: &Config,
     password: String,
 ) -> Result<(String, Option<String>), SetupError> {
-    let disk = assemble::open_disk(config, &crate::host::System)?;
+    let disk = assemble::open_disk(config, &crate::assemble::host::System)?;
     let credentials = credentials::of(config, &disk.directory.disk_id()).await?;
     let mut options = assemble::raft_options(config, &disk.directory, &Dialer::live(&credentials));
     options.formation = Formation::Static;

@@ -14,8 +14,9 @@ use toml::Table;
 
 use super::machine::Machine;
 use super::{SetupError, between_steps, failed, require_none};
+use crate::assemble::{preflight, security};
 use crate::config::{Config, RawConfig};
-use crate::{preflight, security, seeds};
+use crate::services::seeds;
 
 const SERVICE_USER: &str = "argosy";
 const CA_EXTENSION: &str = "ca.crt";
@@ -257,7 +258,7 @@ mod tests {
     use clap::{Args as _, FromArgMatches as _};
 
     use super::*;
-    use crate::setup::SERVICE_CONFIG;
+    use crate::offline::setup::SERVICE_CONFIG;
 
     fn machine(config: &Path, data: &Path) -> Machine {
         let places = format!(
@@ -294,7 +295,10 @@ mod tests {
             installation
                 .begin(&trust::ClusterSecret::generate().to_text(), &[])
                 .unwrap();
-            drop(crate::assemble::open_disk(&installation.config, &crate::host::System).unwrap());
+            drop(
+                crate::assemble::open_disk(&installation.config, &crate::assemble::host::System)
+                    .unwrap(),
+            );
             drop(installation);
             assert_eq!(
                 (
@@ -310,7 +314,7 @@ mod tests {
 
     #[test]
     fn the_unit_has_the_sandbox_that_the_lists_describe() {
-        let unit = include_str!("../../../deploy/argosy.service");
+        let unit = include_str!("../../../../deploy/argosy.service");
         for setting in ["ProtectHome=yes", "PrivateTmp=yes", "ProtectSystem=full"] {
             assert!(unit.lines().any(|line| line == setting), "{setting}");
         }

@@ -19,9 +19,9 @@ pub use self::machine::{Machine, SERVICE_CONFIG};
 pub use self::restore::Restored;
 pub use self::source::Source;
 use crate::assemble::StartupError;
+use crate::assemble::enroll::{self, RedeemError};
 use crate::config::shared::{self, set};
 use crate::config::{Config, ConfigError};
-use crate::enroll::{self, RedeemError};
 
 /// Why a machine was not prepared. Nothing is left behind then.
 #[derive(Debug, thiserror::Error)]

@@ -7,12 +7,13 @@ use runtime::Shutdown;
 use storage::layout::fence;
 
 use crate::assemble::StartupError;
+use crate::assemble::enroll;
+use crate::assemble::host::Host;
 use crate::config::Config;
 use crate::config::harmless::Harmless;
 use crate::grpc::lobby::{self, Lobby};
-use crate::host::Host;
-use crate::local_socket::LocalSocket;
-use crate::{credentials, enroll, remedy, seeds};
+use crate::services::local_socket::LocalSocket;
+use crate::services::{credentials, remedy, seeds};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REMEDY: &str = "It keeps its data, and its log says how it rejoins";

@@ -17,8 +17,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{UnixListener, UnixStream};
 use trust::{Bearer, Credentials, LiveCredentials};
 
-use crate::assemble::StartupError;
 use crate::config::Config;
+use crate::startup_error::StartupError;
 
 /// After a failed accept: without file descriptors the next one would fail at once.
 const PAUSE: Duration = Duration::from_millis(50);

@@ -1,5 +1,16 @@
 //! From a configuration to a running node: the only place where the floors meet.
 
+pub mod enroll;
+pub(crate) mod fenced;
+pub(crate) mod floors;
+pub(crate) mod fronts;
+pub mod host;
+pub mod preflight;
+pub(crate) mod probes;
+pub(crate) mod remotes;
+pub(crate) mod security;
+pub(crate) mod stores;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,16 +31,17 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use trust::{Dialer, LiveCredentials};
 
-use crate::certificates::Keeper;
+use crate::assemble::host::{Host, Stores, System};
+use crate::assemble::security::Security;
 use crate::config::Config;
 use crate::grpc;
-use crate::host::{Host, Stores, System};
-use crate::journal::restore::Restorer;
-use crate::local_socket::LocalSocket;
-use crate::membership::Membership;
-use crate::security::Security;
+use crate::otlp;
+use crate::services::certificates::Keeper;
+use crate::services::journal::restore::Restorer;
+use crate::services::local_socket::LocalSocket;
+use crate::services::membership::Membership;
+use crate::services::{credentials, descriptors};
 pub use crate::startup_error::StartupError;
-use crate::{credentials, descriptors, floors, fronts, otlp, probes};
 
 /// Time for tasks, consensus and the gRPC front to end, each.
 const STOP_TIME: Duration = Duration::from_secs(10);
@@ -198,7 +210,7 @@ impl Node {
         let stores = disk.stores;
         tend_reserve(disk.reserve, &work);
         let security = Security::start(config, &raft, &credentials, &work)?;
-        crate::backups::start(config, &security.admin, &credentials);
+        crate::services::backups::start(config, &security.admin, &credentials);
         let keeper = Keeper::new(config, &credentials);
         keeper.tend(&work);
         if let Some(socket) = socket {
@@ -206,9 +218,10 @@ impl Node {
         }
         let clients = Clients::default();
         let upper = floors::start(config, &raft, &stores.blobs, &dialer, &clients, &work)?;
-        let remotes = crate::remotes::start(config, &raft, &upper, &security, &dialer, &work)?;
+        let remotes =
+            crate::assemble::remotes::start(config, &raft, &upper, &security, &dialer, &work)?;
         let bucket = upper.bucket.map(|(_, bucket)| bucket);
-        crate::rollback::start(config, &raft, &security.admin, bucket.clone(), &work);
+        crate::services::rollback::start(config, &raft, &security.admin, bucket.clone(), &work);
         let (grpc_stop, stopping) = (CancellationToken::new(), Arc::<AtomicBool>::default());
         let membership = Membership::start(config, &raft, &upper.registry, &credentials, &work);
         let parts = fronts::Parts {
@@ -263,7 +276,7 @@ impl Node {
         tracing::info!("joined");
         tokio::select! {
             biased;
-            index = self.raft.diverged() => Err(self.fence(crate::fenced::diverged(index, self.raft.is_forgotten()))),
+            index = self.raft.diverged() => Err(self.fence(crate::assemble::fenced::diverged(index, self.raft.is_forgotten()))),
             reason = self.membership.superseded() => Err(self.fence(reason)),
             refused = self.bind_to_cluster() => Err(refused),
             retired = self.membership.retired() => Err(retired.map_or_else(Into::into, |()| StartupError::Retired)),

@@ -8,9 +8,9 @@ use metadata::ids::NodeId;
 use storage::error::{BlobError, StorageError};
 use storage::layout;
 
-use crate::assemble::StartupError;
 use crate::config::Config;
-use crate::credentials;
+use crate::services::credentials;
+use crate::startup_error::StartupError;
 
 /// Lines for a shell, in order; comments say what a command cannot. Empty when the error says all there is to say: a
 /// process to stop, a configuration to mend.
@@ -160,7 +160,9 @@ fn replace(config: &Config, command_line: &[String]) -> Vec<String> {
     let damaged = PathBuf::from(format!("{}.damaged", data.display()));
     let aside = format!("mv {} {}", quoted(data), quoted(&damaged));
     let when = "when fsck finds it damaged";
-    if raw.cluster.enroll && crate::seeds::read(config).is_ok_and(|peers| !peers.is_empty()) {
+    if raw.cluster.enroll
+        && crate::services::seeds::read(config).is_ok_and(|peers| !peers.is_empty())
+    {
         return vec![format!(
             "{aside}    # {when}; started with an empty directory, the node rejoins by itself"
         )];

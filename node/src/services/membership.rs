@@ -21,9 +21,9 @@ use tokio_util::sync::CancellationToken;
 use trust::{Dialer, LiveCredentials};
 
 use crate::config::Config;
-use crate::kubernetes::StatefulSet;
-use crate::search::Finding;
-use crate::seeds;
+use crate::services::kubernetes::StatefulSet;
+use crate::services::search::Finding;
+use crate::services::seeds;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(4);
@@ -53,7 +53,7 @@ impl Membership {
     ) -> Membership {
         let membership = Membership {
             autopilot: Autopilot::new(raft.clone(), work.clone()),
-            finding: crate::search::start(config, raft, registry, credentials, work),
+            finding: crate::services::search::start(config, raft, registry, credentials, work),
             config: Arc::new(config.clone()),
             raft: raft.clone(),
             registry: registry.clone(),

@@ -8,11 +8,11 @@ use oci::{Algorithm, Digest};
 use proto::blob::{DownloadCertificate, DownloadState, Downloads};
 use runtime::{Job, Shutdown};
 
+use crate::assemble::fronts::Parts;
 use crate::config::Config;
-use crate::fronts::Parts;
 use crate::http::{Probes, Readiness};
 use crate::metrics::Collector;
-use crate::readiness;
+use crate::services::readiness;
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -10,8 +10,9 @@ use std::path::Path;
 use metadata::ids::NodeId;
 
 use crate::assemble::StartupError;
+use crate::assemble::security;
 use crate::config::Config;
-use crate::{credentials, security};
+use crate::services::credentials;
 
 /// # Errors
 /// What `argosy serve` would refuse.

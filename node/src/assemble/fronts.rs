@@ -18,11 +18,8 @@ use storage::blob::BlobStore;
 use tokio_util::sync::CancellationToken;
 use trust::{Dialer, LiveCredentials};
 
-use crate::certificates::Keeper;
-use crate::checks::Checks;
+use crate::assemble::security::Security;
 use crate::config::Config;
-use crate::descriptors;
-use crate::disks::Disks;
 use crate::grpc::diagnostics::Reporter;
 use crate::grpc::{
     AdminFront, AdminParts, BackupFront, GcFront, HealFront, PlacementFront, Services, Tokens,
@@ -32,7 +29,10 @@ use crate::http::{
     Site, WebServices,
 };
 use crate::metrics::Collector;
-use crate::security::Security;
+use crate::services::certificates::Keeper;
+use crate::services::checks::Checks;
+use crate::services::descriptors;
+use crate::services::disks::Disks;
 
 /// Connections on the metrics port.
 const SCRAPERS_MAX: usize = 64;
@@ -49,9 +49,9 @@ pub(crate) struct Parts<'a> {
     pub(crate) registry: &'a Arc<Registry>,
     pub(crate) blobs: &'a Arc<dyn BlobStore>,
     pub(crate) security: &'a Security,
-    pub(crate) membership: &'a crate::membership::Membership,
-    pub(crate) bucket: &'a Option<Arc<crate::journal::restore::Restorer>>,
-    pub(crate) remotes: &'a crate::remotes::Remotes,
+    pub(crate) membership: &'a crate::services::membership::Membership,
+    pub(crate) bucket: &'a Option<Arc<crate::services::journal::restore::Restorer>>,
+    pub(crate) remotes: &'a crate::assemble::remotes::Remotes,
     pub(crate) requests: admin::requests::RecentRequests,
     pub(crate) outcomes: http::Outcomes,
     pub(crate) proxies: http::Proxies,
