@@ -1,7 +1,7 @@
 //! Servers for the administrative services without streams, which are quick to compile.
 //!
-//! A generated server instantiates tonic's framing for each pair of message types, which is most of the code of an adapter.
-//! These pass encoded messages through one instance of it, and respond the same.
+//! A generated server instantiates tonic's framing for each pair of message types. These pass encoded messages through one
+//! instance of it, and respond the same. See decision 70.
 
 use std::convert::Infallible;
 use std::marker::PhantomData;

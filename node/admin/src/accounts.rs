@@ -14,6 +14,7 @@ use crate::{Admin, AdminError, Change, PAGE, Principal, Result};
 
 impl Admin {
     /// Creates a local user.
+    #[crate::boxed]
     pub async fn add_user(
         &self,
         principal: &Principal,
@@ -24,6 +25,7 @@ impl Admin {
     }
 
     /// Changes a password. Bearer tokens and logins from the old one end; personal tokens stay.
+    #[crate::boxed]
     pub async fn set_password(
         &self,
         principal: &Principal,
@@ -85,6 +87,7 @@ impl Admin {
     }
 
     /// Creates local users from an htpasswd file. Existing users keep their passwords, and locked names stay out.
+    #[crate::boxed]
     pub async fn import_users(&self, principal: &Principal, htpasswd: &[u8]) -> Result<Change> {
         let file = Htpasswd::parse(htpasswd)?;
         self.change(principal, |view| {
@@ -115,6 +118,7 @@ impl Admin {
     }
 
     /// Creates a robot. With `replace` an existing one is changed, and keeps its grants and tokens.
+    #[crate::boxed]
     pub async fn add_robot(
         &self,
         principal: &Principal,
@@ -152,6 +156,7 @@ impl Admin {
     }
 
     /// A page of the robots that the principal manages, after the name `after`, each with whether it is disabled.
+    #[crate::boxed]
     pub async fn robots(
         &self,
         principal: &Principal,

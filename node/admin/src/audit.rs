@@ -79,6 +79,7 @@ pub struct Verified {
 
 impl Admin {
     /// Up to `limit` events before the sequence `before`.
+    #[crate::boxed]
     pub async fn events(
         &self,
         principal: &Principal,
@@ -116,6 +117,7 @@ impl Admin {
 
     /// Recomputes this node's chain. `anchor` is the sequence and hash of an event as somebody noted them earlier: it
     /// exposes a chain that was rewritten as a whole.
+    #[crate::boxed]
     pub async fn verify_events(
         &self,
         principal: &Principal,
@@ -127,6 +129,7 @@ impl Admin {
     }
 
     /// Changes the given limits, and returns both.
+    #[crate::boxed]
     pub async fn event_retention(
         &self,
         principal: &Principal,

@@ -49,6 +49,7 @@ pub struct ClusterSources {
 
 impl Admin {
     /// Asks every member for its login sources.
+    #[crate::boxed]
     pub async fn cluster_sources(&self, principal: &Principal) -> Result<ClusterSources> {
         principal.authorize()?;
         let mut all = ClusterSources::default();
@@ -68,6 +69,7 @@ impl Admin {
     }
 
     /// Whether authentication is on.
+    #[crate::boxed]
     pub async fn auth_status(&self, principal: &Principal) -> Result<AuthStatus> {
         Ok(AuthStatus {
             is_enabled: self
@@ -86,6 +88,7 @@ impl Admin {
     }
 
     /// Makes every node check every request. Refused while any node is too old to do so.
+    #[crate::boxed]
     pub async fn enable_auth(&self, principal: &Principal) -> Result<Change> {
         self.read(principal, |_| Ok(())).await?;
         self.log.require_level(RESOURCES_LEVEL, deadline()).await?;
@@ -110,6 +113,7 @@ impl Admin {
     ///
     /// A node with a login source would turn authentication on again, after a moment in which the others are open. So
     /// every member must report that it has none.
+    #[crate::boxed]
     pub async fn disable_auth(&self, principal: &Principal) -> Result<Change> {
         let own = self.auth_status(principal).await?;
         if own.is_enabled || !own.sources.is_empty() {
@@ -137,6 +141,7 @@ impl Admin {
     }
 
     /// Replaces the key that signs bearer tokens. With `revoke`, all that were issued end.
+    #[crate::boxed]
     pub async fn rotate_token_key(&self, principal: &Principal, revoke: bool) -> Result<Change> {
         self.read(principal, |_| Ok(())).await?;
         let (admin, name) = (self.clone(), principal.name().to_owned());
@@ -153,6 +158,7 @@ impl Admin {
     }
 
     /// Encrypts the stored secrets under all of this node's cluster secrets, before it drops one of them.
+    #[crate::boxed]
     pub async fn reseal_secrets(&self) -> Result<()> {
         let until = deadline();
         loop {
@@ -165,6 +171,7 @@ impl Admin {
     }
 
     /// Whether a subject, who is also in `groups`, may do an action in a repository, and why.
+    #[crate::boxed]
     pub async fn can_i(
         &self,
         principal: &Principal,

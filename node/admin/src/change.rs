@@ -236,7 +236,7 @@ impl Admin {
         if runtime::offload::abandonment()() {
             return Err(AdminError::Unavailable(Stopped.to_string()));
         }
-        let done = self.work.spawn("administrative change", task).await;
+        let done = self.work.run("administrative change", task).await;
         done.map_err(|error| AdminError::Unavailable(error.to_string()))?
     }
 

@@ -140,6 +140,7 @@ impl Cluster {
     }
 
     /// An administrator gets a fresh verdict, and anybody else the map's.
+    #[crate::boxed]
     pub async fn health(&self, principal: &Principal) -> Result<HealthVerdict> {
         if principal.authorize().is_err() {
             return Ok(self.map(principal).await?.health);
@@ -149,6 +150,7 @@ impl Cluster {
     }
 
     /// At most a second old.
+    #[crate::boxed]
     pub async fn map(&self, principal: &Principal) -> Result<ClusterMap> {
         principal.require_map()?;
         let mut latest = self.latest.lock().await;

@@ -38,6 +38,7 @@ struct Question {
 
 impl Governance {
     /// Needs the role pull. Administrators may ask as anybody, and owners as their teams' robots.
+    #[crate::boxed]
     pub async fn explain(
         &self,
         principal: &Principal,

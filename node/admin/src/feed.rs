@@ -42,6 +42,7 @@ fn scope(patterns: &[RepositoryPattern]) -> String {
 impl Admin {
     /// Up to `limit` events after the sequence `since`; 0 starts at the oldest, and `None` now. Administrators see all of
     /// them, and others those of the repositories that they may pull.
+    #[crate::boxed]
     pub async fn feed(
         &self,
         principal: &Principal,
@@ -113,6 +114,7 @@ impl Admin {
     }
 
     /// Returns when there is an event after `since`, after `wait`, or when the node stops.
+    #[crate::boxed]
     pub async fn wait_for_event(&self, since: u64, wait: Duration) {
         let wait = event::wait(&*self.log, since, runtime::now() + wait.min(WAIT_MAX));
         self.work.token().run_until_cancelled(wait).await;

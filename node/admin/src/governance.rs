@@ -53,6 +53,7 @@ impl Governance {
     }
 
     /// The resources of these kinds, or of all.
+    #[crate::boxed]
     pub async fn get(
         &self,
         principal: &Principal,
@@ -62,6 +63,7 @@ impl Governance {
     }
 
     /// [`Governance::get`]; with `is_mine`, only what the caller's side has made and can apply.
+    #[crate::boxed]
     pub async fn select(
         &self,
         principal: &Principal,
@@ -75,6 +77,7 @@ impl Governance {
     }
 
     /// Makes the resources what the document says. A new quota has counted what exists when this returns.
+    #[crate::boxed]
     pub async fn apply(&self, principal: &Principal, request: &ApplyRequest) -> Result<ApplyReply> {
         self.apply_with(principal, request, SetOptions::default())
             .await
@@ -217,6 +220,7 @@ impl Governance {
     }
 
     /// Removes a rule, a grant, a membership or a trusted key.
+    #[crate::boxed]
     pub async fn remove(&self, principal: &Principal, kind: &str, name: &str) -> Result<Change> {
         let authority = principal.authority()?;
         let prepared = self.admin.prepare(principal, |view| {
@@ -240,6 +244,7 @@ impl Governance {
     }
 
     /// An image's findings and signatures, and whether it may be pulled.
+    #[crate::boxed]
     pub async fn inspect(
         &self,
         principal: &Principal,

@@ -17,6 +17,7 @@ use crate::{Admin, AdminError, Change, PAGE, Principal, Result, plan, teams, typ
 
 impl Admin {
     /// Gives a subject a role on each of the patterns.
+    #[crate::boxed]
     pub async fn add_grants(
         &self,
         principal: &Principal,
@@ -29,6 +30,7 @@ impl Admin {
     }
 
     /// Replaces a subject's role on a pattern by another, in one step.
+    #[crate::boxed]
     pub async fn change_role(
         &self,
         principal: &Principal,
@@ -88,6 +90,7 @@ impl Admin {
     }
 
     /// A page of the grants that the principal sees, after the name `after`.
+    #[crate::boxed]
     pub async fn grants(
         &self,
         principal: &Principal,
@@ -99,6 +102,7 @@ impl Admin {
     }
 
     /// Removes grants, each named as it was added.
+    #[crate::boxed]
     pub async fn remove_grants(
         &self,
         principal: &Principal,
@@ -111,6 +115,7 @@ impl Admin {
     }
 
     /// Adds users of any source, and robots, to a local group. A group exists while it has members.
+    #[crate::boxed]
     pub async fn add_members(
         &self,
         principal: &Principal,
@@ -140,6 +145,7 @@ impl Admin {
     }
 
     /// Removes members from a group. Without members it removes the whole group and its grants.
+    #[crate::boxed]
     pub async fn remove_members(
         &self,
         principal: &Principal,

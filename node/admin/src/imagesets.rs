@@ -266,6 +266,7 @@ fn note_images(name: &str, set: &ImageSet, gaps: &Gaps, changes: &mut Changes) {
 
 impl Governance {
     /// Saves a set, and has its tags resolved again.
+    #[crate::boxed]
     pub async fn apply_image_set(
         &self,
         principal: &Principal,
@@ -312,6 +313,7 @@ impl Governance {
     }
 
     /// The registries that clients can reach through this cluster.
+    #[crate::boxed]
     pub async fn mirrors(&self, principal: &Principal) -> Result<Mirrors> {
         self.admin
             .read(principal, |view| {

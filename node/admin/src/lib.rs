@@ -51,6 +51,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use access::Access;
+// On each public `async fn`: its future is then compiled here, and not again by every adapter. See decision 70.
+use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use metadata::ids::{LogIndex, NodeId};
 use metadata::log::{self, MetadataLog};

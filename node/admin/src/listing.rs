@@ -15,6 +15,7 @@ const PAGE_BYTES: usize = 1 << 20;
 
 impl Admin {
     /// A page of one kind after the name `after`; empty at the end.
+    #[crate::boxed]
     pub async fn list_stored(
         &self,
         principal: &Principal,

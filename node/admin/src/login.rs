@@ -26,6 +26,7 @@ impl Principal {
 
 impl Admin {
     /// A local user gets a token that `token list` shows, and users of other sources a session, as in the UI.
+    #[crate::boxed]
     pub async fn login(&self, principal: &Principal) -> Result<LoginReply> {
         let mut reply = LoginReply {
             principal: principal.describe()?.principal,
@@ -69,6 +70,7 @@ impl Admin {
     }
 
     /// Ends the caller's token or session, if [`Admin::login`] made it. Any other token may be in use elsewhere.
+    #[crate::boxed]
     pub async fn end_login(&self, principal: &Principal) -> Result<LogoutReply> {
         principal.describe()?;
         if principal

@@ -44,6 +44,7 @@ pub struct Namespace {
 
 impl Admin {
     /// The patterns that the principal manages, each with its owners. Administrators also get every top-level namespace.
+    #[crate::boxed]
     pub async fn namespaces(&self, principal: &Principal) -> Result<BTreeMap<String, Vec<String>>> {
         let (authority, admin) = (principal.authority()?, self.clone());
         let mut found =
@@ -79,6 +80,7 @@ impl Admin {
     }
 
     /// For its owners and for administrators.
+    #[crate::boxed]
     pub async fn namespace(&self, principal: &Principal, pattern: &str) -> Result<Namespace> {
         principal.authority()?.require(pattern)?;
         let team = Authority::Owner {
@@ -118,6 +120,7 @@ impl Admin {
     }
 
     /// Adds the robot that owns `token`, gives it `role` on the team's pattern, and issues the token.
+    #[crate::boxed]
     pub async fn add_team_robot(
         &self,
         principal: &Principal,

@@ -51,6 +51,7 @@ impl From<RetainReply> for Preview {
 
 impl Governance {
     /// The [`Plan`] of a document, in the form of version 0.3.0. Nothing changes.
+    #[crate::boxed]
     pub async fn preview(&self, principal: &Principal, document: &str) -> Result<Preview> {
         let request = ApplyRequest {
             document: document.to_owned(),

@@ -223,6 +223,7 @@ impl Governance {
     }
 
     /// Needs the role pull on each source and push on each target.
+    #[crate::boxed]
     pub async fn apply_release(
         &self,
         principal: &Principal,
@@ -279,6 +280,7 @@ impl Governance {
     }
 
     /// Points every tag of a release to what it was before, if none has moved since.
+    #[crate::boxed]
     pub async fn roll_back_release(
         &self,
         principal: &Principal,
@@ -288,6 +290,7 @@ impl Governance {
     }
 
     /// [`Governance::roll_back_release`] where several teams have the name. `*` chooses the release of no team.
+    #[crate::boxed]
     pub async fn roll_back_team_release(
         &self,
         principal: &Principal,
@@ -346,6 +349,7 @@ impl Governance {
     }
 
     /// The newest releases.
+    #[crate::boxed]
     pub async fn releases(&self, principal: &Principal) -> Result<Vec<NamedRelease>> {
         let (authority, admin) = (principal.authority()?, self.admin.clone());
         self.admin.read_unchecked(|_| Ok(())).await?;

@@ -274,6 +274,7 @@ impl Remotes {
     }
 
     /// Serves a registry's repositories under `NAME/`.
+    #[crate::boxed]
     pub async fn add_upstream(
         &self,
         principal: &Principal,
@@ -337,6 +338,7 @@ impl Remotes {
     }
 
     /// Removes an upstream with what is cached of it.
+    #[crate::boxed]
     pub async fn remove_upstream(&self, principal: &Principal, name: &str) -> Result<Change> {
         let name = name.to_lowercase();
         let listed = self
@@ -384,6 +386,7 @@ impl Remotes {
     }
 
     /// Every upstream with what is cached of it.
+    #[crate::boxed]
     pub async fn upstreams(&self, principal: &Principal) -> Result<Vec<UpstreamStatus>> {
         self.admin.read(principal, |_| Ok(())).await?;
         Ok(self.cache.statuses().await?)

@@ -20,6 +20,7 @@ use crate::{Admin, AdminError, Change, ClusterSources, Principal, Result};
 impl Admin {
     /// Removes a user or robot with their grants, memberships and tokens, which a later account of the name must not
     /// inherit. A user's sessions end whatever their source, and the name is locked where another source may know it.
+    #[crate::boxed]
     pub async fn remove_account(&self, principal: &Principal, account: &str) -> Result<Change> {
         let authority = principal.authority()?;
         let account = Subject::account(account)?;

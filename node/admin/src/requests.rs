@@ -107,6 +107,7 @@ fn is_wanted(wanted: &ListRequestsRequest, one: &RecentRequest) -> bool {
 
 impl Cluster {
     /// From every node that responds. It needs no quorum.
+    #[crate::boxed]
     pub async fn requests(
         &self,
         principal: &Principal,

@@ -14,6 +14,7 @@ type Run = (RetainReply, Deletions);
 
 impl Governance {
     /// Runs the retention rules now, or shows what they would do.
+    #[crate::boxed]
     pub async fn retain(
         &self,
         principal: &Principal,

@@ -14,6 +14,7 @@ pub(crate) fn is_paused(view: &dyn MetadataView) -> Result<bool> {
 
 impl Admin {
     /// Pauses retention if it has rules, and returns whether it has.
+    #[crate::boxed]
     pub async fn pause_retention(&self, principal: &Principal) -> Result<bool> {
         let pause = self.change(principal, |view| {
             let has_rules = !resource::list::<Retentions>(view, "", None, 1)?.is_empty();
@@ -27,6 +28,7 @@ impl Admin {
 
 impl Governance {
     /// Lets the leader apply the rules again.
+    #[crate::boxed]
     pub async fn resume_retention(&self, principal: &Principal) -> Result<AccessChange> {
         let resume = self.admin.change(principal, |view| {
             let pause = resource::get::<Paused>(view, SINGLETON)?;

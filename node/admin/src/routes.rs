@@ -31,6 +31,7 @@ impl Governance {
     }
 
     /// Every route, as this node would decide.
+    #[crate::boxed]
     pub async fn routes(&self, principal: &Principal) -> Result<Vec<RouteExplanation>> {
         self.admin.read(principal, |_| Ok(())).await?;
         self.registry.refresh_route_targets(&[]).await?;
@@ -38,6 +39,7 @@ impl Governance {
     }
 
     /// As this node would decide.
+    #[crate::boxed]
     pub async fn explain_route(
         &self,
         principal: &Principal,

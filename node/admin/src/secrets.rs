@@ -38,6 +38,7 @@ impl Admin {
     }
 
     /// Takes over those that the old cluster's secret opens, replaces the token keys, and returns the rest.
+    #[crate::boxed]
     pub async fn adopt_secrets(
         &self,
         principal: &Principal,

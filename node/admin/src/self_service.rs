@@ -13,6 +13,7 @@ const SESSION_MAX_MS: u64 = 86_400_000;
 
 impl Admin {
     /// Ends the principal's browser session on every node.
+    #[crate::boxed]
     pub async fn logout(&self, principal: &Principal) -> Result<()> {
         let Some(id) = principal.session().and_then(|session| session.id()) else {
             return Ok(());

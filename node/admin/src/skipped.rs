@@ -148,11 +148,13 @@ fn dismissal(view: &dyn MetadataView, source: &str) -> Result<Proposal> {
 
 impl Remotes {
     /// Every source with skipped images, and every sync rule that is failing or paused.
+    #[crate::boxed]
     pub async fn skipped(&self, principal: &Principal) -> Result<Vec<SkippedImages>> {
         self.admin.read(principal, list).await
     }
 
     /// Replaces the record of an archive with what its latest import has skipped.
+    #[crate::boxed]
     pub async fn report_skipped(
         &self,
         principal: &Principal,
@@ -203,6 +205,7 @@ impl Remotes {
     }
 
     /// Accepts what a source has skipped so far. A sync rule keeps trying those images.
+    #[crate::boxed]
     pub async fn dismiss_skipped(&self, principal: &Principal, source: &str) -> Result<Change> {
         self.admin
             .change(principal, |view| dismissal(view, source))

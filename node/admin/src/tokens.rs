@@ -185,6 +185,7 @@ fn plan_uses(view: &dyn MetadataView, uses: &[(String, u64)]) -> Result<ChangeRe
 
 impl Admin {
     /// [`Admin::issue_token`] without limits; `None` never expires.
+    #[crate::boxed]
     pub async fn create_token(
         &self,
         principal: &Principal,
@@ -212,6 +213,7 @@ impl Admin {
     }
 
     /// Creates a token for a local user or a robot. Users, also those of OIDC, make their own.
+    #[crate::boxed]
     pub async fn issue_token(
         &self,
         principal: &Principal,
@@ -305,6 +307,7 @@ impl Admin {
     }
 
     /// Revokes a token by its ID or by itself, and the bearer tokens that were issued for it.
+    #[crate::boxed]
     pub async fn revoke_token(&self, principal: &Principal, id: &str) -> Result<Change> {
         require_any(principal)?;
         let id = personal::id_of(id).unwrap_or(id);
@@ -321,6 +324,7 @@ impl Admin {
     }
 
     /// A page of the tokens that the principal manages, after the ID `after`.
+    #[crate::boxed]
     pub async fn tokens(
         &self,
         principal: &Principal,
@@ -337,6 +341,7 @@ impl Admin {
     }
 
     /// The principal's own tokens.
+    #[crate::boxed]
     pub async fn own_tokens(&self, principal: &Principal) -> Result<Vec<ListedToken>> {
         require_any(principal)?;
         self.read_unchecked(|view| {

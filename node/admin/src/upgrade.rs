@@ -32,11 +32,13 @@ pub(crate) fn status(view: &dyn MetadataView) -> Result<UpgradeStatus> {
 
 impl Admin {
     /// The active feature level, and what keeps it from rising.
+    #[crate::boxed]
     pub async fn upgrade_status(&self, principal: &Principal) -> Result<UpgradeStatus> {
         self.read(principal, status).await
     }
 
     /// Keeps the active feature level until [`Admin::finalize_upgrade`].
+    #[crate::boxed]
     pub async fn hold_upgrade(&self, principal: &Principal) -> Result<UpgradeStatus> {
         let level = self.upgrade_status(principal).await?.feature_level;
         if level < GUARDS_LEVEL {
@@ -58,6 +60,7 @@ impl Admin {
     }
 
     /// Ends the hold, and returns once the newest level is active. Refused while a node does not support it.
+    #[crate::boxed]
     pub async fn finalize_upgrade(&self, principal: &Principal) -> Result<UpgradeStatus> {
         let before = self.upgrade_status(principal).await?;
         if !before.older_nodes.is_empty() {

@@ -38,6 +38,7 @@ fn check_room(view: &dyn MetadataView, authority: &Authority) -> Result<()> {
 
 impl Admin {
     /// Sends events from now on. Returns the signing secret, unless a replaced webhook keeps its own.
+    #[crate::boxed]
     pub async fn add_webhook(
         &self,
         principal: &Principal,
@@ -105,6 +106,7 @@ impl Admin {
     }
 
     /// Removes a webhook, and with it the events that it has not been sent.
+    #[crate::boxed]
     pub async fn remove_webhook(&self, principal: &Principal, name: &str) -> Result<Change> {
         let (name, authority) = (Name::account(name)?, principal.authority()?);
         self.change_unchecked(principal, |view| {
@@ -123,6 +125,7 @@ impl Admin {
     }
 
     /// The webhooks that the principal manages, with their progress.
+    #[crate::boxed]
     pub async fn webhooks(&self, principal: &Principal) -> Result<Vec<WebhookStatus>> {
         let authority = principal.authority()?;
         let mut all = self

@@ -129,7 +129,7 @@ impl Autopilot {
     /// Neither a caller that goes away nor lost leadership stops `task` halfway.
     async fn tracked(&self, task: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
         self.work
-            .spawn("autopilot change", task)
+            .run("autopilot change", task)
             .await
             .map_err(|_| LogError::ShuttingDown)?
     }

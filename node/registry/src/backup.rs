@@ -136,7 +136,7 @@ impl Registry {
         }
         let registry = self.clone();
         let storing = async move { registry.take_in(digest, size_bytes, body).await };
-        let stored = self.shutdown.spawn("restore a blob", storing).await;
+        let stored = self.shutdown.run("restore a blob", storing).await;
         stored.unwrap_or(Err(GcError::Stopping)).map(|()| true)
     }
 

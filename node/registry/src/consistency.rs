@@ -313,7 +313,7 @@ impl Registry {
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        match self.shutdown.spawn(name, task).await {
+        match self.shutdown.run(name, task).await {
             Ok(outcome) => outcome,
             Err(error) if error.is_panic() => {
                 Err(RegistryError::Internal(format!("{name} panicked")))

@@ -4,13 +4,18 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use crate::DryRun;
+use crate::task::{Output, Task, Work, erase};
 
 /// Runs `work` away from the async threads, to its end, whoever waits for it.
+pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Task<T> {
+    Task::new(spawn(erase(work)))
+}
+
 #[expect(
     clippy::disallowed_methods,
     reason = "the one way to a blocking thread"
 )]
-pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+pub(crate) fn spawn(work: Work) -> JoinHandle<Output> {
     let work = DryRun::inherit_blocking(work);
     #[cfg(feature = "simulation")]
     if inline::is_on() {

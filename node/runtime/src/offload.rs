@@ -13,6 +13,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinError;
 
 use crate::RequestScope;
+use crate::task::{Boxed, Output, Work, erase, restore};
 
 tokio::task_local! {
     static CURRENT: Arc<Request>;
@@ -68,10 +69,7 @@ impl Wake for Request {
 }
 
 impl Request {
-    async fn compute<T: Send + 'static>(
-        self: Arc<Self>,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, JoinError> {
+    async fn compute(self: Arc<Self>, work: Work) -> Result<Output, JoinError> {
         let [own, all] = self.slots.clone();
         // They are never closed.
         let slots = (own.acquire_owned().await, all.acquire_owned().await);
@@ -79,7 +77,7 @@ impl Request {
             let _slots = slots;
             CURRENT.sync_scope(self, work)
         };
-        crate::blocking(work).await
+        crate::blocking::spawn(Box::new(work)).await
     }
 }
 
@@ -111,14 +109,15 @@ impl Pool {
             is_abandoned: AtomicBool::new(false),
         });
         let _abandon = AbandonOnDrop(request.clone());
-        let mut work = Box::pin(RequestScope::inherit(work));
+        let mut work: Boxed<F::Output> = Box::pin(RequestScope::inherit(work));
         loop {
             let waker = Waker::from(request.clone());
             let poll = move || match work.as_mut().poll(&mut Context::from_waker(&waker)) {
                 Poll::Ready(output) => Ok(output),
                 Poll::Pending => Err(work),
             };
-            work = match request.clone().compute(poll).await {
+            let polled = request.clone().compute(erase(poll)).await;
+            work = match polled.map(restore::<Result<F::Output, Boxed<F::Output>>>) {
                 Ok(Ok(output)) => return output,
                 Ok(Err(work)) => work,
                 Err(error) => match error.try_into_panic() {
@@ -139,11 +138,17 @@ impl Pool {
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    match CURRENT.try_with(Arc::clone) {
-        // In a task: a slot that was granted to the request itself would wait for a poll, which needs a slot.
-        Ok(request) => tokio::spawn(RequestScope::inherit(request.compute(work))).await?,
-        Err(_) => crate::blocking(work).await,
-    }
+    in_slot(erase(work)).await.map(restore)
+}
+
+fn in_slot(work: Work) -> Boxed<Result<Output, JoinError>> {
+    Box::pin(async move {
+        match CURRENT.try_with(Arc::clone) {
+            // In a task: a slot that was granted to the request itself would wait for a poll, which needs a slot.
+            Ok(request) => tokio::spawn(RequestScope::inherit(request.compute(work))).await?,
+            Err(_) => crate::blocking::spawn(work).await,
+        }
+    })
 }
 
 /// Tells whether the caller of the current request has gone. Tasks that the request has spawned have no caller.

@@ -13,6 +13,7 @@ use tokio_util::task::TaskTracker;
 use crate::Clock;
 use crate::job::Jobs;
 use crate::request_scope::RequestScope;
+use crate::task::{Boxed, Output, Task};
 
 /// A group of tasks that stop together. Clones belong to the same group.
 ///
@@ -68,6 +69,27 @@ impl Shutdown {
     where
         F: Future<Output: Send> + Send + 'static,
     {
+        self.spawn_boxed(name, Box::pin(future))
+    }
+
+    /// [`Shutdown::spawn`] for a caller that only awaits the output. It compiles faster.
+    pub fn run<F>(&self, name: &'static str, future: F) -> Task<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let mut future = Box::pin(future);
+        let erased = std::future::poll_fn(move |context| {
+            let polled = future.as_mut().poll(context);
+            polled.map(|output| Box::new(output) as Output)
+        });
+        Task::new(self.spawn_boxed(name, Box::pin(erased)))
+    }
+
+    fn spawn_boxed<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        future: Boxed<T>,
+    ) -> JoinHandle<T> {
         let presence = self.enter(name);
         let task = async move {
             // Moved into the task so that it leaves on return, on panic and on abort alike.

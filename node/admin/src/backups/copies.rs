@@ -15,6 +15,7 @@ fn pause_sync_rules(view: &dyn MetadataView) -> Result<Vec<Command>> {
 
 impl Admin {
     /// Pauses the sync rules and stops the backup schedule, whose destinations belong to the original.
+    #[crate::boxed]
     pub async fn detach_copy(&self, principal: &Principal) -> Result<()> {
         let change = self.change(principal, |view| {
             let mut commands = pause_sync_rules(view)?;
@@ -30,6 +31,7 @@ impl Admin {
     }
 
     /// Pauses what a restore pauses: a state that has gone back in time would overwrite or delete what came later.
+    #[crate::boxed]
     pub async fn pause_after_rollback(&self, principal: &Principal) -> Result<()> {
         let change = self.change(principal, |view| {
             let mut commands = pause_sync_rules(view)?;

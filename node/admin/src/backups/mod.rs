@@ -148,11 +148,13 @@ pub(crate) fn note_overdue(findings: &mut Findings, status: &BackupScheduleStatu
 
 impl Admin {
     /// The schedule and its progress.
+    #[crate::boxed]
     pub async fn backup_schedule(&self, principal: &Principal) -> Result<BackupScheduleStatus> {
         self.read(principal, status).await
     }
 
     /// Sets or removes the schedule. The first backup starts at once.
+    #[crate::boxed]
     pub async fn set_backup_schedule(
         &self,
         principal: &Principal,

@@ -29,11 +29,13 @@ const DELETE_BATCH: usize = 1000;
 
 impl Catalog {
     /// The image stays.
+    #[crate::boxed]
     pub async fn delete_tag(&self, principal: &Principal, name: &str, tag: &str) -> Result<()> {
         self.delete_tags(principal, name, &[tag]).await
     }
 
     /// Deletes all of them, or none. Their images stay.
+    #[crate::boxed]
     pub async fn delete_tags(
         &self,
         principal: &Principal,
@@ -54,6 +56,7 @@ impl Catalog {
     }
 
     /// [`Catalog::delete_with_platforms`] without its reply.
+    #[crate::boxed]
     pub async fn delete_image(
         &self,
         principal: &Principal,
@@ -67,6 +70,7 @@ impl Catalog {
 
     /// Deletes a manifest with its tags, and an index with the platforms that nothing else needs. It refuses to leave a hole in an
     /// index.
+    #[crate::boxed]
     pub async fn delete_with_platforms(
         &self,
         principal: &Principal,
@@ -91,6 +95,7 @@ impl Catalog {
     }
 
     /// Deletes every manifest, one entry each, and counts them. Garbage collection removes the blobs and the name.
+    #[crate::boxed]
     pub async fn delete_repository(&self, principal: &Principal, name: &str) -> Result<u64> {
         let name = RepositoryName::parse(name)?;
         self.may_delete(principal, &name)?;

@@ -11,6 +11,7 @@ use crate::{Change, Principal, Result};
 
 impl Catalog {
     /// Needs the role maintain. An empty text removes the description.
+    #[crate::boxed]
     pub async fn set_description(
         &self,
         principal: &Principal,

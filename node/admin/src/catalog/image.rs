@@ -106,6 +106,7 @@ impl Attachment {
 
 impl Catalog {
     /// `reference` is a tag or a digest.
+    #[crate::boxed]
     pub async fn image(&self, principal: &Principal, name: &str, reference: &str) -> Result<Image> {
         let (name, reference) = (RepositoryName::parse(name)?, Reference::parse(reference)?);
         principal.require(&name, Role::Pull)?;
@@ -140,6 +141,7 @@ impl Catalog {
     }
 
     /// The length and the bytes of a blob, under the same permission as at `/v2/`.
+    #[crate::boxed]
     pub async fn file(
         &self,
         principal: &Principal,
@@ -158,7 +160,8 @@ impl Catalog {
             .await?
             .value;
         let size_bytes = blob.info.size_bytes;
-        Ok((size_bytes, Box::pin(blob.stream(0, size_bytes).err_into())))
+        let bytes: BoxStream<'static, _> = Box::pin(blob.stream(0, size_bytes).err_into());
+        Ok((size_bytes, bytes))
     }
 
     async fn json(&self, name: &RepositoryName, blob: &Descriptor) -> Option<Value> {

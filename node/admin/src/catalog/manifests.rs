@@ -97,6 +97,7 @@ fn position(after: &str) -> Result<(u64, Digest)> {
 
 impl Catalog {
     /// A page of manifests, newest first. With `untagged`, only those that no tag, index or subject needs.
+    #[crate::boxed]
     pub async fn manifests(
         &self,
         principal: &Principal,

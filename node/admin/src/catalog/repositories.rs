@@ -46,6 +46,7 @@ pub(super) type CachedUsage = (Usage, Instant);
 
 impl Catalog {
     /// The repositories that the principal may pull. Those without a manifest are left out unless `all`.
+    #[crate::boxed]
     pub async fn repositories(
         &self,
         principal: &Principal,
@@ -57,6 +58,7 @@ impl Catalog {
     }
 
     /// The repositories under a pattern that the principal owns.
+    #[crate::boxed]
     pub async fn repositories_of(
         &self,
         principal: &Principal,
@@ -104,6 +106,7 @@ impl Catalog {
     }
 
     /// One repository. `clusterctl` always gets its current size.
+    #[crate::boxed]
     pub async fn repository(&self, principal: &Principal, name: &str) -> Result<Repository> {
         let (catalog, name) = (self.clone(), RepositoryName::parse(name)?);
         principal.require(&name, Role::Pull)?;

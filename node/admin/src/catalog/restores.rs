@@ -30,6 +30,7 @@ pub struct DeletedPage {
 
 impl Catalog {
     /// Deleted manifests after the digest `after`.
+    #[crate::boxed]
     pub async fn deleted(
         &self,
         principal: &Principal,
@@ -60,6 +61,7 @@ impl Catalog {
     }
 
     /// [`Catalog::deleted`] from an opaque position. Only an administrator may leave out the repository.
+    #[crate::boxed]
     pub async fn deleted_from(
         &self,
         principal: &Principal,
@@ -90,6 +92,7 @@ impl Catalog {
     }
 
     /// Restores a manifest with the deleted manifests that it names, and returns the tags that point to it again.
+    #[crate::boxed]
     pub async fn restore(
         &self,
         principal: &Principal,
@@ -107,6 +110,7 @@ impl Catalog {
     }
 
     /// Points a tag to what it named at `revision`. If that was deleted, it is restored, which needs more permission.
+    #[crate::boxed]
     pub async fn roll_back(
         &self,
         principal: &Principal,
@@ -118,6 +122,7 @@ impl Catalog {
     }
 
     /// [`Catalog::roll_back`]; without a revision, it brings a deleted tag back.
+    #[crate::boxed]
     pub async fn restore_tag(
         &self,
         principal: &Principal,

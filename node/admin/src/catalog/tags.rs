@@ -68,6 +68,7 @@ pub struct HistoryEntry {
 
 impl Catalog {
     /// A page of tags, each with a summary of its image.
+    #[crate::boxed]
     pub async fn tags(
         &self,
         principal: &Principal,
@@ -88,6 +89,7 @@ impl Catalog {
     }
 
     /// [`Catalog::tags`] with more options.
+    #[crate::boxed]
     pub async fn tags_as(
         &self,
         principal: &Principal,
@@ -141,6 +143,7 @@ impl Catalog {
     }
 
     /// The newest changes of a tag; none for one that never existed.
+    #[crate::boxed]
     pub async fn tag_events(
         &self,
         principal: &Principal,
@@ -168,6 +171,7 @@ impl Catalog {
     }
 
     /// The changes of a tag before the revision `before`, whether it exists now or not.
+    #[crate::boxed]
     pub async fn history(
         &self,
         principal: &Principal,

@@ -101,6 +101,7 @@ fn is_in_use(pull: LastPull, now_ms: u64) -> bool {
 
 impl Catalog {
     /// Deletes the images that no tag, index or image set needs, with their platforms. They can be restored.
+    #[crate::boxed]
     pub async fn delete_untagged(
         &self,
         principal: &Principal,

@@ -284,6 +284,7 @@ fn is_everything(patterns: &[RepositoryPattern]) -> bool {
 
 impl Catalog {
     /// The space that the matching repositories take. An empty pattern is everything that the principal administers or owns.
+    #[crate::boxed]
     pub async fn usage(
         &self,
         principal: &Principal,

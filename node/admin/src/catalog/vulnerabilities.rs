@@ -8,6 +8,7 @@ use crate::{Principal, Result};
 
 impl Catalog {
     /// The images with findings that the principal may pull, worst first. `search` is a part of a repository name.
+    #[crate::boxed]
     pub async fn vulnerabilities(
         &self,
         principal: &Principal,

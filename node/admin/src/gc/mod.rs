@@ -47,12 +47,14 @@ impl GarbageCollection {
     }
 
     /// Totals of the cluster, and the settings and rounds of this node.
+    #[crate::boxed]
     pub async fn status(&self, principal: &Principal) -> Result<GcStatusReply> {
         principal.authorize()?;
         Ok(replies::status_reply(self.registry.gc_status().await?))
     }
 
     /// Changes nothing.
+    #[crate::boxed]
     pub async fn dry_run(&self, principal: &Principal, after: Option<&str>) -> Result<DryRun> {
         principal.authorize()?;
         let after = after
@@ -68,6 +70,7 @@ impl GarbageCollection {
     }
 
     /// Collects what is due now.
+    #[crate::boxed]
     pub async fn run(&self, principal: &Principal) -> Result<GcRound> {
         principal.authorize()?;
         let (service, principal) = (self.clone(), principal.clone());
@@ -83,18 +86,21 @@ impl GarbageCollection {
     }
 
     /// Pauses collection on every node, for a reason.
+    #[crate::boxed]
     pub async fn pause(&self, principal: &Principal, reason: &str) -> Result<()> {
         principal.authorize()?;
         Ok(self.registry.gc_pause(reason, principal.name()).await?)
     }
 
     /// Lets collection continue.
+    #[crate::boxed]
     pub async fn resume(&self, principal: &Principal) -> Result<()> {
         principal.authorize()?;
         Ok(self.registry.gc_resume(principal.name()).await?)
     }
 
     /// Why a blob or manifest is kept, or when it went, in sentences.
+    #[crate::boxed]
     pub async fn explain(&self, principal: &Principal, digest: &str) -> Result<Vec<String>> {
         principal.authorize()?;
         Ok(self

@@ -14,6 +14,7 @@ impl Governance {
     }
 
     /// Queues a scan.
+    #[crate::boxed]
     pub async fn request_scan(
         &self,
         principal: &Principal,
@@ -29,6 +30,7 @@ impl Governance {
     }
 
     /// Queues a scan of an image whose last scan failed, whose rescan is due, or that has no result and no rule that would scan it.
+    #[crate::boxed]
     pub async fn ensure_scan(
         &self,
         principal: &Principal,
@@ -48,6 +50,7 @@ impl Governance {
     }
 
     /// A page of the images with a finding of this ID or package, among those that the principal may pull.
+    #[crate::boxed]
     pub async fn find_vulnerability(
         &self,
         principal: &Principal,

@@ -14,6 +14,7 @@ const IMAGES_SHOWN: usize = 20;
 
 impl Admin {
     /// Broken images, skipped ones, unsatisfiable rules, cut links, unreadable secrets and the jobs.
+    #[crate::boxed]
     pub async fn findings(&self, registry: &Registry) -> Result<Findings> {
         let (admin, loss) = (self.clone(), registry.lost_blobs(None, true).await?);
         let mut findings = Findings::default();

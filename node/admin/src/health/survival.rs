@@ -11,6 +11,7 @@ use crate::{Admin, Result};
 
 impl Admin {
     /// `None` unless the voters and spares are in several regions.
+    #[crate::boxed]
     pub async fn survival(
         &self,
         registry: &Registry,

@@ -214,6 +214,7 @@ pub fn image_set_summaries(
 
 impl Governance {
     /// One set, or all that the principal manages.
+    #[crate::boxed]
     pub async fn image_sets(
         &self,
         principal: &Principal,

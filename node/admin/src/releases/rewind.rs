@@ -215,6 +215,7 @@ impl Governance {
     }
 
     /// Points all tags under a pattern to where they were, and restores what was deleted since. For owners and administrators.
+    #[crate::boxed]
     pub async fn rewind(
         &self,
         principal: &Principal,

@@ -15,6 +15,7 @@ use crate::{AdminError, Change, Principal, Result};
 
 impl Remotes {
     /// Adds a sync rule. Unless it is manual, its first run starts at once.
+    #[crate::boxed]
     pub async fn add_sync(&self, principal: &Principal, request: AddSyncRequest) -> Result<Change> {
         principal.authorize()?;
         let (name, mut rule) = (
@@ -46,6 +47,7 @@ impl Remotes {
     }
 
     /// Removes a sync rule. What it copied stays.
+    #[crate::boxed]
     pub async fn remove_sync(&self, principal: &Principal, name: &str) -> Result<Change> {
         let name = Name::account(name)?;
         let name = name.as_str();
@@ -66,6 +68,7 @@ impl Remotes {
     }
 
     /// Requests a run that starts after now, and returns its number.
+    #[crate::boxed]
     pub async fn run_sync(&self, principal: &Principal, name: &str) -> Result<u64> {
         let name = Name::account(name)?;
         loop {
@@ -96,6 +99,7 @@ impl Remotes {
     }
 
     /// Compares both sides of a rule. The differences are the run's failures.
+    #[crate::boxed]
     pub async fn verify_sync(
         &self,
         principal: &Principal,
@@ -113,6 +117,7 @@ impl Remotes {
     }
 
     /// Every sync rule with its progress.
+    #[crate::boxed]
     pub async fn syncs(&self, principal: &Principal) -> Result<Vec<SyncStatus>> {
         self.admin
             .read(principal, |view| {

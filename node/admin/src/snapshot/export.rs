@@ -65,6 +65,7 @@ type Sender = mpsc::Sender<Result<ExportPart>>;
 
 impl Snapshots {
     /// Exports `checkpoint`. The caller opened a hold before it was taken, and fetches the blobs.
+    #[crate::boxed]
     pub async fn export(
         &self,
         principal: &Principal,
@@ -156,11 +157,13 @@ impl Snapshots {
     }
 
     /// Marks an export as complete, and drops the oldest records and bases.
+    #[crate::boxed]
     pub async fn finish_export(&self, principal: &Principal, id: &str) -> Result<Change> {
         self.finish_patched_export(principal, id, 0).await
     }
 
     /// [`Snapshots::finish_export`] for one that patches have made smaller.
+    #[crate::boxed]
     pub async fn finish_patched_export(
         &self,
         principal: &Principal,

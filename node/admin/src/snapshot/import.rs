@@ -289,6 +289,7 @@ impl Snapshots {
     }
 
     /// Stores a blob that a report lists as needed, with the copies of a push.
+    #[crate::boxed]
     pub async fn stage_blob(
         &self,
         principal: &Principal,

@@ -75,6 +75,7 @@ impl Snapshots {
     }
 
     /// Lets snapshots that a key signed be imported. With `replace`, a new key continues the history of the name.
+    #[crate::boxed]
     pub async fn trust(
         &self,
         principal: &Principal,
@@ -103,6 +104,7 @@ impl Snapshots {
     }
 
     /// Removes a trusted key. What it signed stays.
+    #[crate::boxed]
     pub async fn distrust(&self, principal: &Principal, name: &str) -> Result<Change> {
         let name = Name::account(name)?;
         let planned = self.admin.change(principal, |view| {
@@ -115,6 +117,7 @@ impl Snapshots {
     }
 
     /// The snapshots that went out and that came in, oldest first.
+    #[crate::boxed]
     pub async fn list(
         &self,
         principal: &Principal,

@@ -277,7 +277,7 @@ impl Raft for Service {
         let (node, parts) = (self.node.clone(), request.into_inner());
         // A task of its own: the installation goes on when the leader does not wait for it.
         let taking = async move { node.take_snapshot(bearer, parts).await };
-        let taken = self.node.tasks.spawn("raft snapshot", taking).await;
+        let taken = self.node.tasks.run("raft snapshot", taking).await;
         taken.map_err(stopped)?.map(Response::new)
     }
 

@@ -305,7 +305,7 @@ impl BlobService for BlobServer {
             let _turn = turn;
             push::store_small(&shared, end, request.body).await
         };
-        match self.0.shutdown.spawn("small push", store).await {
+        match self.0.shutdown.run("small push", store).await {
             Ok(stored) => stored.map(|()| Response::new(wire::PushSmallReply {})),
             Err(_) => Err(Status::aborted("the blob store failed")),
         }

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
 use oci::{Algorithm, Digest};
-use tokio::task::JoinHandle;
 
 pub use super::follow::{ReadMark, StagedReader};
 
@@ -48,7 +47,7 @@ pub struct StagedBlob {
     known: Option<Digest>,
 }
 
-type InFlight = JoinHandle<(Box<Spool>, Result<(), BlobError>)>;
+type InFlight = runtime::Task<(Box<Spool>, Result<(), BlobError>)>;
 
 impl StagedBlob {
     /// A staged blob that stays in memory whatever its length.

@@ -4,7 +4,7 @@
 //! for its log and its state, which may be on another disk: a leader that found none left would lead on and apply nothing.
 
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::task::{JoinError, JoinHandle};
+use tokio::task::JoinError;
 
 /// Most of the 512 that tokio starts.
 const THREADS: usize = 384;
@@ -24,7 +24,7 @@ pub(super) async fn turn() -> Turn {
 pub(super) fn start<T: Send + 'static>(
     turn: Turn,
     job: impl FnOnce() -> T + Send + 'static,
-) -> JoinHandle<T> {
+) -> runtime::Task<T> {
     runtime::blocking(move || {
         let _turn = turn;
         job()
