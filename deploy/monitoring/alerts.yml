@@ -54,7 +54,7 @@ groups:
           severity: warning
         annotations:
           summary: Cluster {{ $labels.job }} has marked node {{ $labels.node }} down.
-          description: Its copies no longer count. Restart it, or replace it with `clusterctl member replace`.
+          description: Its copies no longer count. Restart it, or join a new node. Without autopilot, use `clusterctl member replace`.
           runbook: deploy/docs/membership.md#replace-a-dead-node
 
       # An edge may be cut off from nodes that all others reach, so the most hopeful node counts.
