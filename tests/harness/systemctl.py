@@ -9,6 +9,7 @@ import pwd
 import resource
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -17,7 +18,7 @@ from pathlib import Path
 PLACES = (Path("/etc/systemd/system"), Path("/usr/local/lib/systemd/system"), Path("/lib/systemd/system"))
 # What systemd gives a service: nothing of the shell in which somebody types.
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
-STOP_SECONDS = 300
+START_SECONDS, STOP_SECONDS = 90, 300
 
 
 class Unit:
@@ -31,6 +32,7 @@ class Unit:
             sys.exit(f"Unit {self.name}.service not found.")
         self.lines = files[0].read_text().splitlines()
         self.log, self.main, self.keeper = (Path(f"/run/{self.name}.{what}") for what in ("log", "main", "keeper"))
+        self.notify = Path(f"/run/{self.name}.notify") if self.value("Type") == "notify" else None
 
     def values(self, key):
         return [line.partition("=")[2] for line in self.lines if line.startswith(f"{key}=")]
@@ -40,11 +42,25 @@ class Unit:
 
     def environment(self):
         pairs = [pair.partition("=") for line in self.values("Environment") for pair in shlex.split(line)]
-        return {**ENVIRONMENT, **{name: value for name, _, value in pairs}}
+        notify = {"NOTIFY_SOCKET": str(self.notify)} if self.notify else {}
+        return {**ENVIRONMENT, **notify, **{name: value for name, _, value in pairs}}
 
     def start(self):
         if self.keeper.exists():
             return
+        if not self.notify:
+            self.spawn_keeper()
+            return
+        # As under systemd, the next command finds such a service listening.
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices:
+            self.notify.unlink(missing_ok=True)
+            notices.bind(str(self.notify))
+            notices.settimeout(START_SECONDS)
+            self.spawn_keeper()
+            while b"READY=1" not in notices.recv(4096):
+                pass
+
+    def spawn_keeper(self):
         with open(self.log, "ab") as log:
             keeper = subprocess.Popen([__file__, "keep", self.name], stdin=subprocess.DEVNULL, stdout=log, stderr=log,
                                       cwd="/", env=ENVIRONMENT, start_new_session=True)
