@@ -112,27 +112,29 @@ impl Registry {
                 Err(error) => return Ok(Err(error)),
             };
             let holders = &found.blob.holders;
-            let recorded = Topology::of_nodes(view, holders)?.present(holders);
-            let heard = self.present_holders(view, holders)?;
-            if recorded.is_empty() {
+            let mut live = self.present_holders(view, holders)?;
+            let are_silent = live.is_empty();
+            if are_silent {
+                live = Topology::of_nodes(view, holders)?.present(holders);
+            }
+            if live.is_empty() {
                 return Ok(Err(RegistryError::BlobUnknown(*digest)));
             }
-            Ok(Ok((found, recorded, heard)))
+            Ok(Ok((found, live, are_silent)))
         };
         let mut seen = self.read_blob(caller, &query).await?;
-        let (_, _, heard) = &seen.value;
-        let is_confirmed = heard.is_empty() && Box::pin(self.barrier_unless_lost(caller)).await?;
+        let (_, _, are_silent) = seen.value;
+        let is_confirmed = are_silent && Box::pin(self.barrier_unless_lost(caller)).await?;
         if is_confirmed {
             seen = self.find(caller, &query).await?;
         }
-        let value = match seen.value {
-            (found, _, heard) if !heard.is_empty() => (found, heard),
-            (found, recorded, _) if !is_confirmed => (found, recorded),
-            _ => return Err(RegistryError::BlobUnknown(*digest)),
-        };
+        let (found, live, are_silent) = seen.value;
+        if is_confirmed && are_silent {
+            return Err(RegistryError::BlobUnknown(*digest));
+        }
         Ok(Seen {
             revision: seen.revision,
-            value,
+            value: (found, live),
         })
     }
 
