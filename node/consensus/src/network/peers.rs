@@ -175,14 +175,12 @@ impl Peers {
     /// The last entry that the node has acknowledged to this one in the term in which this one leads; 0: none.
     pub(crate) fn acknowledged(&self, node: NodeId, term: u64) -> u64 {
         let acknowledged = self.acknowledged.lock();
-        let acknowledged = acknowledged;
         let of_term = acknowledged.get(&node.0).filter(|(of, _)| *of == term);
         of_term.map_or(0, |(_, index)| *index)
     }
 
     pub(crate) fn note_acknowledged(&self, node: NodeId, term: u64, index: u64) {
-        let acknowledged = self.acknowledged.lock();
-        let mut acknowledged = acknowledged;
+        let mut acknowledged = self.acknowledged.lock();
         let known = acknowledged.entry(node.0).or_default();
         // Answers come in any order.
         *known = (*known).max((term, index));
