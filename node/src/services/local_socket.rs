@@ -107,7 +107,11 @@ impl LocalSocket {
             certificate_pem: given.certificate_pem,
             key_pem: given.key_pem,
         };
-        caller.write_all(&access.encode_to_vec()).await
+        match caller.write_all(&access.encode_to_vec()).await {
+            // `clusterctl` and a starting node connect and leave, to see whether the socket is stale.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            sent => sent,
+        }
     }
 }
 
@@ -131,5 +135,27 @@ fn check_user(caller: &UnixStream) -> io::Result<()> {
         false => Err(io::Error::other(format!(
             "user {user} is neither root nor the user running this node"
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trust::ClusterSecret;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_caller_that_leaves_at_once_is_no_failure() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("admin.sock");
+        let socket = LocalSocket {
+            listener: bind(&path).unwrap(),
+            grpc_address: String::new(),
+        };
+        let own = Credentials::issue(&ClusterSecret::generate(), Bearer::Node(1)).unwrap();
+        let own = LiveCredentials::new(own).unwrap();
+
+        drop(UnixStream::connect(&path).await.unwrap());
+        socket.answer_next(&Vec::new, &own).await.unwrap();
     }
 }
