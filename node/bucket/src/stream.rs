@@ -111,7 +111,7 @@ impl Streaming {
                 .await?;
             Ok(upload)
         };
-        let task = AbortOnDropHandle::new(work.spawn("stream to the bucket", Box::pin(follow)));
+        let task = AbortOnDropHandle::new(work.spawn("stream to the bucket", follow));
         Streaming {
             bucket,
             ticket,
