@@ -204,7 +204,7 @@ impl Cluster {
             }
             format!("node {id} cannot be drained: pushes would find too few nodes")
         } else if node.last_copies > 0 && node.health.is_gone() {
-            format!("{} blobs of node {id} have no reachable copy; start their holders, use `argosy salvage` or `clusterctl backup fill`, or give them up with `clusterctl member remove {id} --force`", node.last_copies)
+            format!("node {id} holds blobs that have no reachable copy ({}); start their holders, use `argosy salvage` or `clusterctl backup fill`, or give them up with `clusterctl member remove {id} --force`", node.last_copies)
         } else if node.needed_blobs > 0 {
             format!("node {id} is removed once {} of its blobs have enough copies on other nodes", node.needed_blobs)
         } else if node.health.is_reachable() {

@@ -233,7 +233,10 @@ impl Layout<'_> {
                 CHOOSE_REGION
             };
             note(
-                &format!("loses {} blobs that are only there", impact.loses_blobs),
+                &format!(
+                    "loses the blobs that are only there ({})",
+                    impact.loses_blobs
+                ),
                 remedy,
                 false,
             );

@@ -131,8 +131,15 @@ impl Catalog {
         loop {
             let batch = self.admin.look(|view| {
                 let batch = browse::manifests(view, name, after.as_ref(), DELETE_BATCH)?;
-                if confirmed_at.map(|at| has_changed(view, name, &batch, at)).transpose()? == Some(true) {
-                    let reason = format!("somebody has pushed to {name}, so the delete stopped after {deleted} manifests");
+                if confirmed_at
+                    .map(|at| has_changed(view, name, &batch, at))
+                    .transpose()?
+                    == Some(true)
+                {
+                    let deleted = input::counted(deleted, "manifest");
+                    let reason = format!(
+                        "somebody has pushed to {name}, so the delete stopped after {deleted}"
+                    );
                     return Err(AdminError::Precondition(reason));
                 }
                 Ok(batch)

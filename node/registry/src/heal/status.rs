@@ -152,7 +152,7 @@ impl Registry {
         let memory = self.heal.memory();
         let damaged = memory.damaged_manifests.len();
         (damaged > 0).then(|| {
-            format!("{damaged} manifests in the state of this node are damaged: replace the node")
+            format!("the state of this node has damaged manifests ({damaged}): replace the node")
         })
     }
 

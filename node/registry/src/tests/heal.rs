@@ -451,7 +451,7 @@ async fn a_damaged_manifest_is_found_named_and_alarms() {
     })
     .await;
     let alarm = registry.alarm().unwrap();
-    assert!(alarm.contains("1 manifests"), "{alarm}");
+    assert!(alarm.contains("damaged manifests (1)"), "{alarm}");
     // No pass is due for two weeks.
     let blobs = cluster.nodes[0].blobs.clone();
     cluster.start(NodeId(1), blobs);

@@ -173,8 +173,9 @@ fn against_log(
         Some(behind) => report.warning(
             path,
             format!(
-                "the state is {behind} entries behind the log: what follows is checked as of entry {applied}, and the \
-                 next start applies those that were committed"
+                "the state is {} behind the log: what follows is checked as of entry {applied}, and the \
+                 next start applies those that were committed",
+                input::counted(behind, "entry")
             ),
         ),
     }
