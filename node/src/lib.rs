@@ -19,4 +19,4 @@ pub use ::config;
 pub use assemble::{enroll, host, preflight};
 pub use node_http as http;
 pub use offline::{fsck, recover, salvage, setup};
-pub use services::{credentials, hangup, kubernetes, readiness, remedy};
+pub use services::{credentials, hangup, kubernetes, readiness, remedy, sandbox};

@@ -14,6 +14,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use trust::LiveCredentials;
 
 use crate::config::Config;
+use crate::services::sandbox;
 
 struct Clusterctl {
     program: PathBuf,
@@ -54,6 +55,16 @@ pub(crate) fn start(config: &Config, admin: &Admin, credentials: &LiveCredential
     admin.start_backups(Arc::new(runner), config.raw.backup.schedule());
 }
 
+/// The store of a `backup` command, if it is a directory.
+fn directory_in(arguments: &[&str]) -> Option<PathBuf> {
+    let store = arguments.windows(2).find_map(|pair| match pair {
+        ["--to" | "--from", store] => Some(*store),
+        _ => None,
+    })?;
+    let path = PathBuf::from(store.strip_prefix("file://").unwrap_or(store));
+    path.is_absolute().then_some(path)
+}
+
 /// A file that is removed with this value.
 struct Removed(OwnedMutexGuard<PathBuf>);
 
@@ -70,6 +81,10 @@ impl Runner for Clusterctl {
         arguments: &[&str],
         variables: &BTreeMap<String, String>,
     ) -> io::Result<serde_json::Value> {
+        if let Some(directory) = directory_in(arguments) {
+            let checked = runtime::blocking(move || sandbox::check(&directory)).await?;
+            checked.map_err(io::Error::other)?;
+        }
         let identity = Removed(self.identity.clone().lock_owned().await);
         let credentials = self.credentials.get();
         let identity =

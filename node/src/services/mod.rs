@@ -14,6 +14,7 @@ pub(crate) mod membership;
 pub mod readiness;
 pub mod remedy;
 pub(crate) mod rollback;
+pub mod sandbox;
 pub(crate) mod search;
 pub(crate) mod seeds;
 pub(crate) mod takeover;

@@ -83,6 +83,23 @@ def test_a_node_serves_backs_up_and_reloads_outside_its_state_directory(machine)
         machine.type(f"clusterctl backup verify --from {store}")
 
 
+BLOCKED = {"/tmp/a": "replaces it", "/var/tmp/a": "replaces it", "/home/a": "hides it", "/etc/a": "makes it read-only"}
+
+
+def test_the_sandbox_is_named_where_files_would_not_be_kept(machine):
+    machine.type(f"install -d -o argosy {' '.join(BLOCKED)}")
+    for data, effect in BLOCKED.items():
+        start(machine, "", data)
+        said = f"cannot keep files in {data}: the service's sandbox {effect}"
+        wait_for(lambda said=said: machine.answers("journalctl --unit argosy", said), said, 30)
+        machine.type("systemctl stop argosy; systemctl reset-failed")
+
+    serve(machine)
+    for store, effect in BLOCKED.items():
+        refused = machine.type(f"clusterctl backup schedule set --to {store} --every 24h", check=False)
+        assert refused.returncode == 1 and f"sandbox {effect}" in refused.stdout + refused.stderr, refused
+
+
 def test_trivy_downloads_its_database_and_scans(machine, monkeypatch):
     monkeypatch.chdir(machine.home)
     shutil.copy(shutil.which("trivy"), "bin")

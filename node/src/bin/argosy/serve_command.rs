@@ -41,6 +41,9 @@ pub(crate) fn serve(
         ..
     }: Loaded,
 ) -> ExitCode {
+    if let Err(error) = node::sandbox::check(&config.raw.node.data_dir) {
+        return refuse(&error);
+    }
     if let Err(error) = node::telemetry::start(&config.raw.telemetry) {
         return refuse(&error);
     }

@@ -8,13 +8,12 @@ use toml::Table;
 use super::{SetupError, failed};
 use crate::config::Config;
 use crate::config::shared::set;
+use crate::services::sandbox::READ_ONLY;
 
 /// What the systemd unit reads.
 pub const SERVICE_CONFIG: &str = "/etc/argosy.toml";
 /// What the systemd unit hides, with `ProtectHome` and `PrivateTmp`.
 const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
-/// What it makes read-only, with `ProtectSystem`.
-const READ_ONLY: [&str; 4] = ["/boot", "/efi", "/etc", "/usr"];
 
 /// The flags that `init` and `join` share.
 #[derive(Debug, clap::Args)]

@@ -1,0 +1,117 @@
+//! Finds out whether systemd's sandbox keeps this process from storing files in a directory.
+//!
+//! A private `/tmp` takes every write, and is deleted when the service stops. So the mounts are read, instead of trying a write.
+
+use std::path::{Path, PathBuf};
+
+/// What the systemd unit makes read-only, with `ProtectSystem`.
+pub(crate) const READ_ONLY: [&str; 4] = ["/boot", "/efi", "/etc", "/usr"];
+
+/// A directory in which the sandbox lets no file be stored for good.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot keep files in {}: the service's sandbox {effect}; choose another directory, or relax the unit with `systemctl edit argosy`",
+    directory.display()
+)]
+pub struct Blocked {
+    directory: PathBuf,
+    effect: &'static str,
+}
+
+/// # Errors
+/// The sandbox hides `directory`, replaces it or makes it read-only.
+pub fn check(directory: &Path) -> Result<(), Blocked> {
+    // systemd needs /proc, so there is no sandbox without it.
+    let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+    let real = directory.ancestors().find_map(|parent| {
+        let below = directory.strip_prefix(parent).ok()?;
+        Some(parent.canonicalize().ok()?.join(below))
+    });
+    let effect = real.and_then(|real| effect_on(&real, &String::from_utf8_lossy(&mounts)));
+    effect.map_or(Ok(()), |effect| {
+        let directory = directory.to_owned();
+        Err(Blocked { directory, effect })
+    })
+}
+
+/// A line of `mountinfo`.
+struct Mount<'a> {
+    /// The directory of the file system that is mounted.
+    root: &'a str,
+    point: PathBuf,
+    is_read_only: bool,
+}
+
+impl Mount<'_> {
+    fn parse(line: &str) -> Option<Mount<'_>> {
+        let mut fields = line.split(' ').skip(3);
+        Some(Mount {
+            root: fields.next()?,
+            point: fields.next()?.replace("\\040", " ").into(),
+            is_read_only: fields.next()?.starts_with("ro"),
+        })
+    }
+
+    /// Of Argosy's own unit. Another service, such as a CI runner, may well start a throwaway node in its private `/tmp`.
+    fn is_private(&self) -> bool {
+        let private = self.root.split_once("/systemd-private-");
+        private.is_some_and(|(_, unit)| unit.contains("argosy"))
+    }
+}
+
+fn effect_on(path: &Path, mountinfo: &str) -> Option<&'static str> {
+    let mounts = Vec::from_iter(mountinfo.lines().filter_map(Mount::parse));
+    if !mounts.iter().any(Mount::is_private) {
+        return None;
+    }
+    let above = mounts.iter().filter(|one| path.starts_with(&one.point));
+    // Of several at one point this is the last, which covers the others.
+    let mount = above.max_by_key(|one| one.point.as_os_str().len())?;
+    let is_system = READ_ONLY.iter().any(|one| mount.point == Path::new(one));
+    if mount.is_private() {
+        Some("replaces it with a private directory, and deletes that at each stop")
+    } else if mount.root.contains("/systemd/inaccessible/") {
+        Some("hides it")
+    } else if mount.is_read_only && is_system {
+        Some("makes it read-only")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MACHINE: &str = "\
+21 1 254:0 / / rw,relatime - ext4 /dev/vda rw
+22 21 0:30 / /tmp rw,nosuid - tmpfs tmpfs rw
+23 21 254:0 /usr /usr ro,relatime - ext4 /dev/vda rw
+";
+    const SANDBOX: &str = "\
+24 22 0:30 /systemd-private-1f-argosy.service-x/tmp /tmp rw,nosuid - tmpfs tmpfs rw
+25 21 254:0 /var/tmp/systemd-private-1f-argosy.service-y/tmp /var/tmp rw - ext4 /dev/vda rw
+26 21 0:31 /systemd/inaccessible/dir /home ro,nosuid - tmpfs tmpfs rw
+27 25 254:16 / /var/tmp/my\\040disk rw - ext4 /dev/vdb rw
+";
+
+    #[test]
+    fn only_the_mounts_of_a_sandbox_block_a_directory() {
+        let sandboxed = format!("{MACHINE}{SANDBOX}");
+        for (path, effect) in [
+            ("/tmp/backups", Some("replaces")),
+            ("/var/tmp", Some("replaces")),
+            ("/home/data", Some("hides")),
+            ("/usr/local/data", Some("makes")),
+            ("/var/tmp2", None),
+            ("/var/tmp/my disk/backups", None),
+            ("/srv/data", None),
+        ] {
+            let found = effect_on(Path::new(path), &sandboxed);
+            assert_eq!(found.and_then(|it| it.split(' ').next()), effect, "{path}");
+            for mounts in [MACHINE, &sandboxed.replace("argosy", "runner")] {
+                assert_eq!(effect_on(Path::new(path), mounts), None, "{path}");
+            }
+        }
+    }
+}
