@@ -57,6 +57,15 @@ pub struct Status {
     pub voter_sets: Vec<Vec<NodeId>>,
 }
 
+impl Status {
+    /// The index to report as committed. After a start or an election none is known yet, but whatever is applied was committed.
+    pub fn committed_index(&self) -> u64 {
+        self.committed
+            .map_or(0, |index| index.0)
+            .max(self.applied.0)
+    }
+}
+
 /// One member as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {

@@ -139,7 +139,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         last_log_index: index(raft.last_log_index),
         last_log_term: raft.last_log_term,
         last_log_leader: raft.last_log_leader.map_or(0, |leader| leader.0),
-        committed_index: index(raft.committed),
+        committed_index: raft.committed_index(),
         applied_index: raft.applied.0,
         received_bytes: raft.received_bytes,
         members: members.collect(),

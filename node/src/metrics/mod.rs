@@ -235,7 +235,7 @@ fn consensus(page: &mut Page, raft: &RaftNode) {
         "Index of the last Raft log entry.",
         last,
     );
-    let committed = index(status.committed);
+    let committed = status.committed_index();
     page.gauge(
         "argosy_consensus_committed_index",
         "Index of the last committed entry.",

@@ -98,6 +98,10 @@ fn of_raft(raft: &RaftNode) -> Option<String> {
     Some(match status.leader {
         None if status.has_quorum => "no leader is known".to_owned(),
         None => "no quorum: no leader is known".to_owned(),
+        Some(leader) if !status.has_quorum && leader == status.node => {
+            "no quorum: this node is the leader, and cannot reach a majority of the voters"
+                .to_owned()
+        }
         Some(leader) if !status.has_quorum => {
             format!(
                 "no quorum: leader {leader} is unreachable, or cannot reach a majority of the voters"

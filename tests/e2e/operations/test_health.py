@@ -42,6 +42,28 @@ def test_a_follower_reports_the_leaders_jobs_and_a_killed_node(tmp_path, stable_
         assert b"The cluster is unhealthy" in node.registry().request("GET", "/ui/cluster").body
 
 
+def test_a_node_without_a_quorum_reports_what_it_knows(stable_leader):
+    with Cluster() as cluster:
+        node = leader_of(cluster.nodes)
+        node.registry().image("app", "v1")
+
+        def own():
+            return admin(node, "status")["nodes"][node.id - 1]
+
+        for other in cluster.nodes:
+            if other is not node:
+                other.kill()
+        wait_for(lambda: not own()["has_quorum"], "the quorum is lost", 60)
+        assert f"leader {node.id} is unreachable" not in own()["reason"]
+
+        node.stop()
+        node.start()
+        wait_for(lambda: attempt(node, "status").returncode == 0, "the node answers", 30)
+        restarted = own()
+        assert restarted["committed_index"] >= restarted["applied_index"] > 0
+        assert samples(node)["argosy_consensus_committed_index"] > 0
+
+
 def test_a_full_disk_is_a_problem():
     with Cluster(1, FULL_DISK) as cluster:
         (node,) = cluster.nodes
