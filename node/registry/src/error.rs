@@ -54,7 +54,7 @@ pub enum RegistryError {
     #[error("the request body ended early")]
     BodyInterrupted,
     /// The manifest cannot be accepted.
-    #[error("the manifest is invalid: {0}")]
+    #[error("{0}")]
     ManifestInvalid(ParseError),
     /// The manifest is larger than the limit.
     #[error("the manifest is larger than {limit_bytes} bytes")]

@@ -232,10 +232,9 @@ mod tests {
     fn one_digest_with_two_sizes_is_refused() {
         let digest = Digest::of(Algorithm::Sha256, b"1");
         let body = manifest(&[(&digest, 1), (&digest, 2)], "");
-        assert!(matches!(
-            parse(None, None, body.as_bytes()),
-            Err(RegistryError::ManifestInvalid(_))
-        ));
+        let error = parse(None, None, body.as_bytes()).err().unwrap();
+        assert!(matches!(error, RegistryError::ManifestInvalid(_)));
+        assert_eq!(error.to_string().matches("is invalid").count(), 1);
     }
 
     #[test]

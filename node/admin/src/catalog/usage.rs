@@ -210,10 +210,12 @@ impl Tally {
             local(|node| node.upload_bytes),
             format!("{NOW} --abandon-pushes"),
         );
-        let (caches, evict) = (
-            local(|node| node.cache_bytes),
-            "clusterctl upstream remove NAME",
-        );
+        let caches = local(|node| node.cache_bytes);
+        let evict = if caches > 0 && !self.stored.contains_key(&Part::Cached) {
+            "a lower storage.cache_max_bytes"
+        } else {
+            "clusterctl upstream remove NAME"
+        };
         let mut parts = vec![
             part(
                 "tagged",
@@ -325,5 +327,26 @@ impl Catalog {
             )));
         }
         Ok(report)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cache_without_an_upstream_is_freed_by_its_limit() {
+        let edge = [NodeUsage {
+            cache_bytes: 1,
+            ..NodeUsage::default()
+        }];
+        let remedy = |tally: &Tally| {
+            let mut parts = tally.parts("*", &edge).into_iter();
+            parts.find(|part| part.name == "cached").unwrap().freed_by
+        };
+        let mut tally = Tally::default();
+        assert!(remedy(&tally).contains("storage.cache_max_bytes"));
+        tally.stored.insert(Part::Cached, 1);
+        assert!(remedy(&tally).contains("upstream remove"));
     }
 }
