@@ -7,30 +7,57 @@ use std::path::{Path, PathBuf};
 /// What the systemd unit makes read-only, with `ProtectSystem`.
 pub(crate) const READ_ONLY: [&str; 4] = ["/boot", "/efi", "/etc", "/usr"];
 
+/// The unit's `RuntimeDirectory`.
+pub(crate) const RUNTIME_DIRECTORY: &str = "/run/argosy";
+/// As many as Linux follows.
+const LINKS_MAX: usize = 40;
+
+/// What the sandbox does to a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+enum Effect {
+    #[error("replaces it with a private directory, and deletes that at each stop (PrivateTmp)")]
+    Replaced,
+    #[error("deletes it at each stop (RuntimeDirectory)")]
+    Deleted,
+    #[error("hides it (ProtectHome)")]
+    Hidden,
+    #[error("makes it read-only (ProtectSystem)")]
+    ReadOnly,
+}
+
 /// A directory in which the sandbox lets no file be stored for good.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot keep files in {}: the service's sandbox {effect}; choose another directory, or relax the unit with `systemctl edit argosy`",
+    "cannot keep files in {}: the service's sandbox {effect}; choose another directory, or see deploy/docs/install.md, The sandbox",
     directory.display()
 )]
 pub struct Blocked {
     directory: PathBuf,
-    effect: &'static str,
+    effect: Effect,
 }
 
 /// # Errors
-/// The sandbox hides `directory`, replaces it or makes it read-only.
+/// The sandbox hides `directory`, deletes it or makes it read-only.
 pub fn check(directory: &Path) -> Result<(), Blocked> {
     // systemd needs /proc, so there is no sandbox without it.
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
-    let real = directory.ancestors().find_map(|parent| {
-        let below = directory.strip_prefix(parent).ok()?;
-        Some(parent.canonicalize().ok()?.join(below))
-    });
-    let effect = real.and_then(|real| effect_on(&real, &String::from_utf8_lossy(&mounts)));
+    let effect = resolve(directory, LINKS_MAX)
+        .and_then(|real| effect_on(&real, &String::from_utf8_lossy(&mounts)));
     effect.map_or(Ok(()), |effect| {
         let directory = directory.to_owned();
         Err(Blocked { directory, effect })
+    })
+}
+
+/// Follows symbolic links, also to a target that does not exist or is hidden.
+fn resolve(path: &Path, links_left: usize) -> Option<PathBuf> {
+    path.ancestors().find_map(|start| {
+        let rest = path.strip_prefix(start).ok()?.components();
+        let real = start.canonicalize().ok().or_else(|| {
+            let target = start.parent()?.join(start.read_link().ok()?);
+            resolve(&target, links_left.checked_sub(1)?)
+        })?;
+        Some(real.components().chain(rest).collect())
     })
 }
 
@@ -59,7 +86,7 @@ impl Mount<'_> {
     }
 }
 
-fn effect_on(path: &Path, mountinfo: &str) -> Option<&'static str> {
+fn effect_on(path: &Path, mountinfo: &str) -> Option<Effect> {
     let mounts = Vec::from_iter(mountinfo.lines().filter_map(Mount::parse));
     if !mounts.iter().any(Mount::is_private) {
         return None;
@@ -67,13 +94,15 @@ fn effect_on(path: &Path, mountinfo: &str) -> Option<&'static str> {
     let above = mounts.iter().filter(|one| path.starts_with(&one.point));
     // Of several at one point this is the last, which covers the others.
     let mount = above.max_by_key(|one| one.point.as_os_str().len())?;
-    let is_system = READ_ONLY.iter().any(|one| mount.point == Path::new(one));
+    let is_system = READ_ONLY.iter().any(|one| mount.point.starts_with(one));
     if mount.is_private() {
-        Some("replaces it with a private directory, and deletes that at each stop")
+        Some(Effect::Replaced)
+    } else if path.starts_with(RUNTIME_DIRECTORY) {
+        Some(Effect::Deleted)
     } else if mount.root.contains("/systemd/inaccessible/") {
-        Some("hides it")
+        Some(Effect::Hidden)
     } else if mount.is_read_only && is_system {
-        Some("makes it read-only")
+        Some(Effect::ReadOnly)
     } else {
         None
     }
@@ -93,25 +122,44 @@ mod tests {
 25 21 254:0 /var/tmp/systemd-private-1f-argosy.service-y/tmp /var/tmp rw - ext4 /dev/vda rw
 26 21 0:31 /systemd/inaccessible/dir /home ro,nosuid - tmpfs tmpfs rw
 27 25 254:16 / /var/tmp/my\\040disk rw - ext4 /dev/vdb rw
+28 23 254:32 / /usr/local ro - ext4 /dev/vdc rw
 ";
 
     #[test]
     fn only_the_mounts_of_a_sandbox_block_a_directory() {
         let sandboxed = format!("{MACHINE}{SANDBOX}");
         for (path, effect) in [
-            ("/tmp/backups", Some("replaces")),
-            ("/var/tmp", Some("replaces")),
-            ("/home/data", Some("hides")),
-            ("/usr/local/data", Some("makes")),
+            ("/tmp/backups", Some(Effect::Replaced)),
+            ("/var/tmp", Some(Effect::Replaced)),
+            ("/home/data", Some(Effect::Hidden)),
+            ("/usr/local/data", Some(Effect::ReadOnly)),
+            ("/usr/share/data", Some(Effect::ReadOnly)),
+            ("/run/argosy/backups", Some(Effect::Deleted)),
             ("/var/tmp2", None),
             ("/var/tmp/my disk/backups", None),
             ("/srv/data", None),
         ] {
             let found = effect_on(Path::new(path), &sandboxed);
-            assert_eq!(found.and_then(|it| it.split(' ').next()), effect, "{path}");
+            assert_eq!(found, effect, "{path}");
             for mounts in [MACHINE, &sandboxed.replace("argosy", "runner")] {
                 assert_eq!(effect_on(Path::new(path), mounts), None, "{path}");
             }
         }
+    }
+
+    #[test]
+    fn a_link_is_followed_although_its_target_is_missing() {
+        let directory = tempfile::tempdir().unwrap();
+        let home = directory.path().canonicalize().unwrap();
+        for (link, target) in [
+            ("first", "second"),
+            ("second", "gone/data"),
+            ("loop", "loop"),
+        ] {
+            std::os::unix::fs::symlink(target, home.join(link)).unwrap();
+        }
+        let resolved = |path: &str| resolve(&home.join(path), LINKS_MAX);
+        assert_eq!(resolved("first/a"), Some(home.join("gone/data/a")));
+        assert_eq!(resolved("loop/a"), Some(home.join("loop/a")));
     }
 }

@@ -83,11 +83,18 @@ def test_a_node_serves_backs_up_and_reloads_outside_its_state_directory(machine)
         machine.type(f"clusterctl backup verify --from {store}")
 
 
-BLOCKED = {"/tmp/a": "replaces it", "/var/tmp/a": "replaces it", "/home/a": "hides it", "/etc/a": "makes it read-only"}
+BLOCKED = {
+    "/tmp/a": "replaces it",
+    "/var/tmp/a": "replaces it",
+    "/run/argosy/a": "deletes it",
+    "/home/a": "hides it",
+    "/srv/link": "hides it",
+    "/etc/a": "makes it read-only",
+}
 
 
 def test_the_sandbox_is_named_where_files_would_not_be_kept(machine):
-    machine.type(f"install -d -o argosy {' '.join(BLOCKED)}")
+    machine.type("install -d -o argosy /tmp/a /var/tmp/a /home/a /etc/a; ln -s /home/a /srv/link")
     for data, effect in BLOCKED.items():
         start(machine, "", data)
         said = f"cannot keep files in {data}: the service's sandbox {effect}"

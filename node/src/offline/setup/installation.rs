@@ -325,6 +325,7 @@ mod tests {
         for (config, data, count) in [
             (SERVICE_CONFIG, "/var/tmp/registry", 1),
             (SERVICE_CONFIG, "/usr/local/registry", 1),
+            (SERVICE_CONFIG, "/run/argosy/registry", 1),
             (SERVICE_CONFIG, "/var/tmp2/registry", 0),
             (SERVICE_CONFIG, "/var/lib/argosy", 0),
             ("/var/tmp/a.toml", "/var/tmp/registry", 0),

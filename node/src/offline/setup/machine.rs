@@ -8,7 +8,7 @@ use toml::Table;
 use super::{SetupError, failed};
 use crate::config::Config;
 use crate::config::shared::set;
-use crate::services::sandbox::READ_ONLY;
+use crate::services::sandbox::{READ_ONLY, RUNTIME_DIRECTORY};
 
 /// What the systemd unit reads.
 pub const SERVICE_CONFIG: &str = "/etc/argosy.toml";
@@ -64,7 +64,8 @@ impl Machine {
         let data = &config.raw.node.data_dir;
         let files = config.tls.iter().flat_map(tls::TlsOptions::files);
         let is_blocked = |path: &PathBuf| {
-            is_under(path, &HIDDEN) || (path == data && is_under(path, &READ_ONLY))
+            let is_unfit = is_under(path, &READ_ONLY) || is_under(path, &[RUNTIME_DIRECTORY]);
+            is_under(path, &HIDDEN) || (path == data && is_unfit)
         };
         files
             .chain([data.clone()])
