@@ -104,7 +104,8 @@ def test_the_sandbox_is_named_where_files_would_not_be_kept(machine):
     serve(machine)
     for store, effect in BLOCKED.items():
         refused = machine.type(f"clusterctl backup schedule set --to {store} --every 24h", check=False)
-        assert refused.returncode == 1 and f"sandbox {effect}" in refused.stdout + refused.stderr, refused
+        assert refused.returncode == 1
+        assert f"sandbox {effect}" in refused.stdout + refused.stderr
 
 
 def test_trivy_downloads_its_database_and_scans(machine, monkeypatch):
