@@ -131,7 +131,7 @@ mod tests {
         for (path, effect) in [
             ("/tmp/backups", Some(Effect::Replaced)),
             ("/var/tmp", Some(Effect::Replaced)),
-            ("/home/data", Some(Effect::Hidden)),
+            ("/home", Some(Effect::Hidden)),
             ("/usr/local/data", Some(Effect::ReadOnly)),
             ("/usr/share/data", Some(Effect::ReadOnly)),
             ("/run/argosy/backups", Some(Effect::Deleted)),

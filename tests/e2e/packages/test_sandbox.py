@@ -87,14 +87,14 @@ BLOCKED = {
     "/tmp/a": "replaces it",
     "/var/tmp/a": "replaces it",
     "/run/argosy/a": "deletes it",
-    "/home/a": "hides it",
-    "/srv/link": "hides it",
+    "/home": "hides it",
+    "/srv/link": "replaces it",
     "/etc/a": "makes it read-only",
 }
 
 
 def test_the_sandbox_is_named_where_files_would_not_be_kept(machine):
-    machine.type("install -d -o argosy /tmp/a /var/tmp/a /home/a /etc/a; ln -s /home/a /srv/link")
+    machine.type("install -d -o argosy /tmp/a /var/tmp/a /home /etc/a; ln -s /tmp/a /srv/link")
     for data, effect in BLOCKED.items():
         start(machine, "", data)
         said = f"cannot keep files in {data}: the service's sandbox {effect}"
