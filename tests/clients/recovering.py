@@ -70,6 +70,8 @@ def recovered():
         check(second.registry().request("GET", "/readyz").status == 503, "a node of the old cluster is ready")
         second.stop()
         wait_for(lambda: status(first)["nodes"][0]["ready"], "node 1 is ready", 30)
+        # Node 1 counts its deleted copy until it has checked its directory.
+        wait_for(lambda: unavailable_blobs(first) == 1, "node 1 misses the blob", 30)
         given_up = []
         for command in give_up:
             # As printed, without the variables of the harness.
@@ -97,6 +99,11 @@ def configure(cluster, *members):
         text = cluster.configuration(node, "").split("[cluster]")[0]
         members_text = f"[cluster]\nmembers = [\n{listed}]\n\n" if node in members else WAITING + "\n"
         (node.directory / "config.toml").write_text(text + members_text + SETTINGS)
+
+
+def unavailable_blobs(node):
+    report = json.loads(clusterctl(node, "--output", "json", "repair", "status", check=False).stdout)
+    return report["nodes"][0]["unavailable_blobs"]
 
 
 def removed(command, given_up):
