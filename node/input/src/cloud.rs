@@ -26,6 +26,19 @@ pub fn is_bucket_url(url: &str) -> bool {
         .is_some_and(|(scheme, _)| SCHEMES.contains(&scheme))
 }
 
+/// The directory that a store's URL names, if it is one.
+pub fn directory_of(url: &str) -> Option<&str> {
+    match url.split_once("://") {
+        // A bucket's URL that lacks a slash must not become a local directory.
+        None => match url.split_once(':') {
+            Some((scheme, _)) if SCHEMES.contains(&scheme) => None,
+            _ => Some(url),
+        },
+        Some(("file", path)) => Some(path),
+        Some(_) => None,
+    }
+}
+
 /// Refuses a login in a store's URL before it is stored, or repeated in the library's error.
 pub fn require_no_login(url: &str) -> Result<(), LoginInUrl> {
     let (_, path) = url.split_once("://").unwrap_or_default();

@@ -55,14 +55,12 @@ pub(crate) fn start(config: &Config, admin: &Admin, credentials: &LiveCredential
     admin.start_backups(Arc::new(runner), config.raw.backup.schedule());
 }
 
-/// The store of a `backup` command, if it is a directory.
-fn directory_in(arguments: &[&str]) -> Option<PathBuf> {
-    let store = arguments.windows(2).find_map(|pair| match pair {
+/// The store that a `backup` command names.
+fn store_in<'a>(arguments: &[&'a str]) -> Option<&'a str> {
+    arguments.windows(2).find_map(|pair| match pair {
         ["--to" | "--from", store] => Some(*store),
         _ => None,
-    })?;
-    let path = PathBuf::from(store.strip_prefix("file://").unwrap_or(store));
-    path.is_absolute().then_some(path)
+    })
 }
 
 /// A file that is removed with this value.
@@ -81,7 +79,9 @@ impl Runner for Clusterctl {
         arguments: &[&str],
         variables: &BTreeMap<String, String>,
     ) -> io::Result<serde_json::Value> {
-        if let Some(directory) = directory_in(arguments) {
+        let store = store_in(arguments).unwrap_or_default();
+        let directory = input::cloud::directory_of(store).map(PathBuf::from);
+        if let Some(directory) = directory.filter(|path| path.is_absolute()) {
             let checked = runtime::blocking(move || sandbox::check(&directory)).await?;
             checked.map_err(io::Error::other)?;
         }
@@ -101,13 +101,11 @@ impl Runner for Clusterctl {
                 "--identity",
             ])
             .arg(&*identity.0);
-        let store = arguments.iter().find(|word| word.contains("://"));
         let inherited = std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
         let given = Vec::from_iter(variables.clone());
-        for name in objects::overridden_variables(store.unwrap_or(&""), given, inherited.collect())
-        {
+        for name in objects::overridden_variables(store, given, inherited.collect()) {
             command.env_remove(name);
         }
         command

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 /// What the systemd unit makes read-only, with `ProtectSystem`.
 pub(crate) const READ_ONLY: [&str; 4] = ["/boot", "/efi", "/etc", "/usr"];
-
+/// What the systemd unit hides, with `ProtectHome` and `PrivateTmp`.
+pub(crate) const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 /// The unit's `RuntimeDirectory`.
 pub(crate) const RUNTIME_DIRECTORY: &str = "/run/argosy";
 /// As many as Linux follows.
@@ -41,8 +42,7 @@ pub struct Blocked {
 pub fn check(directory: &Path) -> Result<(), Blocked> {
     // systemd needs /proc, so there is no sandbox without it.
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
-    let effect = resolve(directory, LINKS_MAX)
-        .and_then(|real| effect_on(&real, &String::from_utf8_lossy(&mounts)));
+    let effect = effect_on(directory, &String::from_utf8_lossy(&mounts));
     effect.map_or(Ok(()), |effect| {
         let directory = directory.to_owned();
         Err(Blocked { directory, effect })
@@ -50,12 +50,16 @@ pub fn check(directory: &Path) -> Result<(), Blocked> {
 }
 
 /// Follows symbolic links, also to a target that does not exist or is hidden.
-fn resolve(path: &Path, links_left: usize) -> Option<PathBuf> {
+pub(crate) fn resolve(path: &Path) -> PathBuf {
+    follow(path, LINKS_MAX).unwrap_or_else(|| path.to_owned())
+}
+
+fn follow(path: &Path, links_left: usize) -> Option<PathBuf> {
     path.ancestors().find_map(|start| {
         let rest = path.strip_prefix(start).ok()?.components();
         let real = start.canonicalize().ok().or_else(|| {
             let target = start.parent()?.join(start.read_link().ok()?);
-            resolve(&target, links_left.checked_sub(1)?)
+            follow(&target, links_left.checked_sub(1)?)
         })?;
         Some(real.components().chain(rest).collect())
     })
@@ -91,6 +95,7 @@ fn effect_on(path: &Path, mountinfo: &str) -> Option<Effect> {
     if !mounts.iter().any(Mount::is_private) {
         return None;
     }
+    let path = resolve(path);
     let above = mounts.iter().filter(|one| path.starts_with(&one.point));
     // Of several at one point this is the last, which covers the others.
     let mount = above.max_by_key(|one| one.point.as_os_str().len())?;
@@ -158,8 +163,8 @@ mod tests {
         ] {
             std::os::unix::fs::symlink(target, home.join(link)).unwrap();
         }
-        let resolved = |path: &str| resolve(&home.join(path), LINKS_MAX);
-        assert_eq!(resolved("first/a"), Some(home.join("gone/data/a")));
-        assert_eq!(resolved("loop/a"), Some(home.join("loop/a")));
+        let resolved = |path: &str| resolve(&home.join(path));
+        assert_eq!(resolved("first/a"), home.join("gone/data/a"));
+        assert_eq!(resolved("loop/a"), home.join("loop/a"));
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
+use input::cloud::directory_of;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, GetResultPayload, MultipartUpload, ObjectStore, ObjectStoreExt as _};
@@ -375,19 +376,6 @@ fn permission_hint(directory: &str, error: &(dyn std::error::Error + 'static)) -
     format!(
         "; for scheduled backups, the directory must exist and belong to the node's user: chown -R argosy {directory}"
     )
-}
-
-/// The directory, when it is one.
-pub(super) fn directory_of(url: &str) -> Option<&str> {
-    match url.split_once("://") {
-        // A bucket's URL that lacks a slash must not become a local directory.
-        None => match url.split_once(':') {
-            Some((scheme, _)) if input::cloud::SCHEMES.contains(&scheme) => None,
-            _ => Some(url),
-        },
-        Some(("file", path)) => Some(path),
-        Some(_) => None,
-    }
 }
 
 fn options(url: &str) -> Result<objects::Options, CommandError> {

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use input::cloud::directory_of;
 use input::counted;
 use proto::admin::{BackupScheduleStatus, GetScheduleRequest, SetScheduleRequest};
 use proto::resource::BackupSchedule;
 use serde_json::json;
 
-use super::place::directory_of;
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
 use crate::values;

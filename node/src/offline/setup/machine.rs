@@ -8,12 +8,10 @@ use toml::Table;
 use super::{SetupError, failed};
 use crate::config::Config;
 use crate::config::shared::set;
-use crate::services::sandbox::{READ_ONLY, RUNTIME_DIRECTORY};
+use crate::services::sandbox::{self, HIDDEN, READ_ONLY, RUNTIME_DIRECTORY};
 
 /// What the systemd unit reads.
 pub const SERVICE_CONFIG: &str = "/etc/argosy.toml";
-/// What the systemd unit hides, with `ProtectHome` and `PrivateTmp`.
-const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
 /// The flags that `init` and `join` share.
 #[derive(Debug, clap::Args)]
@@ -56,7 +54,7 @@ impl Machine {
     /// The paths of `config` that the sandbox of the systemd unit keeps the node from using.
     pub fn blocked_paths(&self, config: &Config) -> Vec<PathBuf> {
         let is_under = |path: &Path, places: &[&str]| {
-            let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+            let real = sandbox::resolve(path);
             places
                 .iter()
                 .any(|place| path.starts_with(place) || real.starts_with(place))
