@@ -12,12 +12,30 @@ from harness.governance import refused
 from harness.releases import binaries
 from operating import clusterctl
 
-# Raft snapshots are taken every 100 entries. With two of them, the log is purged before the last push ends.
+# Raft snapshots are taken every 100 entries.
 TAGS = 230
+ABSENCES_MAX = 5
 
 
 def lead(node):
     wait_for(lambda: admin(node, "leader", "transfer", node.id), f"node {node.id} leads", 20)
+
+
+def catch_up_by_snapshot(leader, behind):
+    """The leader purges its log in the background, and reports nothing. Until then a node catches up from the log."""
+    installed = behind.log.read_text().count("installed a snapshot")
+    for absence in range(ABSENCES_MAX):
+        behind.stop()
+        name = f"for/node{behind.id}/{absence}"
+        image = leader.registry().image(name)
+        for number in range(TAGS):
+            leader.registry().push_manifest(name, f"v{number}", image.body)
+        behind.start()
+        behind.wait_ready()
+        whole(behind.registry(), name, image, f"v{TAGS - 1}")
+        if behind.log.read_text().count("installed a snapshot") > installed:
+            return
+    pytest.fail(f"node {behind.id} installed no snapshot")
 
 
 @pytest.mark.full
@@ -41,15 +59,7 @@ def test_each_version_follows_the_other(version, old):
 
         for leader, behind in ((odd, second), (second, odd)):
             lead(leader)
-            behind.stop()
-            name, installed = f"for/node{behind.id}", behind.log.read_text().count("installed a snapshot")
-            image = leader.registry().image(name)
-            for number in range(TAGS):
-                leader.registry().push_manifest(name, f"v{number}", image.body)
-            behind.start()
-            behind.wait_ready()
-            whole(behind.registry(), name, image, f"v{TAGS - 1}")
-            assert behind.log.read_text().count("installed a snapshot") > installed
+            catch_up_by_snapshot(leader, behind)
 
         # The survivors run different versions. The one with the longer log must win, with the other's vote.
         for winner, voter in ((odd, third), (third, odd)):
