@@ -42,7 +42,8 @@ pub struct Blocked {
 pub fn check(directory: &Path) -> Result<(), Blocked> {
     // systemd needs /proc, so there is no sandbox without it.
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
-    let effect = effect_on(directory, &String::from_utf8_lossy(&mounts));
+    let mounts = String::from_utf8_lossy(&mounts);
+    let effect = sandbox_of(&mounts).and_then(|mounts| effect_on(&resolve(directory), &mounts));
     effect.map_or(Ok(()), |effect| {
         let directory = directory.to_owned();
         Err(Blocked { directory, effect })
@@ -90,12 +91,13 @@ impl Mount<'_> {
     }
 }
 
-fn effect_on(path: &Path, mountinfo: &str) -> Option<Effect> {
+/// The mounts, if they are those of the sandbox.
+fn sandbox_of(mountinfo: &str) -> Option<Vec<Mount<'_>>> {
     let mounts = Vec::from_iter(mountinfo.lines().filter_map(Mount::parse));
-    if !mounts.iter().any(Mount::is_private) {
-        return None;
-    }
-    let path = resolve(path);
+    mounts.iter().any(Mount::is_private).then_some(mounts)
+}
+
+fn effect_on(path: &Path, mounts: &[Mount<'_>]) -> Option<Effect> {
     let above = mounts.iter().filter(|one| path.starts_with(&one.point));
     // Of several at one point this is the last, which covers the others.
     let mount = above.max_by_key(|one| one.point.as_os_str().len())?;
@@ -133,6 +135,9 @@ mod tests {
     #[test]
     fn only_the_mounts_of_a_sandbox_block_a_directory() {
         let sandboxed = format!("{MACHINE}{SANDBOX}");
+        assert!(sandbox_of(MACHINE).is_none());
+        assert!(sandbox_of(&sandboxed.replace("argosy", "runner")).is_none());
+        let mounts = sandbox_of(&sandboxed).unwrap();
         for (path, effect) in [
             ("/tmp/backups", Some(Effect::Replaced)),
             ("/var/tmp", Some(Effect::Replaced)),
@@ -144,11 +149,7 @@ mod tests {
             ("/var/tmp/my disk/backups", None),
             ("/srv/data", None),
         ] {
-            let found = effect_on(Path::new(path), &sandboxed);
-            assert_eq!(found, effect, "{path}");
-            for mounts in [MACHINE, &sandboxed.replace("argosy", "runner")] {
-                assert_eq!(effect_on(Path::new(path), mounts), None, "{path}");
-            }
+            assert_eq!(effect_on(Path::new(path), &mounts), effect, "{path}");
         }
     }
 
