@@ -126,6 +126,14 @@ mod tests {
     }
 
     #[test]
+    fn only_a_path_or_a_file_url_names_a_directory() {
+        assert_eq!(directory_of("/a/b"), Some("/a/b"));
+        assert_eq!(directory_of("file:///a/b"), Some("/a/b"));
+        assert_eq!(directory_of("s3://bucket/a"), None);
+        assert_eq!(directory_of("s3:/bucket/a"), None);
+    }
+
+    #[test]
     fn values_are_trimmed_and_the_last_one_counts() {
         let given = [
             ("aws_region", "no good"),

@@ -459,10 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_directories_or_buckets() {
-        assert_eq!(directory_of("/a/b"), Some("/a/b"));
-        assert_eq!(directory_of("file:///a/b"), Some("/a/b"));
-        assert_eq!(directory_of("s3://bucket/a"), None);
+    fn a_bucket_url_gives_the_prefix_and_a_bad_one_hides_its_secret() {
         let prefix_of = |url| Place::open(url).map(|place| place.prefix);
         assert_eq!(prefix_of("s3://bucket/a/b/").unwrap(), Path::from("a/b"));
         assert_eq!(prefix_of("s3://bucket").unwrap(), Path::default());
