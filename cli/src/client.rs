@@ -232,6 +232,15 @@ async fn status_of_one(endpoints: &Endpoints) -> Result<StatusReply, CommandErro
     Ok(connect(endpoints).await?.status(asked).await?.into_inner())
 }
 
+/// The leader, as the first node that answers knows it.
+pub(crate) async fn leader(endpoints: &Endpoints) -> Result<Endpoints, CommandError> {
+    let now = status(endpoints).await?;
+    let leader = now.members.iter().find(|one| Some(one.id) == now.leader_id);
+    leader
+        .map(|leader| endpoints.of(leader))
+        .ok_or_else(|| CommandError::Unavailable("there is no leader".to_owned()))
+}
+
 /// Asks the members at once, because each that is off takes its time. The outcomes are by node ID.
 pub(crate) async fn on_each<T>(
     endpoints: &Endpoints,

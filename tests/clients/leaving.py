@@ -446,6 +446,11 @@ def member_remove_force():
         removed = ctl(first, "member", "remove", "4", "--force")
         listed = sorted(blob["digest"] for blob in removed["given_up"] if blob["copies"] == 0)
         check(listed == digests, f"listed {listed}, not {digests}")
+        # As after an interrupted attempt, nothing is left to give up.
+        for flags in ([], ["--force"]):
+            again = clusterctl(first, "--output", "json", "member", "remove", "4", *flags, check=False)
+            check("3 unlisted blobs without a live copy" in again.stderr, f"a retry hides the loss: {again.stderr}")
+        check(json.loads(again.stdout)["lost_blobs"] == removed["lost_blobs"] == 3, f"{removed}, then {again.stdout}")
         wait_for(lambda: members(first) == [1, 2, 3], "three members are left", 30)
         whole(first.registry(), "team/app", kept, "kept")
         for data in contents:

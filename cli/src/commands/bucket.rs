@@ -120,11 +120,8 @@ pub(super) async fn status(endpoints: &Endpoints) -> Result<BucketStatus, Comman
 /// Has the leader delete the bucket's garbage now. `None` if it is older than 0.5.0.
 pub(super) async fn sweep(endpoints: &Endpoints) -> Result<Option<BucketSweep>, CommandError> {
     let attempt = async || {
-        let now = crate::client::status(endpoints).await?;
-        let leader = now.members.iter().find(|one| Some(one.id) == now.leader_id);
-        let leader =
-            leader.ok_or_else(|| CommandError::Unavailable("there is no leader".to_owned()))?;
-        let mut client = BucketClient::new(endpoints.of(leader).channel().await?);
+        let leader = crate::client::leader(endpoints).await?;
+        let mut client = BucketClient::new(leader.channel().await?);
         match client.sweep(SweepBucketRequest {}).await {
             Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
             reply => Ok(Some(reply?.into_inner())),

@@ -1,12 +1,12 @@
 //! `clusterctl member drain` and `member remove`.
 
+mod report;
+
 use std::time::Duration;
 
 use clap::{Args, value_parser};
 use input::counted;
-use proto::admin::{
-    DrainReply, DrainRequest, Member, RemoveMemberReply, RemoveMemberRequest, StatusReply,
-};
+use proto::admin::{DrainReply, DrainRequest, Member, RemoveMemberRequest, StatusReply};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tonic::{Code, Status};
@@ -269,21 +269,7 @@ async fn remove_until(
         reply = client::insist(endpoints, deadline, attempt) => reply?,
         never = tell_copies(endpoints, node) => never,
     };
-    match format {
-        Format::Json => println!("{:#}", removed_as_json(node, &reply)),
-        Format::Table => {
-            for blob in &reply.given_up {
-                println!("{}  {} left", blob.digest, counted(blob.copies, "copy"));
-            }
-            let more = reply
-                .given_up_blobs
-                .saturating_sub(reply.given_up.len() as u64);
-            if more > 0 {
-                println!("and {more} more, listed in the leader's log");
-            }
-            println!("node {node} is removed; stop it, and never start it with this data again");
-        }
-    }
+    report::print(endpoints, format, node, arguments.force, &reply).await;
     super::autopilot::advise_on_voters(endpoints, &reply.voters).await;
     Ok(())
 }
@@ -367,16 +353,6 @@ fn as_json(node: u64, reply: &DrainReply) -> Value {
     json!({
         "id": node, "state": reply.state, "blobs": reply.blobs, "bytes": reply.bytes,
         "needed_blobs": reply.needed_blobs, "needed_bytes": reply.needed_bytes,
-    })
-}
-
-fn removed_as_json(node: u64, reply: &RemoveMemberReply) -> Value {
-    let given_up = reply
-        .given_up
-        .iter()
-        .map(|blob| json!({ "digest": blob.digest, "copies": blob.copies }));
-    json!({
-        "removed": node, "given_up_blobs": reply.given_up_blobs, "given_up": Value::from_iter(given_up),
     })
 }
 
