@@ -15,6 +15,8 @@ use crate::{Registry, Result};
 const PAGE_BLOBS: usize = 256;
 /// A page ends once it names this many images, and one blob names no more.
 const PAGE_IMAGES: usize = 2_000;
+/// How many pages are joined in search of images. The result must fit a gRPC message.
+const SEARCH_PAGES: usize = 40;
 
 /// Why a blob cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,8 +73,11 @@ impl Registry {
         // A failing blob directory must not hide what the state knows.
         let damaged = self.blobs.damaged().await.unwrap_or_default();
         let log = self.log.clone();
-        let read =
-            move || metadata::log::read(&*log, |view| page(view, after, damaged, with_images));
+        let look = move |view: &dyn MetadataView| match with_images {
+            true => page_of_images(view, after, &damaged),
+            false => page(view, after, damaged, false),
+        };
+        let read = move || metadata::log::read(&*log, look);
         let page = runtime::blocking(read).await;
         page.map_err(|error| RegistryError::Internal(error.to_string()))?
             .map_err(unreadable)
@@ -93,6 +98,29 @@ impl Registry {
     pub fn blobs_outside(&self, nodes: &[NodeId]) -> Result<u64> {
         Ok(self.look(|view| query::blobs_outside(view, nodes))?.value)
     }
+}
+
+/// The blobs of deleted images stay lost until they are collected. They must neither hide a broken image, nor suggest one.
+fn page_of_images(
+    view: &dyn MetadataView,
+    after: Option<Digest>,
+    damaged: &BTreeSet<Digest>,
+) -> std::result::Result<LossPage, ViewError> {
+    let mut joined = LossPage {
+        next: after,
+        ..LossPage::default()
+    };
+    let mut images_named = 0;
+    for _ in 0..SEARCH_PAGES {
+        let page = page(view, joined.next, damaged.clone(), true)?;
+        images_named += page.blobs.iter().flat_map(|blob| &blob.images).count();
+        joined.blobs.extend(page.blobs);
+        (joined.next, joined.omits_images) = (page.next, page.omits_images);
+        if images_named >= PAGE_BLOBS || joined.next.is_none() {
+            break;
+        }
+    }
+    Ok(joined)
 }
 
 fn page(
@@ -137,4 +165,52 @@ fn page(
     }
     page.next = None;
     Ok(page)
+}
+
+#[cfg(test)]
+mod tests {
+    use metadata::command::{Command, ReportLost};
+    use metadata::testing::images::Images;
+
+    use super::*;
+
+    const LOST: usize = 2 * PAGE_BLOBS + 1;
+
+    /// Loses many blobs, of which an image needs those at the given positions in the list.
+    fn first_page(needed: &[usize]) -> LossPage {
+        let images = Images::new("app");
+        let mut blobs = Vec::from_iter((0..LOST).map(|number| format!("blob {number}")));
+        blobs.sort_by_cached_key(|blob| Images::digest(blob));
+        for (position, blob) in blobs.iter().enumerate() {
+            let tag = format!("v{position}");
+            let image = images.image(&tag, &[blob], &[&tag]);
+            if needed.contains(&position) {
+                images.push(image);
+            }
+            images.apply(Command::ReportLost(ReportLost {
+                node: NodeId(1),
+                digest: Images::digest(blob),
+                is_gone: true,
+            }));
+        }
+        page_of_images(&images.log.snapshot(), None, &BTreeSet::new()).unwrap()
+    }
+
+    #[test]
+    fn blobs_that_no_image_needs_neither_hide_nor_suggest_one() {
+        for needed in [vec![], vec![0], vec![LOST - 1]] {
+            let page = first_page(&needed);
+            let images = page.blobs.iter().flat_map(|blob| &blob.images);
+            let expected = Vec::from_iter(needed.iter().map(|number| format!("app:v{number}")));
+            assert_eq!(Vec::from_iter(images.map(ToString::to_string)), expected);
+            assert_eq!((page.blobs.len(), page.next), (LOST, None));
+        }
+    }
+
+    #[test]
+    fn a_page_full_of_images_is_not_extended() {
+        let page = first_page(&Vec::from_iter(0..LOST));
+        assert_eq!(page.blobs.len(), PAGE_BLOBS);
+        assert_eq!(page.next, page.blobs.last().map(|blob| blob.digest));
+    }
 }
