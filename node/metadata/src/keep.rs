@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use oci::{Digest, Reference, RepositoryName, Tag, glob_matches};
+use oci::{Digest, Reference, RepositoryName, Tag};
 use proto::resource::{ImmutableRule, SetKeep};
 
 use crate::command::Command;
@@ -196,19 +196,12 @@ impl<'a> Reasons<'a> {
         !self.sets.is_empty()
     }
 
-    /// Cosign's tags are never immutable, because each new signature moves them.
     fn immutable<'t>(&'t self, tag: &'t Tag) -> impl Iterator<Item = Reason> + 't {
-        let covers = |rule: &&Stored<ImmutableRule>| {
-            glob_matches(policy::patterns(&rule.name).1, tag.as_str()) && tag.attachment().is_none()
-        };
-        self.immutable
-            .iter()
-            .filter(covers)
-            .map(|rule| Reason::Immutable {
-                rule: rule.name.clone(),
-                tag: tag.clone(),
-                by_owner: rule.body.by_owner,
-            })
+        policy::immutable_rules(&self.immutable, tag).map(|rule| Reason::Immutable {
+            rule: rule.name.clone(),
+            tag: tag.clone(),
+            by_owner: rule.body.by_owner,
+        })
     }
 
     /// The sets that name this very tag or digest.

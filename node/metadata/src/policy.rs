@@ -179,12 +179,21 @@ pub fn attachment(tag: &Tag) -> Option<(Digest, &str)> {
     tag.attachment()
 }
 
-/// The rule among `rules` that makes a tag immutable. Cosign's tags never are: each new signature moves them.
+/// Returns the rules among `rules` that make `tag` immutable. Cosign's tags are never immutable, because each new
+/// signature moves them.
+pub(crate) fn immutable_rules<'r>(
+    rules: &'r [Stored<ImmutableRule>],
+    tag: &Tag,
+) -> impl Iterator<Item = &'r Stored<ImmutableRule>> {
+    rules.iter().filter(move |rule| {
+        glob_matches(patterns(&rule.name).1, tag.as_str()) && tag.attachment().is_none()
+    })
+}
+
+/// Returns the name of the first rule among `rules` that makes `tag` immutable.
 pub fn immutable_by<'r>(rules: &'r [Stored<ImmutableRule>], tag: &Tag) -> Option<&'r str> {
-    let mut names = rules.iter().map(|rule| rule.name.as_str());
-    names
-        .find(|name| glob_matches(patterns(name).1, tag.as_str()))
-        .filter(|_| attachment(tag).is_none())
+    let rule = immutable_rules(rules, tag).next()?;
+    Some(&rule.name)
 }
 
 /// The first rule of a kind that `is_wanted`, among those that may share a repository with `pattern`. The literal start of one of two
