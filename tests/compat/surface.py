@@ -26,6 +26,11 @@ from trusting import Authority, own_certificates
 
 # Labels whose values depend on the build, on ports, on timing or on the content.
 VOLATILE_LABEL = re.compile(r'\b(version|registry|status|code|le|repository|tag)="[^"]*"')
+# The global options of clusterctl. They are tried in two groups, because an option may be given only once.
+GLOBAL_OPTIONS = (
+    ("--endpoints=127.0.0.1:1", "--identity=file", "--secret-file=file", "--socket=file", "--output=json"),
+    ("--server=http://127.0.0.1:1", "-o=json"),
+)
 
 
 def key_paths(value: object, path: str = "") -> Iterator[str]:
@@ -75,9 +80,19 @@ def metrics(node: Node) -> set[str]:
     return {"metric " + VOLATILE_LABEL.sub(r"\1", name) for name in interface.metrics(node)}
 
 
+def accepts(command: str, *options: str) -> bool:
+    """Runs nothing: the parser either refuses an unknown option, or reaches --help."""
+    program, *words = command.split()
+    return bool(run(binary(program), *words, *options, "--help", check=False, **NO_SECRET).returncode == 0)
+
+
 def command_line() -> Iterator[str]:
     for command, page in interface.help_pages().items():
         yield f"cli {command}"
+        # The help of a subcommand does not list the global options.
+        for options in GLOBAL_OPTIONS:
+            if command.startswith("clusterctl") and accepts(command, *options):
+                yield from (f"cli {command} {option.partition('=')[0]}" for option in options)
         for flags in re.findall(r"^ {2,6}((?:-\w, )?--[\w-]+)", page, re.M):
             yield from (f"cli {command} {flag}" for flag in flags.split(", ") if flag not in ("-h", "--help"))
         yield from (f"cli {command.split()[0]} ${name}" for name in re.findall(r"\[env: (\w+)", page))

@@ -255,6 +255,11 @@ def test_names_still_exist(release, kind):
     assert_names_exist(release, kind)
 
 
+def test_an_unknown_option_does_not_count_as_accepted():
+    assert surface.accepts("clusterctl tag list", "--output=json")
+    assert not surface.accepts("clusterctl tag list", "--output=json", "--unknown=json")
+
+
 @later_releases
 def test_routes_still_exist(release):
     assert_names_exist(release, "rest")
