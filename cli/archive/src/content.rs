@@ -13,7 +13,7 @@ use crate::parts::{self, Part};
 use crate::tree::{Files, Tree};
 use crate::{ArchiveError, Result, layout, stream};
 
-/// Where content is, if not at its place in an OCI layout.
+/// The location of a file's content. Needed for content that is not at its usual path in an OCI layout.
 #[derive(Clone)]
 pub(crate) enum Location {
     File(Box<str>),
@@ -21,7 +21,7 @@ pub(crate) enum Location {
 }
 
 impl Location {
-    /// `None` if the tree has no such file.
+    /// Returns the size of the content in bytes, or `None` if the archive has no such file.
     pub(crate) fn size(&self, tree: &Tree) -> Option<u64> {
         match self {
             Location::File(name) => tree.size(name),
@@ -29,7 +29,7 @@ impl Location {
         }
     }
 
-    /// The manifest that is here, checked against its digest.
+    /// Reads the manifest at this location and verifies it against `digest`.
     pub(crate) fn manifest(&self, files: &mut Files<'_>, digest: &Digest) -> Result<Vec<u8>> {
         let body = match self {
             Location::File(name) => files.read(name, Inventory::MANIFEST_MAX_BYTES)?,
@@ -42,15 +42,17 @@ impl Location {
     }
 }
 
-/// An opened archive. Its structure and signature are checked, its content is not yet.
+/// An opened archive. Its structure and signature have been verified, but the content of its blobs and manifests has
+/// not.
 pub struct Archive {
-    /// What it contains.
+    /// The list of the repositories, tags and files in the archive.
     pub inventory: Inventory,
-    /// The signature file and who made it; `None` unless it is a snapshot.
+    /// The content of the signature file, and the signer's public key. `None` for archives that other tools wrote.
     pub signature: Option<(Vec<u8>, PublicKey)>,
-    /// Empty unless it is split.
+    /// The numbered files of a split archive. Empty if the archive is not split.
     pub parts: Vec<Part>,
-    /// When each tag of the inventory, in its order, was set; 0: unknown. Empty unless it is a registry's storage.
+    /// The time at which each tag was set, in the order of the inventory's tags, or 0 if that time is unknown. The list
+    /// is empty unless the archive is the storage directory of Docker's registry.
     pub tag_unix_ms: Vec<u64>,
     pub(crate) tree: Arc<Tree>,
     pub(crate) inventory_at: Location,
@@ -58,17 +60,17 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Whether it needed an identity.
+    /// Returns true if the archive is encrypted.
     pub fn is_encrypted(&self) -> bool {
         self.tree.is_encrypted()
     }
 
-    /// The length of the inventory's JSON.
+    /// Returns the size of the inventory's JSON, in bytes.
     pub fn inventory_bytes(&self) -> u64 {
         self.inventory_at.size(&self.tree).unwrap_or(0)
     }
 
-    /// One for each thread.
+    /// Creates a reader for the archive's content. Each thread needs its own reader.
     pub fn reader(&self) -> Reader<'_> {
         Reader {
             archive: self,
@@ -86,7 +88,8 @@ impl Archive {
             .map_err(|error| self.blame(error))
     }
 
-    /// Names the part that caused `error`, if one did. Reads the parts.
+    /// Replaces `error` with an error that names the corrupt part of a split archive, if there is such a part. This may
+    /// read every part in full.
     pub fn blame(&self, error: ArchiveError) -> ArchiveError {
         parts::blame(&self.parts, error)
     }
@@ -132,22 +135,23 @@ impl Reader<'_> {
         }
     }
 
-    /// The inventory's JSON in pieces, until `take` returns false.
+    /// Passes the inventory's JSON to `take` in chunks. Stops early if `take` returns false.
     pub fn inventory(&mut self, take: impl FnMut(Vec<u8>) -> bool) -> Result<()> {
         self.pieces_at(&self.archive.inventory_at, take)
     }
 
-    /// A blob in pieces, until `take` returns false. The receiver checks the digest.
+    /// Passes a blob to `take` in chunks. Stops early if `take` returns false. The digest is not verified here, so the
+    /// receiver must verify it.
     pub fn blob(&mut self, digest: &Digest, take: impl FnMut(Vec<u8>) -> bool) -> Result<()> {
         self.pieces_at(&self.location(digest), take)
     }
 
-    /// A file of a snapshot, unchecked.
+    /// Opens the snapshot's file with this digest for reading, without verifying its content.
     pub fn stream(&mut self, digest: &Digest) -> Result<Box<dyn Read + '_>> {
         self.files.open(&layout::blob_path(digest))
     }
 
-    /// A manifest, checked against its digest.
+    /// Reads a manifest and verifies it against its digest.
     pub fn manifest(&mut self, digest: &Digest) -> Result<Vec<u8>> {
         self.location(digest).manifest(&mut self.files, digest)
     }

@@ -1,4 +1,5 @@
-//! age, with the post-quantum and the X25519 keys that `age-keygen` writes.
+//! Encrypts and decrypts archives in the age format. Supports the post-quantum keys and the X25519 keys that
+//! `age-keygen` writes.
 
 use std::io::{self, BufRead, Read as _, Write};
 use std::path::Path;
@@ -14,11 +15,11 @@ use crate::{ArchiveError, Result};
 pub(crate) const MAGIC: &[u8] = b"age-encryption.org/";
 const KEY_FILE_MAX_BYTES: u64 = 1 << 20;
 
-/// Who can decrypt.
+/// An age public key for which an archive is encrypted.
 #[derive(Clone)]
 pub struct Recipient(Arc<dyn age::Recipient + Send + Sync>);
 
-/// Private keys.
+/// The age private keys that are tried when an archive is decrypted.
 #[derive(Clone, Default)]
 pub struct Identities(Arc<Vec<Box<dyn age::Identity + Send + Sync>>>);
 
@@ -31,14 +32,17 @@ impl Recipient {
         }
     }
 
-    /// `age1...`, or the path of a file with one on each line.
+    /// Parses `text` as an age public key (`age1...`). If it is not a key, reads it as the path of a file with one key
+    /// on each line.
     pub fn resolve(text: &str) -> Result<Vec<Recipient>> {
         if let Some(recipient) = Recipient::parse(text.trim()) {
             return Ok(vec![recipient]);
         }
         if !Path::new(text).exists() {
             return Err(ArchiveError::Unusable(
-                "a recipient must be an age public key (age1...) or a file of them".to_owned(),
+                "the recipient is neither an age public key (age1...) nor the path of an existing \
+                 file"
+                    .to_owned(),
             ));
         }
         keys(
@@ -60,7 +64,7 @@ impl Identities {
         Ok(Identities(Arc::new(keys)))
     }
 
-    /// The content of a new private key file, and its public key.
+    /// Generates a post-quantum key pair. Returns the content of the private key file, and the public key.
     pub fn generate() -> (String, String) {
         let identity = pq::Identity::generate();
         let public = identity.to_public().to_string();
@@ -106,7 +110,8 @@ pub(crate) fn encrypt<W: Write>(
         .wrap_output(output)
 }
 
-/// What encryption adds, at most: a header of varying length, and a tag for each 64 KiB.
+/// Returns the maximum number of bytes that encryption adds: a header that grows with the number of recipients, and an
+/// authentication tag for each 64 KiB.
 pub(crate) fn overhead(recipients: usize, plain_bytes: u64) -> u64 {
     512 + 1600 * recipients as u64 + 16 * plain_bytes.div_ceil(64 << 10)
 }
@@ -118,13 +123,13 @@ fn parse_identity(line: &str) -> Option<Box<dyn age::Identity + Send + Sync>> {
     }
 }
 
-/// No line is echoed: it may be a private key.
+/// Reads a file with one key on each line. Errors never quote a line, because the line may be a private key.
 fn keys<T>(path: &Path, expected: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)
         .and_then(|file| file.take(KEY_FILE_MAX_BYTES).read_to_end(&mut bytes))
         .at(path)?;
-    // Keys are ASCII, so this drops a BOM and the other half of UTF-16.
+    // Keys are ASCII. Dropping all other bytes removes a byte order mark, and the zero bytes of a file in UTF-16.
     let text: String = bytes
         .into_iter()
         .filter(|byte| (1..128).contains(byte))

@@ -1,4 +1,4 @@
-//! Why an archive cannot be read or written.
+//! Errors from reading or writing an archive.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,39 +6,39 @@ use std::path::{Path, PathBuf};
 use airgap::FormatError;
 use oci::Digest;
 
-/// Why an archive cannot be read or written.
+/// An error from reading or writing an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// The operating system refused.
+    /// An I/O operation on a file failed.
     #[error("{}: {source}", path.display())]
     Io {
-        /// The file.
+        /// The path of the file that was being accessed.
         path: PathBuf,
-        /// The cause.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// One of its documents is refused.
+    /// The archive's metadata, such as its inventory or signature, is invalid or unsupported.
     #[error(transparent)]
     Format(#[from] FormatError),
-    /// A manifest or blob is not what its name says.
+    /// The content of a manifest or blob does not match its digest.
     #[error("the archive is damaged: the content of {0} does not match its digest")]
     DigestMismatch(Digest),
-    /// It is not as it was written.
+    /// The archive was corrupted or modified after it was written.
     #[error("the archive is damaged: {0}")]
     Damaged(String),
-    /// It ends early.
+    /// The archive ends earlier than expected.
     #[error("the archive is truncated; copy it again")]
     Truncated,
-    /// A name or link points outside it.
-    #[error("the archive has a path that leaves it: {0:?}")]
+    /// A file name or link in the archive points outside the archive.
+    #[error("the archive contains an unsafe path, which could point outside the archive: {0:?}")]
     UnsafePath(String),
-    /// It cannot be used as asked.
+    /// The operation is not possible with this archive or these options. The string is the complete error message.
     #[error("{0}")]
     Unusable(String),
 }
 
 pub(crate) trait At<T> {
-    /// Names the file of an I/O error.
+    /// Converts an I/O error on the file `path` into an [`ArchiveError`].
     fn at(self, path: &Path) -> Result<T, ArchiveError>;
 }
 

@@ -1,4 +1,4 @@
-//! The files of a snapshot, which is an OCI image layout with two more.
+//! The file layout of a snapshot: an OCI image layout, plus an inventory file and a signature file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -13,7 +13,7 @@ pub(crate) const INDEX: &str = "index.json";
 pub(crate) const INVENTORY: &str = "argosy/inventory.json";
 pub(crate) const SIGNATURE: &str = "argosy/signature.json";
 pub(crate) const REF_NAME: &str = "org.opencontainers.image.ref.name";
-/// Followed by the upstream's name.
+/// The prefix of the `index.json` annotations that record upstream registries. The upstream's name follows the prefix.
 const UPSTREAM: &str = "argosy.upstream.";
 
 pub(crate) fn blob_path(digest: &Digest) -> String {
@@ -37,7 +37,8 @@ struct Entry<'a> {
     annotations: Option<std::collections::BTreeMap<&'static str, String>>,
 }
 
-/// `index.json`. That of a delta is empty, because other tools could not complete its images.
+/// Builds the content of `index.json`. For a delta snapshot it lists no manifests, because a delta omits content and
+/// other tools could not load its images.
 pub(crate) fn index(inventory: &Inventory) -> Vec<u8> {
     let mut json = format!(
         r#"{{"schemaVersion":2,"mediaType":"{}","manifests":["#,
@@ -66,7 +67,7 @@ pub(crate) fn index(inventory: &Inventory) -> Vec<u8> {
     json
 }
 
-/// The upstreams that [`index`] has named.
+/// Reads the annotations of `index.json`, and returns the host of each upstream registry by the upstream's name.
 pub(crate) fn upstreams(index: impl Read) -> serde_json::Result<BTreeMap<String, String>> {
     #[derive(Deserialize)]
     struct Index {
@@ -78,7 +79,8 @@ pub(crate) fn upstreams(index: impl Read) -> serde_json::Result<BTreeMap<String,
     Ok(annotations.into_iter().filter_map(upstream).collect())
 }
 
-/// The tags as `repository:tag`, then the other manifests without a name, which is how oras finds referrers.
+/// Returns a repository's entries for `index.json`. Tagged manifests come first and are named `repository:tag`.
+/// Untagged manifests follow without a name, so that oras can find referrers.
 fn entries<'a>(
     inventory: &'a Inventory,
     repository: &'a Repository,

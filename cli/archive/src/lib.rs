@@ -1,9 +1,9 @@
-//! Archives on disk: writes and reads air-gap snapshots, and reads what other tools leave behind. All calls block.
-//! See `node/docs/snapshot-format.md`.
+//! Writes and reads air-gap snapshots, and reads the image archives of other tools. All calls are blocking. See
+//! `node/docs/snapshot-format.md`.
 //!
-//! Nothing is ever extracted: files are read in place, by the names that an inventory gives.
+//! Archives are never extracted: the files that the inventory lists are read in place.
 //!
-//! This crate must not know the cluster or the network.
+//! This crate must not depend on the cluster or the network.
 
 mod content;
 mod encryption;

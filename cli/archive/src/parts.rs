@@ -1,4 +1,5 @@
-//! An archive in numbered files. Each ends in a signed trailer, so that it can be checked alone.
+//! Archives that are split into numbered files, called parts. Each part ends in a signed trailer, so that it can be
+//! verified without the other parts.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -19,31 +20,31 @@ pub(crate) const TRAILER_BYTES: usize = 512;
 pub const MIN_BYTES: u64 = 64 << 10;
 pub(crate) const COUNT_MAX: u32 = 99_999;
 
-/// What a part says about itself.
+/// The signed metadata at the end of each part of a split archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trailer {
     format: u32,
     /// The snapshot's ID.
     pub snapshot: String,
-    /// From 1.
+    /// The number of this part, starting at 1.
     pub part: u32,
-    /// Whether no part follows.
+    /// True if this is the last part of the archive.
     pub last: bool,
-    /// The length of what precedes the trailer.
+    /// The size of the part in bytes, excluding the trailer.
     pub size: u64,
     digest: Digest,
     key: String,
     signature: String,
 }
 
-/// A part whose trailer is genuine.
+/// One file of a split archive. The signature of its trailer has been verified.
 #[derive(Clone, Debug)]
 pub struct Part {
-    /// Its file.
+    /// The path of the part's file.
     pub path: PathBuf,
-    /// Its trailer.
+    /// The metadata read from the end of the file.
     pub trailer: Trailer,
-    /// Who signed that.
+    /// The public key that signed the trailer.
     pub key: PublicKey,
 }
 
@@ -91,7 +92,7 @@ impl Trailer {
 }
 
 impl Part {
-    /// Checks the trailer and the length, but not the content.
+    /// Opens a part and verifies its trailer and its length, but not its content.
     pub fn open(path: &Path) -> Result<Part> {
         let damaged = |problem: &str| {
             ArchiveError::Damaged(format!("part {} {problem}; copy it again", path.display()))
@@ -126,7 +127,7 @@ impl Part {
         })
     }
 
-    /// Reads all of it.
+    /// Reads the whole part and verifies it against the digest in its trailer.
     pub fn verify(&self) -> Result<()> {
         let content = File::open(&self.path)
             .at(&self.path)?
@@ -147,7 +148,8 @@ pub(crate) fn path_of(archive: &Path, number: u32) -> PathBuf {
     name.into()
 }
 
-/// The archive's name, if `path` has the name of a part.
+/// Returns `path` without its part number, such as `a.tar` for `a.tar.001`. Returns `None` if `path` is not named like
+/// a part.
 pub fn archive_of(path: &Path) -> Option<PathBuf> {
     let number = path.extension()?.to_str()?;
     let is_part =
@@ -155,7 +157,8 @@ pub fn archive_of(path: &Path) -> Option<PathBuf> {
     (is_part && !path.is_dir()).then(|| path.with_extension(""))
 }
 
-/// All parts of the archive that `path` names, or is a part of. Empty if it is not split.
+/// Opens all parts of a split archive. `path` is either one of the parts, or their name without the number. Returns an
+/// empty list if the archive is not split.
 pub(crate) fn find(path: &Path) -> Result<Vec<Part>> {
     let archive = match archive_of(path) {
         Some(archive) => archive,
@@ -197,7 +200,8 @@ pub(crate) fn find(path: &Path) -> Result<Vec<Part>> {
     )))
 }
 
-/// Replaces an error about damage with one that names the damaged part, if there is one.
+/// Verifies each part, and returns an error that names the first corrupt part. Returns `error` unchanged if it is an
+/// I/O error or if all parts are intact.
 pub(crate) fn blame(parts: &[Part], error: ArchiveError) -> ArchiveError {
     match error {
         ArchiveError::Io { .. } => error,

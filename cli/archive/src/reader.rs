@@ -16,12 +16,14 @@ use crate::parts::{self, Part};
 use crate::tree::{Entry, Files, Tree};
 use crate::{ArchiveError, Result, stream};
 
-/// `path` is a directory, a tar, or a part or the common name of parts.
+/// Opens a snapshot and verifies its signature. `path` is a directory or a tar file. For a split archive, it is any
+/// part, or the parts' name without the number.
 pub fn open_snapshot(path: &Path, identities: &Identities) -> Result<Archive> {
     let parts = parts::find(path)?;
     match Tree::open(path, &parts, identities).and_then(|tree| read(tree, &parts)) {
         Err(error @ ArchiveError::Unusable(_)) if parts.is_empty() => Err(error),
-        // Either the identity is wrong, or the header in the first part is damaged.
+        // Decryption fails both with a wrong private key and with a corrupt header. Verify the first part, which holds
+        // the header, to tell the two apart.
         Err(error @ ArchiveError::Unusable(_)) => Err(parts::blame(&parts[..1], error)),
         opened => opened.map_err(|error| parts::blame(&parts, error)),
     }
@@ -94,7 +96,8 @@ fn read(tree: Tree, parts: &[Part]) -> Result<Archive> {
 }
 
 fn upstreams(files: &mut Files<'_>) -> Result<BTreeMap<String, String>> {
-    // It repeats a repository's name and a media type for each tag of the inventory.
+    // `index.json` can be larger than the inventory, because it repeats the repository name and the media type for each
+    // tag.
     let index = files.open(INDEX)?.take(8 * Inventory::MAX_BYTES);
     layout::upstreams(BufReader::new(index))
         .map_err(|error| ArchiveError::Damaged(format!("{INDEX}: {error}")))
@@ -110,7 +113,8 @@ fn require_signed(files: &mut Files<'_>, name: &str, signed: &Digest) -> Result<
     Ok(())
 }
 
-/// Desktops add hidden files to whatever they copy.
+/// Returns true if a snapshot may contain a file with this name. The hidden files that macOS adds when it copies a
+/// directory are allowed.
 fn is_expected(inventory: &Inventory, name: &str) -> bool {
     [MARKER, INDEX, INVENTORY, SIGNATURE].contains(&name)
         || name

@@ -1,4 +1,4 @@
-//! The bytes of a tar, whether it is one file, split, encrypted or compressed.
+//! Presents a tar archive as one seekable byte stream, even if it is split, encrypted or compressed.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write as _};
@@ -14,9 +14,10 @@ use crate::parts::Part;
 use crate::{ArchiveError, Result};
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// zstd's window, which is memory: 32 MiB covers levels up to 20.
+/// The base-2 logarithm of the largest zstd window accepted, which limits memory use. 32 MiB is enough for compression
+/// levels up to 20.
 const ZSTD_WINDOW_LOG_MAX: u32 = 25;
-/// `xz -9` needs 65 MiB.
+/// The memory limit of the xz decoder. A file written with `xz -9` needs 65 MiB.
 const XZ_MEMORY_MAX_BYTES: u64 = 80 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,12 +32,13 @@ impl Compression {
     pub(crate) fn of(start: &[u8]) -> Option<Compression> {
         match start {
             [0x1f, 0x8b, ..] => Some(Compression::Gzip),
-            // pzstd starts with a skippable frame.
+            // The second pattern matches a zstd skippable frame, with which files written by pzstd begin.
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
                 Some(Compression::Zstd)
             }
             [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some(Compression::Xz),
-            // With the first block's magic, since a tar starts with a file name.
+            // Also match the magic number of bzip2's first block, because a plain tar starts with a file name, which
+            // could begin with "BZh".
             [
                 b'B',
                 b'Z',
@@ -78,7 +80,7 @@ impl Compression {
     }
 }
 
-/// The first bytes of `input`, and all of it again.
+/// Returns the first 32 bytes of `input`, and a reader that still yields the whole input from its start.
 pub(crate) fn peek<R: Read>(mut input: R) -> io::Result<(Vec<u8>, impl Read)> {
     let mut start = Vec::new();
     input.by_ref().take(32).read_to_end(&mut start)?;
@@ -104,19 +106,20 @@ pub(crate) fn digest_of(
 
 enum Storage {
     File(Arc<File>),
-    /// Opened one at a time: there may be thousands.
+    /// A part of a split archive. It is opened only while it is read, because there may be thousands of parts.
     Part(PathBuf),
 }
 
-/// Any number of threads can read it, each with its own [`Cursor`].
+/// The bytes of a tar archive. Several threads can read them at once, each with its own [`Cursor`].
 pub(crate) struct Stream {
-    /// Each with the offset of its end.
+    /// The files that make up the stream, in order, each with the stream offset at which it ends.
     segments: Arc<Vec<(u64, Storage)>>,
     identities: Option<Identities>,
 }
 
 impl Stream {
-    /// What cannot be read in place (standard input as `-`, a pipe, a compressed file) goes to a temporary file.
+    /// Opens an archive. Input that is not seekable (a pipe, piped standard input given as `-`, or a compressed file)
+    /// is first copied to a temporary file.
     pub(crate) fn open(path: &Path, parts: &[Part], identities: &Identities) -> Result<Stream> {
         let mut segments = Vec::new();
         for part in parts {
@@ -160,7 +163,8 @@ impl Stream {
     }
 }
 
-/// The place for large temporary files. `/tmp` is often memory.
+/// Returns the directory for large temporary files: `$TMPDIR`, or else `/var/tmp`. `/tmp` is avoided because it is
+/// often held in memory.
 pub fn scratch_directory() -> PathBuf {
     std::env::var_os("TMPDIR").map_or(PathBuf::from("/var/tmp"), PathBuf::from)
 }
@@ -214,7 +218,8 @@ impl Cursor {
         self.position
     }
 
-    /// A short way forward is read, because a seek empties buffers and decrypts a chunk again.
+    /// Moves the cursor to `position`. Short forward moves read and discard bytes, because a seek would empty the
+    /// buffers and decrypt the current chunk again.
     pub(crate) fn go_to(&mut self, position: u64) -> io::Result<()> {
         match position.checked_sub(self.position) {
             Some(distance) if distance <= BUFFER_BYTES as u64 => {

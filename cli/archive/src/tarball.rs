@@ -1,5 +1,5 @@
-//! Tar framing. The `tar` crate reads and writes headers; the walk is ours, so that long names are bounded and no byte
-//! between the files goes unchecked.
+//! Reads and writes the tar format. The `tar` crate only encodes and decodes headers. This module iterates over the
+//! entries itself, in order to limit the length of names and to verify every byte between the files.
 
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -22,9 +22,9 @@ pub(crate) enum Member {
         /// The modification time.
         unix_ms: u64,
     },
-    /// Relative to its directory.
+    /// A symbolic link. Its target is relative to the directory that contains the link.
     Symlink(String),
-    /// Relative to the root.
+    /// A hard link. Its target is relative to the root of the archive.
     HardLink(String),
     Directory,
     Special,
@@ -46,7 +46,7 @@ impl Member {
     }
 }
 
-/// What precedes a file's content.
+/// Returns the tar header for a regular file.
 pub(crate) fn header(name: &str, size: u64) -> io::Result<Vec<u8>> {
     let mut header = Header::new_gnu();
     header.set_entry_type(EntryType::Regular);
@@ -60,12 +60,12 @@ pub(crate) fn header(name: &str, size: u64) -> io::Result<Vec<u8>> {
     Ok(std::mem::take(builder.get_mut()))
 }
 
-/// What follows it.
+/// Returns the zero bytes that pad a file of `size` bytes to a whole number of tar blocks.
 pub(crate) fn padding(size: u64) -> &'static [u8] {
     &END[..usize::try_from(size.wrapping_neg() % BLOCK as u64).unwrap_or(0)]
 }
 
-/// What extension headers say about the next member.
+/// Values from GNU or PAX extension headers, which override the header of the next tar entry.
 #[derive(Default)]
 struct Overrides {
     name: Option<String>,
@@ -73,7 +73,7 @@ struct Overrides {
     size: Option<u64>,
 }
 
-/// Visits every member without reading its content.
+/// Calls `visit` for every entry of the tar archive, without reading the entry's content.
 pub(crate) fn scan(
     cursor: &mut Cursor,
     path: &Path,
@@ -139,7 +139,8 @@ pub(crate) fn scan(
 fn checked_size(header: &Header) -> Option<u64> {
     let mut expected = header.clone();
     expected.set_cksum();
-    // The checksum does not cover itself, so only the spellings that writers use are accepted.
+    // The checksum does not cover its own field. To detect changes to that field, accept only the exact formats that
+    // tar writers use.
     let sum = expected.cksum().ok()?;
     let spellings = [
         format!("{sum:07o}\0"),
@@ -163,7 +164,8 @@ impl Overrides {
         match kind {
             EntryType::GNULongName => self.name = Some(text(data)),
             EntryType::GNULongLink => self.link = Some(text(data)),
-            // Attributes may hold line breaks, which the parser trips over; they mean nothing here.
+            // Ignore PAX records that fail to parse. The parser fails on extended attributes that contain line breaks,
+            // and those attributes are not needed.
             EntryType::XHeader => {
                 for record in PaxExtensions::new(data).flatten() {
                     match record.key_bytes() {
@@ -186,7 +188,7 @@ fn check_padding(cursor: &mut Cursor, path: &Path, size: u64) -> Result<()> {
     require_zeros(&found, cursor)
 }
 
-/// A second zero block, and nothing but zeros after it.
+/// Verifies the end of the archive: a second zero block must follow the first, and any further bytes must be zeros.
 fn check_end(cursor: &mut Cursor, path: &Path) -> Result<()> {
     let mut block = [0; BLOCK];
     cursor.read_exact(&mut block).at(path)?;

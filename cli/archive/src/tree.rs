@@ -1,4 +1,4 @@
-//! The files of a tar or a directory, by name.
+//! Looks up and reads files by name, in either a tar archive or a directory.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,11 +15,12 @@ use crate::stream::{Cursor, Stream, digest_of};
 use crate::tarball::{self, Member};
 use crate::{ArchiveError, Result};
 
-/// The list of files is held in memory.
+/// The maximum amount of memory, in bytes, for the list of an archive's files.
 const NAMES_MAX_BYTES: usize = 256 << 20;
 const ENTRY_BYTES: usize = 64;
 const LINKS_MAX: usize = 8;
-/// Directories of registries that hold nothing to import. No repository has such a name.
+/// Directories in a registry's storage that contain nothing to import. None of these names is valid in a repository
+/// name.
 const IGNORED: [&str; 4] = ["_layers", "_uploads", "_blobs", "lost+found"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,18 +31,18 @@ pub(crate) enum Entry {
         /// The modification time.
         unix_ms: u64,
     },
-    /// To another name of the tree.
+    /// A symbolic or hard link to another path in the same archive.
     Link(Box<str>),
-    /// A device, or a link that leaves the tree.
+    /// A special file such as a device, or a link that points outside the archive.
     Unsafe,
 }
 
 pub(crate) struct Tree {
     pub(crate) path: PathBuf,
-    /// `None`: a directory.
+    /// The bytes of the tar archive, or `None` if the files are in a directory.
     stream: Option<Stream>,
     entries: BTreeMap<Box<str>, Entry>,
-    /// Later entries under a name that is taken.
+    /// Tar entries that have the same name as an earlier entry.
     repeated: Vec<(String, Entry)>,
     listed_bytes: usize,
 }
@@ -156,7 +157,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Nix writes a repeated layer twice. Tools disagree on which of two different files counts, so those are refused.
+    /// Fails if two tar entries have the same name but different content, because tools disagree on which entry wins.
+    /// Identical duplicates are allowed, because Nix writes a repeated layer twice.
     fn check_repeated(&mut self, stream: &Stream) -> Result<()> {
         let mut hashed = BTreeMap::new();
         let mut hash = |offset: u64, size: u64| -> Result<Digest> {
@@ -182,7 +184,7 @@ impl Tree {
                         ..
                     },
                 ) => size == other && hash(first, size)? == hash(offset, size)?,
-                // GNU tar writes the second one as a hard link to the first.
+                // GNU tar stores a file that is added twice as a hard link to its own name.
                 (_, Entry::Link(target)) if **target == *name => true,
                 (first, entry) => first == entry,
             };
@@ -203,12 +205,12 @@ impl Tree {
         self.stream.as_ref().is_some_and(Stream::is_encrypted)
     }
 
-    /// Ascending by name.
+    /// Returns all entries, sorted by name.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&str, &Entry)> {
         self.entries.iter().map(|(name, entry)| (&**name, entry))
     }
 
-    /// The name, offset and size of the file that `name` leads to.
+    /// Looks up `name`, following links, and returns the name, offset and size of the target file.
     fn locate(&self, name: &str) -> Option<(&str, u64, u64)> {
         let mut found = self.entries.get_key_value(name)?;
         for _ in 0..LINKS_MAX {
@@ -237,7 +239,8 @@ impl Tree {
     }
 }
 
-/// `path` from the directory `from`, without `.` and `..`; `None` if it leaves the root.
+/// Resolves `path` relative to the directory `from`, removing `.` and `..`. Returns `None` if the result would be
+/// outside the archive's root.
 pub(crate) fn resolve(from: &str, path: &str) -> Option<String> {
     if path.starts_with('/') || path.contains('\\') {
         return None;
@@ -253,7 +256,7 @@ pub(crate) fn resolve(from: &str, path: &str) -> Option<String> {
     Some(components.join("/"))
 }
 
-/// Reads one file after another.
+/// A reader for the files of a [`Tree`], which can have one file open at a time.
 pub(crate) struct Files<'t> {
     pub(crate) tree: &'t Tree,
     cursor: Option<Cursor>,

@@ -1,4 +1,5 @@
-//! Follows roots to their manifests and blobs, and makes an inventory of the complete ones.
+//! Finds all manifests and blobs of each image that an archive names, and builds an inventory of the images that are
+//! complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use crate::content::{Archive, Location};
 use crate::tree::{Files, Tree};
 use crate::{ArchiveError, Result, layout};
 
-/// Where content is, and its size.
+/// The location of a blob or manifest, and its size in bytes.
 type Stored = (Location, u64);
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -29,9 +30,10 @@ enum Problem {
 #[derive(Default)]
 struct Contents {
     manifests: Vec<ManifestEntry>,
-    /// Each manifest is read once, however many indexes list it.
+    /// The result of checking each manifest, cached so that a manifest is read only once even if several indexes list
+    /// it.
     visited: BTreeMap<Digest, std::result::Result<(), Problem>>,
-    /// With the time when each was set.
+    /// The digest that each tag points to, and the time at which the tag was set, in Unix milliseconds.
     tags: BTreeMap<Tag, (Digest, u64)>,
     reported: BTreeSet<Digest>,
 }
@@ -60,7 +62,7 @@ pub(super) fn select(
         BTreeMap::<&RepositoryName, Contents>::new(),
         found.skipped.clone(),
     );
-    // Tags first, so that a broken image is reported once, and by its tag.
+    // Visit tagged manifests first, so that a broken image is reported only once, under its tag.
     let (tagged, untagged): (Vec<&Root>, Vec<&Root>) =
         found.roots.iter().partition(|root| root.tag.is_some());
     for root in tagged.into_iter().chain(untagged) {
@@ -82,7 +84,10 @@ pub(super) fn select(
                     .0
                     != root.digest =>
             {
-                format!("the archive gives this name to {} too", root.digest)
+                format!(
+                    "the archive also gives this name to a different image, {}",
+                    root.digest
+                )
             }
             (Err(problem), _) if !is_reported => problem.to_string(),
             _ => continue,
@@ -211,7 +216,8 @@ impl Reader<'_> {
         Manifest::parse_stored(hint, &body).map_err(|error| invalid(&error))
     }
 
-    /// An archive lists its attachments as roots of their own.
+    /// Adds the manifest of `root` and its child manifests to `contents`. Attachments such as signatures are not
+    /// followed, because the archive lists them separately.
     fn visit(&mut self, root: &Root, contents: &mut Contents) -> std::result::Result<(), Problem> {
         let (mut walk, mut open) = (Walk::new([root.digest]), Vec::new());
         let mut hints =
@@ -272,7 +278,8 @@ impl Reader<'_> {
         for child in manifest.manifests() {
             match contents.outcome(child.digest) {
                 Ok(()) => {}
-                // `docker save` lists platforms without their layers. In a registry's storage that is damage.
+                // Tolerate a missing platform, because `docker save` lists platforms whose layers it did not save. In a
+                // registry's storage, however, a manifest that is present without its layers indicates corruption.
                 Err(Problem::Missing(missing))
                     if missing == child.digest || !matches!(root.store, Store::Distribution(_)) => {
                 }

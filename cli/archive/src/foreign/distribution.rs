@@ -1,4 +1,4 @@
-//! The storage directory of Docker's registry.
+//! Finds the images in the storage directory of Docker's registry (distribution).
 
 use oci::distribution::{Link, blob_path};
 
@@ -11,7 +11,8 @@ pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found
         let Some(link) =
             Link::parse(path).filter(|link| super::is_selected(selection, link.repository))
         else {
-            // Docker's registry follows it, so it may hide whole repositories.
+            // Report symbolic links. Docker's registry follows them and this importer does not, so whole repositories
+            // could otherwise be missed without notice.
             if !matches!(entry, Entry::File { .. })
                 && let Some((_, below)) = path.split_once("repositories/")
             {

@@ -1,4 +1,5 @@
-//! `docker save` before Docker 25. It keeps no manifest, so one is made; the image ID stays the same.
+//! Reads the format that `docker save` wrote before Docker 25. That format has no image manifests, so this module
+//! generates them. Image IDs do not change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +39,7 @@ struct RootFs {
 
 struct Converter<'t> {
     files: Files<'t>,
-    /// The descriptors so far, by diff ID: images share layers.
+    /// The descriptors of the layers converted so far, by diff ID. They are cached because images share layers.
     layers: BTreeMap<Digest, Value>,
 }
 
@@ -57,7 +58,8 @@ pub(super) fn read(
             .files
             .read(MANIFEST, Inventory::MANIFEST_MAX_BYTES)?,
     )?;
-    // Since Docker 25 `index.json` has the original manifests, but not always of every image.
+    // Since Docker 25, the archive also has an `index.json` with the original manifests. It may omit some images, and
+    // only those need to be converted.
     let indexed: BTreeSet<_> = found
         .roots
         .iter()
@@ -115,7 +117,8 @@ fn inside(path: &str) -> Result<String> {
 }
 
 impl Converter<'_> {
-    /// Returns the digest of the new manifest.
+    /// Generates an OCI manifest for `image`, records the locations of its files in `known`, and returns the manifest's
+    /// digest.
     fn convert(&mut self, image: &Image, known: &mut BTreeMap<Digest, Location>) -> Result<Digest> {
         let path = inside(&image.config)?;
         let json = self.files.read(&path, Inventory::MANIFEST_MAX_BYTES)?;
@@ -160,7 +163,8 @@ impl Converter<'_> {
         Ok(digest)
     }
 
-    /// Docker saves layers uncompressed, so that the diff ID is their digest; crane and kaniko compress them.
+    /// Returns the OCI descriptor of a layer. Docker saves layers uncompressed, so their digest equals the diff ID.
+    /// crane and kaniko save them compressed, so their digest has to be computed.
     fn layer(
         &mut self,
         path: &str,

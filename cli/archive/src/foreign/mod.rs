@@ -1,6 +1,8 @@
-//! Archives of other tools: `docker save`, OCI layouts, and the storage of zot and of Docker's registry.
+//! Reads archives that other tools wrote: `docker save`, OCI layouts, and the storage directories of zot and of
+//! Docker's registry.
 //!
-//! Each kind yields roots: manifests with their names. An image that is incomplete is skipped, and the others go on.
+//! The reader for each format produces a list of roots. A root is a manifest that the archive lists, with its
+//! repository and tag. Incomplete images are skipped, and the other images are still imported.
 
 mod closure;
 mod distribution;
@@ -21,23 +23,23 @@ use crate::encryption::Identities;
 use crate::tree::Tree;
 use crate::{ArchiveError, Result, layout};
 
-/// Something that is not imported.
+/// An image or file that is left out of the import.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Skipped {
-    /// The image, or the file that names it.
+    /// The name of the image, or the path of the file that refers to it.
     pub name: String,
-    /// Why.
+    /// The reason why it cannot be imported.
     pub reason: String,
 }
 
-/// Where a root's manifests and blobs are.
+/// The place in the archive where an image's manifests and blobs are stored.
 #[derive(Clone)]
 enum Store {
-    /// Under this prefix, as in an OCI layout.
+    /// The files are in an OCI layout under this path prefix.
     Layout(Arc<str>),
-    /// Under this prefix, as Docker's registry has them.
+    /// The files are under this path prefix, in the directory structure of Docker's registry.
     Distribution(Arc<str>),
-    /// In [`Found::known`].
+    /// The location of each file is recorded in [`Found::known`].
     Known,
 }
 
@@ -47,7 +49,7 @@ struct Root {
     digest: Digest,
     media_type: Option<MediaType>,
     store: Store,
-    /// When the tag was set; 0: unknown.
+    /// The time at which the tag was set, or 0 if it is unknown.
     unix_ms: u64,
 }
 
@@ -73,7 +75,8 @@ fn parse<T: serde::de::DeserializeOwned>(name: &str, json: &[u8]) -> Result<T> {
     })
 }
 
-/// An invalid name can match too, so that it is reported.
+/// Returns true if `selection` includes the repository. The name is not validated first, so that a selected repository
+/// with an invalid name is reported rather than ignored.
 fn is_selected(selection: &Selection, repository: &str) -> bool {
     let (patterns, name) = (&selection.repositories, repository.to_ascii_lowercase());
     patterns.is_empty()
@@ -82,24 +85,25 @@ fn is_selected(selection: &Selection, repository: &str) -> bool {
             .any(|pattern| oci::glob_matches(pattern, &name))
 }
 
-/// The images that an archive names.
+/// The list of the images found in an archive that another tool wrote.
 pub struct Catalog {
     tree: Arc<Tree>,
     found: Found,
 }
 
-/// What can be imported of them.
+/// The images of a [`Catalog`], divided into those that can be imported and those that cannot.
 pub struct Selected {
-    /// The complete images.
+    /// An archive whose inventory lists only the complete images.
     pub archive: Archive,
-    /// The others.
+    /// The images that cannot be imported, each with the reason.
     pub skipped: Vec<Skipped>,
-    /// Indexes that lack platforms.
+    /// One warning for each multi-platform index that lacks some of its manifests.
     pub warnings: Vec<String>,
 }
 
 impl Catalog {
-    /// `repository` replaces the names in an OCI layout or a `docker save` archive.
+    /// Opens an archive, detects its format, and lists the images that match `selection`. If `repository` is given, it
+    /// replaces the repository names in an OCI layout or a `docker save` archive.
     pub fn open(
         path: &Path,
         repository: Option<&RepositoryName>,
@@ -141,7 +145,8 @@ impl Catalog {
             oci_layout::read_nested(&tree, selection, &mut found);
             if repository.is_some() && !found.roots.is_empty() {
                 return unusable(
-                    "a registry's storage names its repositories; rename them with --map instead of --repository",
+                    "--repository cannot be used with a registry's storage directory, whose \
+                     repositories already have names; rename them with --map instead",
                 );
             }
         }
@@ -162,7 +167,7 @@ impl Catalog {
         })
     }
 
-    /// Reads the manifests. Images that need a `damaged` blob are skipped.
+    /// Reads the manifests to determine which images are complete. Skips images that need a blob listed in `damaged`.
     pub fn select(&self, damaged: &BTreeSet<Digest>) -> Result<Selected> {
         closure::select(&self.tree, &self.found, damaged)
     }

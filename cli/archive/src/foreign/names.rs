@@ -1,8 +1,8 @@
-//! Image references as clients write them.
+//! Parses image references such as `docker.io/library/nginx:1.27`.
 
 use oci::{RepositoryName, Tag};
 
-/// The repository and tag of `[HOST/]NAME[:TAG][@DIGEST]`, without the host and Docker Hub's `library/`.
+/// Returns the repository and tag of `[HOST/]NAME[:TAG][@DIGEST]`. Strips the host, and Docker Hub's `library/` prefix.
 pub(super) fn parse(reference: &str) -> Result<(RepositoryName, Option<Tag>), oci::ParseError> {
     let named = reference
         .split_once('@')

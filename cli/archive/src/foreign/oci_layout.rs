@@ -1,4 +1,4 @@
-//! OCI image layouts. `docker save` writes one since Docker 25, and zot keeps one for each repository.
+//! Reads OCI image layouts. `docker save` writes this format since Docker 25, and zot stores each repository in it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +42,8 @@ impl Entry {
             .strip_prefix(COSIGN_KIND)
     }
 
-    /// `cosign save` marks signatures and attestations by their kind, and `cosign load` makes the tags of that.
+    /// Returns the tag that `cosign load` would give to this signature, attestation or SBOM of `image`. `cosign save`
+    /// stores no tags for them, only a `kind` annotation.
     fn cosign_tag(&self, image: Option<Digest>) -> Option<Tag> {
         let suffix = match self.cosign_kind()? {
             "sigs" => "sig",
@@ -53,7 +54,8 @@ impl Entry {
         Some(Tag::attached(&image?, suffix))
     }
 
-    /// A reference may be a bare tag.
+    /// Returns the repository and tag from the entry's name annotation. The annotation may be absent, or hold only a
+    /// tag.
     fn name(&self) -> std::result::Result<(Option<RepositoryName>, Option<Tag>), oci::ParseError> {
         match self.reference() {
             Some(text) if text.contains([':', '/']) => {
@@ -75,7 +77,8 @@ pub(super) fn read(
     let json = tree.files().read(&path, Inventory::MAX_BYTES)?;
     let index: Index = parse(&path, json.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&json))?;
     let entries = index.manifests.unwrap_or_default();
-    // Entries without a name are referrers of the named ones.
+    // Entries without a name are referrers of the named entries. If the layout names only one repository, they are
+    // imported into that repository.
     let named: BTreeSet<_> = entries
         .iter()
         .filter_map(|entry| entry.name().ok()?.0)
@@ -117,7 +120,7 @@ pub(super) fn read(
     Ok(())
 }
 
-/// Layouts in subdirectories, each named as its repository.
+/// Reads the OCI layouts in subdirectories. The path of each subdirectory becomes the repository name.
 pub(super) fn read_nested(tree: &Tree, selection: &airgap::Selection, found: &mut Found) {
     let directories = tree
         .entries()

@@ -1,4 +1,5 @@
-//! A snapshot as a directory. It is written in place, because the directory may be a mount point.
+//! Writes a snapshot as a directory. Files are written directly to the destination without a final rename, because the
+//! destination may be a mount point.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -9,7 +10,8 @@ use crate::layout::{INDEX, MARKER};
 
 pub(super) struct Directory {
     root: PathBuf,
-    /// Opened first, so that `syncfs` reports every error since.
+    /// A handle to the directory. It is opened before any file is written, because `syncfs` only reports errors that
+    /// occur after the handle was opened.
     handle: File,
     is_new: bool,
     file: Option<File>,
@@ -21,7 +23,7 @@ impl Directory {
     pub(super) fn create(root: &Path) -> io::Result<Directory> {
         let is_new = !root.exists();
         fs::create_dir_all(root)?;
-        // Fails for the second of two exports to the same directory.
+        // This acts as a lock: if two exports write to the same directory, the second fails here.
         fs::create_dir(root.join("blobs"))?;
         Ok(Directory {
             root: root.to_owned(),
@@ -41,7 +43,7 @@ impl Directory {
     }
 
     pub(super) fn finish(mut self) -> io::Result<Written> {
-        // One call instead of one for each of perhaps 100,000 files.
+        // Sync the whole file system once, instead of syncing each of perhaps 100,000 files.
         rustix::fs::syncfs(&self.handle)?;
         self.is_finished = true;
         Ok(Written {
@@ -72,7 +74,7 @@ impl Drop for Directory {
         if self.is_finished {
             return;
         }
-        // What cannot be removed is refused as incomplete when it is read.
+        // Cleanup errors are ignored, because readers reject an incomplete snapshot anyway.
         let _ = ["blobs", "argosy"].map(|name| fs::remove_dir_all(self.root.join(name)));
         let _ = [MARKER, INDEX].map(|name| fs::remove_file(self.root.join(name)));
         if self.is_new {

@@ -1,4 +1,4 @@
-//! Writes a snapshot. What is not finished is removed.
+//! Writes a snapshot to disk. If writing does not finish, the partial output is deleted.
 
 mod directory;
 mod volumes;
@@ -26,20 +26,21 @@ const BUFFER_BYTES: usize = 128 << 10;
 /// Where and how a snapshot is written.
 #[derive(Clone, Default)]
 pub struct Destination {
-    /// A tar if it ends in `.tar`, or is split or encrypted; otherwise a directory.
+    /// The output path. The snapshot is written as a tar file if the path ends in `.tar`, or if the snapshot is split
+    /// or encrypted. Otherwise it is written as a directory.
     pub path: PathBuf,
-    /// No file is larger.
+    /// The maximum size of each part in bytes, or `None` if the snapshot is not split.
     pub part_bytes: Option<u64>,
-    /// Empty: not encrypted.
+    /// The public keys to encrypt the snapshot for. If there are none, it is not encrypted.
     pub recipients: Vec<Recipient>,
 }
 
 /// A finished snapshot.
 #[derive(Debug)]
 pub struct Written {
-    /// Its directory, its tar or its parts.
+    /// The paths that were written: a directory, a tar file, or all parts of a split archive.
     pub paths: Vec<PathBuf>,
-    /// Their length.
+    /// The total size of the written files, in bytes.
     pub bytes: u64,
 }
 
@@ -55,7 +56,7 @@ impl Destination {
         self.has_extension(&["tar"]) || self.part_bytes.is_some() || !self.recipients.is_empty()
     }
 
-    /// Refuses parts that are too small, and recipients that cannot be combined.
+    /// Fails if the part size is below the minimum, or if post-quantum and X25519 recipients are mixed.
     pub fn check_options(&self) -> Result<()> {
         if !self.recipients.is_empty() && encryption::encrypt(&self.recipients, io::sink()).is_err()
         {
@@ -74,7 +75,8 @@ impl Destination {
         Ok(())
     }
 
-    /// Refuses what could not be written, or would replace something.
+    /// Checks that the options and the path are valid, and that writing the snapshot would not overwrite an existing
+    /// file.
     pub fn check(&self) -> Result<()> {
         let refuse = |problem: &str| {
             Err(ArchiveError::Unusable(format!(
@@ -93,18 +95,22 @@ impl Destination {
             || self.path == Path::new("-")
             || parts::archive_of(&self.path).is_some()
         {
-            return refuse("name a .tar file or a directory; layers are compressed already");
+            return refuse(
+                "a snapshot cannot be written under this name; name a .tar file or a directory. \
+                 Compressed formats are not supported, because layers are compressed already",
+            );
         }
         if !is_free(&parts::path_of(&self.path, 1))
             || !(is_free(&self.path) || (!self.is_tar() && is_empty()))
         {
-            return refuse("it exists already; choose another name");
+            return refuse("the output exists already; choose another name");
         }
         let parent = parent_of(&self.path);
         std::fs::read_dir(parent).map(drop).at(parent)
     }
 
-    /// The length and the number of parts that [`Writer`] would write; with encryption, up to 2 KiB for each recipient more.
+    /// Returns the total size in bytes and the number of parts that [`Writer`] would write. With encryption, the size
+    /// may be overestimated by up to 2 KiB for each recipient.
     pub fn size(&self, inventory: &Inventory, json: &[u8], key: &SigningKey) -> (u64, u64) {
         let documents = documents(inventory, json, key)
             .into_iter()
@@ -142,7 +148,8 @@ fn parent_of(path: &Path) -> &Path {
         .unwrap_or(Path::new("."))
 }
 
-/// The files that precede the content, in their order.
+/// Returns the names and contents of the four metadata files, in the order in which they are written at the start of a
+/// snapshot.
 fn documents<'a>(
     inventory: &Inventory,
     json: &'a [u8],
@@ -169,17 +176,19 @@ enum Output {
     Encrypted(StreamWriter<Volumes>),
 }
 
-/// Takes each file of the inventory once, in any order. The caller checks their digests.
+/// Writes a snapshot. The caller must supply each file of the inventory exactly once, in any order, and is responsible
+/// for verifying the digests.
 pub struct Writer {
     path: PathBuf,
     output: Output,
-    /// What the current file still lacks, and its whole size.
+    /// The number of bytes of the current file that remain to be written, and that file's total size.
     current: (u64, u64),
     files_left: usize,
 }
 
 impl Writer {
-    /// Starts with the documents. `json` is `inventory` as it is signed.
+    /// Creates the output and writes the metadata files. `json` is the serialized form of `inventory`, which `key`
+    /// signs.
     pub fn create(
         to: &Destination,
         inventory: &Inventory,
@@ -242,7 +251,7 @@ impl Writer {
             .at(&self.path)
     }
 
-    /// Its next bytes.
+    /// Appends `bytes` to the current file.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         let left = self.current.0.checked_sub(bytes.len() as u64);
         self.current.0 = left
@@ -251,11 +260,14 @@ impl Writer {
         self.sink().write_all(bytes).at(&self.path)
     }
 
-    /// Makes the snapshot durable and gives it its name.
+    /// Syncs the snapshot to disk, and renames any `.partial` files to their final names.
     pub fn finish(mut self) -> Result<Written> {
         let path = self.path.clone();
         if self.files_left != 0 {
-            return Err(io::Error::other("the files differ from the inventory")).at(&path);
+            return Err(io::Error::other(
+                "the number of files written differs from the number in the snapshot's inventory",
+            ))
+            .at(&path);
         }
         self.end().at(&path)?;
         if !matches!(self.output, Output::Directory(_)) {

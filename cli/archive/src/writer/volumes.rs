@@ -1,4 +1,5 @@
-//! The file, or the parts, that a tar goes to. They end in `.partial` until all are complete.
+//! Writes a tar stream to one file or to several numbered parts. The file names end in `.partial` until all files are
+//! complete.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -13,13 +14,13 @@ use crate::parts::{self, COUNT_MAX, TRAILER_BYTES, Trailer};
 
 pub(super) struct Volumes {
     path: PathBuf,
-    /// The payload of a part.
+    /// The maximum number of bytes in a part, excluding its trailer. `None` if the archive is not split.
     capacity: Option<u64>,
     snapshot: String,
     key: Arc<SigningKey>,
-    /// The final names of the files so far.
+    /// The final paths, without `.partial`, of the files created so far.
     paths: Vec<PathBuf>,
-    /// Keeps another export from taking the same name.
+    /// A lock on the first file, which prevents another export from writing to the same path.
     _lock: File,
     file: File,
     hasher: Hasher,
@@ -33,7 +34,8 @@ fn partial(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// Reuses what a killed export left behind.
+/// Creates and locks the `.partial` file for `path`. If a killed export left that file behind, it is truncated and
+/// reused.
 fn start(path: &Path) -> io::Result<File> {
     let file = File::options()
         .write(true)
@@ -41,7 +43,7 @@ fn start(path: &Path) -> io::Result<File> {
         .truncate(false)
         .open(partial(path))?;
     if let Err(fs::TryLockError::WouldBlock) = file.try_lock() {
-        return Err(io::Error::other("another export is writing it"));
+        return Err(io::Error::other("another export is writing to this path"));
     }
     file.set_len(0).map(|()| file)
 }
@@ -112,11 +114,11 @@ impl Volumes {
 
 impl Write for Volumes {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // A part is closed only when there is more, so that the last one knows that it is.
+        // Close a full part only when more data arrives, because its trailer must say whether it is the last part.
         if self.capacity == Some(self.file_bytes) && !bytes.is_empty() {
             if self.number() == COUNT_MAX {
                 return Err(io::Error::other(format!(
-                    "more than {COUNT_MAX} parts; raise --part-size"
+                    "the snapshot would need more than {COUNT_MAX} parts; raise --part-size"
                 )));
             }
             self.close(false)?;
@@ -146,7 +148,7 @@ impl Write for Volumes {
 impl Drop for Volumes {
     fn drop(&mut self) {
         for path in &self.paths {
-            // The next export to this name reuses what stays.
+            // Errors are ignored, because the next export to the same path overwrites leftover files.
             let _ = fs::remove_file(partial(path));
         }
     }
