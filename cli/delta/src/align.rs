@@ -1,27 +1,31 @@
-//! Finds spans in which a segment mostly equals its window. As in bsdiff, a span continues over scattered changes, such as the
-//! addresses in a recompiled program. The search is not part of the format.
+//! Finds spans: ranges of the new layer's segment that are nearly equal to a range of the base layer. As in bsdiff, a
+//! span continues across scattered changes, such as the addresses in a recompiled program. The search can be changed
+//! without changing the patch format.
 
 use crate::anchors::MIXER;
 use crate::bits::word;
 use crate::segment::common;
 
-/// Every fourth position of the window is indexed, by 12 bytes.
+/// The distance in bytes between the indexed positions of the base data. Each is indexed by a hash of the 12 bytes that
+/// start there.
 const STRIDE: usize = 4;
 const HASH_BITS: u32 = 20;
 const CANDIDATES: usize = 4;
 const COMPARED_MAX: usize = 1024;
-/// A span scores 1 for an equal byte and -1 for another. Below this, zstd's own matches are cheaper.
+/// The minimum score for a span to be kept. Each equal byte scores 1 and each differing byte -1. Below this score, it
+/// is cheaper to let zstd compress the bytes.
 const SCORE_MIN: isize = 32;
-/// A span ends when it has lost this much of its best score.
+/// A span stops growing when its similarity score falls more than this far below its best score.
 const LOSS_MAX: isize = 48;
-/// The equal bytes that another offset must gain.
+/// The minimum number of additional equal bytes that a new match must offer before the search abandons the current span
+/// for it.
 const GAIN_MIN: usize = 10;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Span {
-    /// In the segment.
+    /// The offset at which the span starts in the new layer's segment.
     pub(crate) at: usize,
-    /// In the window.
+    /// The offset at which the corresponding bytes start in the window of base data.
     pub(crate) from: usize,
     pub(crate) length: usize,
 }
@@ -34,7 +38,8 @@ impl Span {
 
 struct Index<'a> {
     old: &'a [u8],
-    /// Slots count from 1.
+    /// For each hash, the most recently indexed slot plus 1, or 0 if there is none. A slot is a position divided by
+    /// `STRIDE`.
     heads: Vec<u32>,
     earlier: Vec<u32>,
 }
@@ -55,7 +60,7 @@ impl Index<'_> {
         }
     }
 
-    /// The longest exact match at `at`.
+    /// Looks up `new[at..]` in the index of the base data, and returns the longest exact match among the candidates.
     fn find(&self, new: &[u8], at: usize) -> Span {
         let (mut best, mut next) = (Span::default(), self.heads[hash(new, at)]);
         for _ in 0..CANDIDATES {
@@ -73,7 +78,7 @@ impl Index<'_> {
     }
 }
 
-/// A span that is being extended. Its length is that of its best score.
+/// A span that is still being extended. `span.length` is the length at which it reached its best score so far.
 #[derive(Default)]
 struct Open {
     span: Span,
@@ -91,7 +96,7 @@ impl Open {
         spans.extend((self.best >= SCORE_MIN).then_some(self.span));
     }
 
-    /// Extends an exact match backwards, but not before `floor`.
+    /// Starts a span at the exact match `found` and extends it backwards, at most to the offset `floor` in `new`.
     fn around(found: Span, new: &[u8], old: &[u8], floor: usize) -> Open {
         let (mut score, mut best, mut back) = (0, 0, 0);
         for (steps, (a, b)) in new[floor..found.at]
@@ -123,7 +128,7 @@ fn equal_bytes(a: &[u8], b: &[u8], limit: usize) -> usize {
     a.iter().zip(b).take(limit).filter(|(x, y)| x == y).count()
 }
 
-/// Ascending, without overlaps.
+/// Returns the ranges of `new` that nearly equal a range of `old`. They are sorted by offset and do not overlap.
 pub(crate) fn align(new: &[u8], old: &[u8]) -> Vec<Span> {
     let (index, mut spans, mut open) = (Index::new(old), Vec::new(), Open::default());
     let (mut at, mut probed) = (0, 0);
@@ -134,7 +139,7 @@ pub(crate) fn align(new: &[u8], old: &[u8]) -> Vec<Span> {
         if open.score > open.best {
             (open.best, open.span.length) = (open.score, at - open.span.at);
         }
-        // Lookups miss the cache, so there are none while two thirds still agree.
+        // Index lookups cause CPU cache misses, so skip them while about two thirds of the next 64 bytes still match.
         if equal_bytes(&new[at..], open.source(old, at), 64) < 44 {
             let probes = probed.max(at)..new.len().min(at + STRIDE);
             probed = probes.end;

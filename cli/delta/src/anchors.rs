@@ -1,4 +1,5 @@
-//! Content-defined samples of plain bytes, which find shared content wherever it has moved. They are not part of the format.
+//! Samples uncompressed data with a rolling hash. The samples, called anchors, locate content that two layers share
+//! even if it has moved. Sampling can be changed without changing the patch format.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -19,7 +20,8 @@ const GEAR: [u64; 256] = {
     table
 };
 
-/// A gear hash over 32 bytes picks one position in 256.
+/// Returns the hashes of sampled positions in `bytes`. A rolling (gear) hash over 32 bytes selects about one position
+/// in 256.
 fn keys(bytes: &[u8]) -> Vec<u32> {
     let (mut hash, mut keys) = (0_u64, Vec::new());
     for byte in bytes {
@@ -32,7 +34,8 @@ fn keys(bytes: &[u8]) -> Vec<u32> {
     keys
 }
 
-/// Keys with their pages. To stay within its capacity, it keeps only keys below a falling ceiling.
+/// An index from sampled content hashes (keys) to the pages that contain them. Whenever the index is full, it lowers
+/// `ceiling` and keeps only the keys below that value.
 pub(crate) struct Anchors {
     entries: Vec<(u32, u32)>,
     capacity: usize,
@@ -63,13 +66,13 @@ impl Anchors {
         }
     }
 
-    /// Required before a lookup.
+    /// Sorts and deduplicates the entries. Must be called after the last `add` and before any lookup.
     pub(crate) fn sort(&mut self) {
         self.entries.sort_unstable();
         self.entries.dedup();
     }
 
-    /// The page with this key that is closest to `near`.
+    /// Returns a page that contains `key`. If several pages do, returns the one closest to the page `near`.
     fn find(&self, key: u32, near: u32) -> Option<u32> {
         let at = self.entries.partition_point(|entry| *entry < (key, near));
         let around = self.entries[at.saturating_sub(1)..].iter().take(2);
@@ -79,7 +82,8 @@ impl Anchors {
             .min_by_key(|page| page.abs_diff(near))
     }
 
-    /// Of `total` pages, up to `limit` that share most with `bytes` or lie next to such a page. Ascending.
+    /// Selects up to `limit` of the base layer's `total` pages: the pages that share the most content with `bytes`, and
+    /// their neighbours. Returns the page numbers in ascending order.
     pub(crate) fn pages_for(&self, bytes: &[u8], total: u32, limit: usize) -> Vec<u32> {
         if total as usize <= limit {
             return (0..total).collect();
@@ -88,7 +92,8 @@ impl Anchors {
         for key in keys(bytes).into_iter().filter(|key| *key < self.ceiling) {
             if let Some(page) = self.find(key, near) {
                 *hits.entry(page).or_default() += 1;
-                // One stray hit must not lead to another copy of repeated content.
+                // Move `near` only after two hits close together. Otherwise one stray hit would redirect the search to
+                // a different copy of repeated content.
                 if page.abs_diff(previous) <= 2 {
                     near = page;
                 }
@@ -109,11 +114,12 @@ impl Anchors {
     }
 }
 
-/// A sample of a layer's content in at most 128 KiB, for choosing a base.
+/// A sample of a layer's content, at most 128 KiB in size. Sketches are compared to choose the most similar base layer
+/// for a patch.
 pub struct Sketch(Anchors);
 
 impl Sketch {
-    /// Reads a whole layer, unless its first bytes show that it cannot be patched.
+    /// Reads a whole layer and samples its content. Fails early if the layer is neither gzip nor tar.
     pub fn of(layer: impl Read) -> Result<Sketch> {
         let (mut inflater, mut anchors) = (Inflater::new(layer)?, Anchors::new(SKETCH_ANCHORS));
         while let Some(segment) = inflater.next_segment()? {
@@ -123,7 +129,7 @@ impl Sketch {
         Ok(Sketch(anchors))
     }
 
-    /// The estimated share of this layer's content that `base` has too, from 0 to 100.
+    /// Estimates the percentage (0 to 100) of this layer's content that also occurs in `base`.
     pub fn percent_in(&self, base: &Sketch) -> usize {
         let comparable = self
             .0

@@ -1,4 +1,5 @@
-//! A base layer, unpacked into pages in scratch space so that memory does not grow with it.
+//! Decompresses a base layer into fixed-size pages in a scratch file, so that a large layer does not have to be held in
+//! memory.
 
 use std::io::{Read, Seek, SeekFrom, Write};
 
@@ -11,27 +12,28 @@ use crate::segment::Match;
 
 const PAGE_BYTES: usize = 32 << 10;
 pub(crate) const WINDOW_PAGES: usize = 256;
-/// 32 MiB.
+/// The maximum number of content samples indexed for a base layer. This many samples take 32 MiB.
 const ANCHORS_MAX: usize = 1 << 22;
 
 trait Scratch: Read + Write + Seek + Send {}
 impl<T: Read + Write + Seek + Send> Scratch for T {}
 
-/// Stored as its plain bytes, and then the matches that start in it.
+/// The location of a page in the scratch file. A page is stored as its uncompressed bytes, followed by the LZ77 matches
+/// that start in the page.
 struct Page {
     offset: u64,
     plain_bytes: u32,
     match_bytes: u32,
 }
 
-/// The pages that one segment uses, joined.
+/// The concatenated pages of the base layer against which one segment of the new layer is encoded.
 #[derive(Default)]
 pub(crate) struct Window {
     pub(crate) plain: Vec<u8>,
     pub(crate) matches: Vec<Match>,
 }
 
-/// A layer that both sides have.
+/// The older layer against which a patch is made. Both the sender and the receiver of the patch must have it.
 pub struct Base {
     scratch: Mutex<Box<dyn Scratch>>,
     pages: Vec<Page>,
@@ -39,7 +41,8 @@ pub struct Base {
 }
 
 impl Base {
-    /// Reads a gzip or tar layer. The empty `scratch` grows to about 1.6 times its uncompressed size, and at most 3 times.
+    /// Decompresses a gzip or tar layer into `scratch`, which must be empty. `scratch` typically grows to 1.6 times the
+    /// layer's uncompressed size, and at most to 3 times.
     pub fn unpack(
         layer: impl Read,
         scratch: impl Read + Write + Seek + Send + 'static,
@@ -75,7 +78,7 @@ impl Base {
         Ok(base)
     }
 
-    /// Empties both buffers.
+    /// Appends a page's bytes and match records to the scratch file, then clears both buffers.
     fn add_page(&mut self, plain: &mut Vec<u8>, records: &mut Vec<u8>) -> Result<()> {
         self.anchors.add(plain, self.pages.len() as u32);
         let offset = self.pages.last().map_or(0, |last| {
@@ -99,12 +102,17 @@ impl Base {
     }
 
     pub(crate) fn window(&self, numbers: &[u32]) -> Result<Window> {
-        require(numbers.len() <= WINDOW_PAGES, "too many pages")?;
+        require(
+            numbers.len() <= WINDOW_PAGES,
+            "a patch frame refers to too many pages of the base layer",
+        )?;
         let pages: Option<Vec<_>> = numbers
             .iter()
             .map(|number| self.pages.get(*number as usize))
             .collect();
-        let pages = pages.ok_or(DeltaError::Malformed("a page beyond the base"))?;
+        let pages = pages.ok_or(DeltaError::Malformed(
+            "the patch refers to a page beyond the end of the base layer",
+        ))?;
         let (mut window, mut stored) = (Window::default(), Vec::new());
         window.plain.reserve_exact(pages.len() * PAGE_BYTES);
         window

@@ -1,6 +1,6 @@
 //! Bit strings in deflate's order: the least significant bit first.
 
-/// Eight bytes from `at`, with zeros beyond the end.
+/// Reads eight bytes at offset `at` as a little-endian integer. Bytes beyond the end of the slice are read as zeros.
 #[inline]
 pub(crate) fn word(bytes: &[u8], at: usize) -> u64 {
     let rest = bytes.get(at..).unwrap_or_default();
@@ -13,7 +13,8 @@ pub(crate) fn word(bytes: &[u8], at: usize) -> u64 {
     }
 }
 
-/// Reads zeros beyond the end; the caller compares `at` afterwards.
+/// Reads bits from a byte slice. Reading past the end yields zeros, so the caller must check the bit position `at`
+/// afterwards to detect truncation.
 #[derive(Clone, Copy)]
 pub(crate) struct BitReader<'a> {
     pub(crate) bytes: &'a [u8],
@@ -21,7 +22,7 @@ pub(crate) struct BitReader<'a> {
 }
 
 impl BitReader<'_> {
-    /// At least 57 bits.
+    /// Returns at least the next 57 bits, without consuming them.
     #[inline]
     pub(crate) fn peek(&self) -> u64 {
         word(self.bytes, self.at / 8) >> (self.at % 8)
@@ -65,7 +66,7 @@ pub(crate) struct BitWriter {
 }
 
 impl BitWriter {
-    /// Up to 32 bits.
+    /// Appends `value` as `count` bits. `count` must be at most 32.
     #[inline]
     pub(crate) fn put(&mut self, value: usize, count: usize) {
         self.pending |= (value as u64) << self.count;
@@ -78,7 +79,7 @@ impl BitWriter {
         }
     }
 
-    /// Pads to a byte boundary first.
+    /// Pads the output with zero bits to a byte boundary, then appends `bytes`.
     pub(crate) fn put_bytes(&mut self, bytes: &[u8]) {
         self.bytes
             .extend_from_slice(&self.pending.to_le_bytes()[..self.count.div_ceil(8)]);

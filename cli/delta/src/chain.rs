@@ -1,6 +1,7 @@
-//! A hash chain like those of deflate compressors, which lists the matches that one could have chosen.
+//! A hash chain, as used by deflate compressors. It lists the LZ77 matches that the original compressor could have
+//! chosen at a position.
 //!
-//! Everything here is part of the format.
+//! The decoder must compute the same lists, so any change in behaviour here changes the patch format.
 
 use crate::bits::word;
 use crate::segment::{HISTORY, MATCH_MAX, common};
@@ -8,26 +9,28 @@ use crate::segment::{HISTORY, MATCH_MAX, common};
 const HASH_BITS: u32 = 16;
 const DEPTH: usize = 128;
 
-/// The matches at one position that are longer than all nearer ones.
+/// The candidate LZ77 matches at one position. A match is a candidate if it is longer than every match at a shorter
+/// distance.
 #[derive(Default)]
 pub(crate) struct Candidates {
     at: Option<usize>,
-    /// Ascending.
+    /// The distances of the candidate matches, in ascending order.
     pub(crate) distances: Vec<usize>,
-    /// 0 without any.
+    /// The length of the longest candidate match, or 0 if there are no candidates.
     pub(crate) longest: usize,
 }
 
 pub(crate) struct Chain<'a> {
     plain: &'a [u8],
-    /// 3 for zlib, 4 for Go.
+    /// The minimum match length that the original compressor searched for: 3 bytes for zlib, 4 for Go's compressor.
     shortest: usize,
-    /// Positions count from 1.
+    /// For each hash, the most recent position with that hash plus 1, or 0 if there is none.
     heads: Box<[u32; 1 << HASH_BITS]>,
     /// The distance to the previous position with the same hash.
     links: Box<[u16; 2 * HISTORY]>,
     inserted: usize,
-    /// Lazy matching looks at each position twice.
+    /// The candidates of the last two positions. They are cached because lazy matching looks one byte ahead, and so
+    /// queries each position twice.
     cache: [Candidates; 2],
 }
 
@@ -54,7 +57,8 @@ impl Chain<'_> {
         self.inserted = self.inserted.max(at + 1);
     }
 
-    /// All distances with the same hash, nearest first. Call [`Chain::candidates`] before.
+    /// Returns the distances to up to `DEPTH` earlier positions that have the same hash as `at`, nearest first.
+    /// [`Chain::candidates`] must have been called for `at`.
     pub(crate) fn distances(&self, at: usize) -> impl Iterator<Item = usize> {
         let (mut distance, farthest) = (0, at.min(HISTORY));
         (0..DEPTH).map_while(move |_| {

@@ -1,16 +1,19 @@
-//! An adaptive binary arithmetic coder. One model drives both directions: the decoder ignores the values that it is given.
+//! An adaptive binary arithmetic coder. Encoding and decoding use the same methods: the encoder writes the value passed
+//! in, while the decoder ignores that argument and returns the decoded value.
 //!
-//! Everything here is part of the format.
+//! Any change in behaviour here changes the patch format.
 
-/// The estimate for one context. It adapts quickly at first.
+/// The adaptive probability estimate for a bit in one coding context. It adapts quickly at first, and more slowly as
+/// more bits are seen.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Odds {
-    /// The probability of a 1 in 24 bits, less one half.
+    /// The probability that the bit is 1, minus one half, in units of 2^-24.
     bias: i32,
     seen: u32,
 }
 
-/// The contexts of an Elias gamma code: its unary length, and its first two bits.
+/// The probability estimates for an integer in Elias gamma code. They cover the unary length prefix and the first two
+/// bits after it.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Magnitude([[Odds; 4]; 25]);
 
@@ -18,13 +21,13 @@ pub(crate) struct Coder<const ENCODES: bool> {
     bytes: Vec<u8>,
     low: u32,
     high: u32,
-    /// The decoder's last four bytes, and its position.
+    /// The last four bytes that the decoder has read. `read` is the offset of the next byte.
     value: u32,
     read: usize,
 }
 
 impl<const ENCODES: bool> Coder<ENCODES> {
-    /// The encoder starts without bytes.
+    /// Creates a coder. `bytes` is the input when decoding, and must be empty when encoding.
     pub(crate) fn new(bytes: Vec<u8>) -> Self {
         let value = bytes.first_chunk().copied().map_or(0, u32::from_be_bytes);
         Coder {
@@ -45,7 +48,7 @@ impl<const ENCODES: bool> Coder<ENCODES> {
         self.read > self.bytes.len()
     }
 
-    /// `probability` is that of a 1, in 16 bits.
+    /// Encodes or decodes one bit. `probability` is the probability that the bit is 1, in units of 2^-16.
     #[inline(always)]
     fn code(&mut self, bit: bool, probability: u32) -> bool {
         let middle =
@@ -84,7 +87,7 @@ impl<const ENCODES: bool> Coder<ENCODES> {
         })
     }
 
-    /// A number below 2^24.
+    /// Encodes or decodes an integer below 2^24.
     pub(crate) fn number(&mut self, Magnitude(contexts): &mut Magnitude, value: usize) -> usize {
         let (value, mut width) = (value + 1, 0);
         while width < 24 && self.bit(&mut contexts[width][0], value >> width > 1) {

@@ -1,13 +1,15 @@
-//! Writes a segment's bits again.
+//! Recompresses a segment of a layer, reproducing the original deflate stream bit for bit.
 
 use crate::bits::{BitString, BitWriter};
 use crate::error::{DeltaError, Result};
 use crate::huffman::{Codes, END_OF_BLOCK};
 use crate::segment::{Piece, Segment};
 
-/// The result starts with `segment.phase` zeros.
+/// Returns the segment's original compressed bits. They are preceded by `segment.phase` zero bits, which stand in for
+/// the previous segment's share of the first byte.
 pub(crate) fn deflate(segment: &Segment) -> Result<BitString> {
-    const NO_BLOCK: DeltaError = DeltaError::Malformed("tokens outside a block");
+    const NO_BLOCK: DeltaError =
+        DeltaError::Malformed("the patch has compressed data outside a deflate block");
     let (mut out, mut codes, mut at) = (BitWriter::default(), None, segment.history);
     let mut matches = segment.matches.iter().peekable();
     out.put(0, segment.phase);
@@ -19,7 +21,10 @@ pub(crate) fn deflate(segment: &Segment) -> Result<BitString> {
                 bits.reader().copy(bits.length, &mut out);
             }
             Piece::Continued(_) if number > 0 => {
-                return Err(DeltaError::Malformed("a block continues within a segment"));
+                return Err(DeltaError::Malformed(
+                    "the patch resumes a deflate block in the middle of a segment instead of at \
+                     its start",
+                ));
             }
             Piece::Continued(bits) => codes = Some(Codes::read(&mut bits.reader())?),
             Piece::EndOfBlock => codes

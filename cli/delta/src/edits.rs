@@ -1,4 +1,5 @@
-//! A segment's plain bytes as spans of the window, corrections within them, and new bytes between them.
+//! Encodes a segment's uncompressed bytes as a diff: spans copied from the base layer, single-byte corrections within
+//! those spans, and new bytes between the spans.
 
 use prost::Message;
 use zstd::zstd_safe::{self, CCtx, CParameter, DCtx};
@@ -8,29 +9,34 @@ use crate::error::{DeltaError, Result, require};
 use crate::segment::{MATCH_MAX, SEGMENT_BYTES, common};
 
 const PLAIN_MAX: usize = SEGMENT_BYTES + MATCH_MAX;
-/// Under half of a span's bytes differ, and each takes two.
+/// The maximum size of a segment's edits before compression. It suffices because fewer than half of the copied bytes
+/// need a correction, and a correction takes two bytes.
 const EDITS_MAX_BYTES: usize = 6 << 20;
-/// For fewer new bytes, indexing the window takes too long for what it saves.
+/// The minimum number of new bytes for which zstd gets the base data as a dictionary. For fewer bytes, the saving is
+/// not worth the time that indexing the dictionary takes.
 const PREFIX_MIN_BYTES: usize = 16 << 10;
-const DAMAGED: DeltaError = DeltaError::Malformed("damaged edits");
+const DAMAGED: DeltaError = DeltaError::Malformed("the patch has a corrupt list of edits");
 
 #[derive(Message)]
 struct Edits {
-    /// For each span: the new bytes before it, its length, and the change of its offset into the window.
+    /// `gaps`, `lengths` and `shifts` have one element for each span copied from the base: the number of new bytes
+    /// before the span, the span's length, and the change in its offset to the base data since the previous span.
     #[prost(uint32, repeated, tag = "1")]
     gaps: Vec<u32>,
     #[prost(uint32, repeated, tag = "2")]
     lengths: Vec<u32>,
     #[prost(sint32, repeated, tag = "3")]
     shifts: Vec<i32>,
-    /// For each correction: the distance from the last, and what is added to the byte.
+    /// `steps` and `addends` have one element for each corrected byte: the distance from the previous corrected byte,
+    /// and the value to add to the byte.
     #[prost(uint32, repeated, tag = "4")]
     steps: Vec<u32>,
     #[prost(bytes = "vec", tag = "5")]
     addends: Vec<u8>,
 }
 
-/// Returns the edits and the new bytes, both compressed.
+/// Encodes `new` as a diff against `old`. Returns the list of edits, and the bytes that no span covers, each compressed
+/// with zstd.
 pub(crate) fn encode(new: &[u8], old: &[u8], spans: &[Span]) -> Result<(Vec<u8>, Vec<u8>)> {
     let (mut edits, mut fresh) = (Edits::default(), Vec::new());
     let (mut at, mut offset, mut corrected) = (0, 0, 0);
@@ -73,7 +79,7 @@ pub(crate) fn decode(edits: &[u8], fresh: &[u8], old: &[u8]) -> Result<(Vec<u8>,
     });
     require(
         total <= PLAIN_MAX && edits.lengths.len() <= PLAIN_MAX / 16,
-        "a segment is too large",
+        "a segment of the patch exceeds the size limit",
     )?;
     let (mut new, mut spans, mut fresh, mut offset) =
         (Vec::with_capacity(total), Vec::new(), &fresh[..], 0_isize);
@@ -119,7 +125,7 @@ fn compress(bytes: &[u8], prefix: &[u8]) -> Result<Vec<u8>> {
     Ok(out)
 }
 
-/// In one call, for which zstd allocates no window of its own.
+/// Decompresses at most `limit` bytes. Uses zstd's one-shot API, which allocates no separate window buffer.
 fn decompress(bytes: &[u8], prefix: &[u8], limit: usize) -> Result<Vec<u8>> {
     let (mut context, mut out) = (DCtx::create(), Vec::with_capacity(limit));
     context.ref_prefix(prefix).map_err(zstd_error)?;

@@ -1,17 +1,17 @@
-//! Errors of patches.
+//! Errors from creating or applying a layer patch.
 
 use std::io;
 
-/// Why a patch cannot be made or applied.
+/// An error from creating or applying a layer patch.
 #[derive(Debug, thiserror::Error)]
 pub enum DeltaError {
     /// A layer cannot be rebuilt, or a patch is damaged or was made for another base.
     #[error("malformed or unsupported input: {0}")]
     Malformed(&'static str),
-    /// An input or the output failed.
+    /// Reading an input stream or writing the output stream failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The scratch space failed.
+    /// Reading or writing the temporary file that holds the decompressed base layer failed.
     #[error("failed to use the scratch space: {0}")]
     Scratch(io::Error),
 }

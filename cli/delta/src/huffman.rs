@@ -1,4 +1,5 @@
-//! Deflate's codes (RFC 1951, 3.2). Incomplete codes are accepted: Go writes blocks with one distance code or none.
+//! Deflate's Huffman codes (RFC 1951, section 3.2). Incomplete codes are accepted, because Go's compressor writes
+//! blocks with only one distance code, or none.
 
 use crate::bits::{BitReader, BitWriter};
 use crate::error::{DeltaError, Result, require};
@@ -12,11 +13,13 @@ const LENGTH_ORDER: [usize; 19] = [
 ];
 
 pub(crate) struct Code {
-    /// The bits and the length of each symbol; the length is 0 for an unused one.
+    /// The codeword of each symbol and its length in bits. Unused symbols have length 0.
     words: Vec<(u16, u8)>,
-    /// `symbol << 4 | length` by the next bits; 0 for longer words.
+    /// The decoding table, indexed by the next `TABLE_BITS` input bits. Each entry is `symbol << 4 | length`, or 0 if
+    /// no codeword of at most `TABLE_BITS` bits matches.
     table: Box<[u16; 1 << TABLE_BITS]>,
-    /// For longer words: the number of each length, and the symbols in canonical order.
+    /// The number of codewords of each length. Together with `sorted`, the symbols in canonical order, it decodes
+    /// codewords that are too long for the table.
     counts: [usize; 16],
     sorted: Vec<u16>,
 }
@@ -33,10 +36,13 @@ impl Code {
             counts: [0; _],
             sorted,
         };
-        // Aligned to the left of 16 bits.
+        // `next` is the next codeword to assign, left-aligned in 16 bits.
         let mut next = 0_u32;
         for &symbol in &code.sorted {
-            require(next < 1 << 16, "an oversubscribed Huffman code")?;
+            require(
+                next < 1 << 16,
+                "a deflate block has an oversubscribed Huffman code",
+            )?;
             let (bits, length) = ((next as u16).reverse_bits(), lengths[usize::from(symbol)]);
             code.words[usize::from(symbol)] = (bits, length);
             code.counts[usize::from(length)] += 1;
@@ -74,25 +80,30 @@ impl Code {
             }
             (rank, shorter) = (rank - count, shorter + count);
         }
-        Err(DeltaError::Malformed("an unassigned Huffman word"))
+        Err(DeltaError::Malformed(
+            "a deflate block contains an invalid Huffman codeword",
+        ))
     }
 
     #[inline(always)]
     pub(crate) fn write(&self, symbol: usize, out: &mut BitWriter) -> Result<()> {
         let (bits, length) = self.words.get(symbol).copied().unwrap_or_default();
         out.put(bits.into(), length.into());
-        require(length > 0, "a symbol without a Huffman word")
+        require(
+            length > 0,
+            "the patch uses a symbol that has no Huffman codeword in its deflate block",
+        )
     }
 }
 
-/// The two codes of a block.
+/// The two Huffman codes of a deflate block: one for literals and lengths, and one for distances.
 pub(crate) struct Codes {
     pub(crate) literals: Code,
     distances: Code,
 }
 
 impl Codes {
-    /// Reads a block header from its first bit.
+    /// Parses a deflate block header and returns its Huffman codes. `bits` must be at the first bit of the header.
     pub(crate) fn read(bits: &mut BitReader<'_>) -> Result<Codes> {
         let (lengths, literals) = match bits.take(3) >> 1 {
             1 => (
@@ -100,7 +111,7 @@ impl Codes {
                 288,
             ),
             2 => dynamic_lengths(bits)?,
-            _ => return Err(DeltaError::Malformed("an unknown block type")),
+            _ => return Err(DeltaError::Malformed("a deflate block has an unknown type")),
         };
         Ok(Codes {
             literals: Code::new(&lengths[..literals])?,
@@ -108,7 +119,8 @@ impl Codes {
         })
     }
 
-    /// The length and the distance of the match that `symbol` starts.
+    /// Reads the rest of the LZ77 match that begins with the length symbol `symbol`, and returns its length and
+    /// distance.
     #[inline(always)]
     pub(crate) fn read_match(
         &self,
@@ -120,13 +132,17 @@ impl Codes {
         } else {
             3 + join(symbol - 257, 2, bits)
         };
-        // Symbol 284 can spell 258 too, which would be rebuilt differently.
+        // Symbol 284 can also encode the length 258. Reject that encoding, because recompression would write symbol 285
+        // and so change the layer's digest.
         require(
             length < MATCH_MAX || symbol == LONGEST_MATCH,
-            "an irregular match length",
+            "a deflate block encodes a match length in a non-standard way",
         )?;
         let symbol = self.distances.read(bits)?;
-        require(symbol < 30, "an unknown distance symbol")?;
+        require(
+            symbol < 30,
+            "a deflate block contains an invalid distance symbol",
+        )?;
         Ok((length, 1 + join(symbol, 1, bits)))
     }
 
@@ -151,7 +167,8 @@ impl Codes {
     }
 }
 
-/// A length or distance symbol is an exponent and `precision` bits. Returns it, the extra bits and their number.
+/// Splits a length or distance into its deflate symbol, its extra bits, and the number of extra bits. The symbol
+/// consists of an exponent and `precision` mantissa bits.
 #[inline(always)]
 fn split(value: usize, precision: usize) -> (usize, usize, usize) {
     let count = ((value >> precision) | 1).ilog2() as usize;
@@ -168,7 +185,8 @@ fn join(symbol: usize, precision: usize, bits: &mut BitReader<'_>) -> usize {
     (symbol - (count << precision)) << count | bits.take(count)
 }
 
-/// Also returns how many belong to the literal code.
+/// Reads the code lengths from the header of a dynamic Huffman block. Returns all lengths, and how many of them belong
+/// to the literal code. The rest belong to the distance code.
 fn dynamic_lengths(bits: &mut BitReader<'_>) -> Result<(Vec<u8>, usize)> {
     let (literals, distances, mut outer) = (bits.take(5) + 257, bits.take(5) + 1, [0; 19]);
     for &symbol in &LENGTH_ORDER[..bits.take(4) + 4] {
@@ -178,9 +196,9 @@ fn dynamic_lengths(bits: &mut BitReader<'_>) -> Result<(Vec<u8>, usize)> {
     while lengths.len() < literals + distances {
         let (length, count) = match code.read(bits)? {
             16 => (
-                *lengths
-                    .last()
-                    .ok_or(DeltaError::Malformed("a repeat of no code length"))?,
+                *lengths.last().ok_or(DeltaError::Malformed(
+                    "a deflate block header repeats a code length before it has defined any",
+                ))?,
                 3 + bits.take(2),
             ),
             17 => (0, 3 + bits.take(3)),
@@ -191,7 +209,7 @@ fn dynamic_lengths(bits: &mut BitReader<'_>) -> Result<(Vec<u8>, usize)> {
     }
     require(
         lengths.len() == literals + distances,
-        "too many code lengths",
+        "a deflate block header has too many code lengths",
     )?;
     Ok((lengths, literals))
 }

@@ -1,4 +1,5 @@
-//! Reads a layer into segments. A library would return the plain bytes alone, without the compressor's choices.
+//! Decompresses a layer into segments. A gzip library cannot be used, because it would return only the uncompressed
+//! bytes, without the blocks and matches that the compressor chose.
 
 use std::io::Read;
 
@@ -10,7 +11,8 @@ use crate::segment::{
 };
 
 const PLAIN_MAX_BYTES: u64 = 32 << 30;
-/// Buffered before each step, which is enough for any header.
+/// The number of input bytes that are buffered before each decoding step, so that a header can be parsed without
+/// reading more.
 const LOOKAHEAD: usize = 128 << 10;
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b, 8];
 
@@ -23,17 +25,18 @@ enum State {
 }
 
 pub(crate) struct Inflater<'a> {
-    /// Not generic: the hot loops would be compiled in the caller, which is optimised for size.
+    /// The input is boxed rather than generic. With a type parameter, the hot loops would be compiled in the calling
+    /// crate, which is optimised for size instead of speed.
     input: Box<dyn Read + 'a>,
     buffer: Vec<u8>,
-    /// In bits.
+    /// The read position in `buffer`, in bits.
     at: usize,
     is_drained: bool,
     state: State,
     is_last_block: bool,
     history: Vec<u8>,
     plain_bytes: u64,
-    /// Of the current segment.
+    /// The number of header, trailer and padding bits in the current segment so far.
     framing_bits: usize,
 }
 
@@ -54,7 +57,7 @@ impl<'a> Inflater<'a> {
         if !inflater.buffer.starts_with(GZIP_MAGIC) {
             require(
                 inflater.buffer.get(257..262) == Some(b"ustar"),
-                "neither gzip nor tar",
+                "the layer is neither gzip nor tar",
             )?;
             inflater.state = State::Tar;
         }
@@ -91,7 +94,7 @@ impl<'a> Inflater<'a> {
         self.plain_bytes += (segment.plain.len() - segment.history) as u64;
         require(
             self.plain_bytes <= PLAIN_MAX_BYTES,
-            "more than 32 GiB uncompressed",
+            "the layer has more than 32 GiB of uncompressed data",
         )?;
         self.history
             .extend(&segment.plain[segment.plain.len().saturating_sub(HISTORY)..]);
@@ -135,8 +138,9 @@ impl<'a> Inflater<'a> {
     fn step(&mut self, segment: &mut Segment) -> Result<()> {
         match &self.state {
             State::Member => {
-                let length =
-                    member_header(self.rest()).ok_or(DeltaError::Malformed("no gzip header"))?;
+                let length = member_header(self.rest()).ok_or(DeltaError::Malformed(
+                    "a gzip header in the layer is missing or invalid",
+                ))?;
                 segment
                     .pieces
                     .push(Piece::Framing(self.take_until(self.at + length * 8)));
@@ -150,7 +154,8 @@ impl<'a> Inflater<'a> {
             }
             State::Block => segment.pieces.push(self.block_header()?),
             State::Coded(codes, _) => {
-                // A token has at most 48 bits.
+                // A literal or match takes at most 48 bits. While more input remains, stop that far before the end of
+                // the buffer, so that none is cut off.
                 let end = self.buffer.len() * 8 - if self.is_drained { 0 } else { 48 };
                 let (mut bits, start) = (self.bits(), segment.plain.len());
                 let has_ended = tokens(codes, &mut bits, end, segment)?;
@@ -178,7 +183,10 @@ impl<'a> Inflater<'a> {
         if bits.peek() & 6 == 0 {
             bits.at = (bits.at + 3).next_multiple_of(8);
             let (length, inverse, end) = (bits.take(16), bits.take(16), bits.at);
-            require(length ^ inverse == 0xffff, "a damaged stored block")?;
+            require(
+                length ^ inverse == 0xffff,
+                "an uncompressed deflate block has a corrupt length field",
+            )?;
             self.state = State::Stored(length);
             return Ok(Piece::Framing(self.take_until(end)));
         }
@@ -199,21 +207,23 @@ impl<'a> Inflater<'a> {
     }
 }
 
-/// Its length (RFC 1952, 2.3).
+/// Returns the length of the gzip member header at the start of `bytes` (RFC 1952, section 2.3), or `None` if the
+/// header is invalid.
 fn member_header(bytes: &[u8]) -> Option<usize> {
     let bytes = &bytes[..bytes.len().min(LOOKAHEAD)];
     let (flags, mut length) = (*bytes.strip_prefix(GZIP_MAGIC)?.first()?, 10);
     if flags & 4 != 0 {
         length += 2 + usize::from(u16::from_le_bytes(*bytes.get(length..)?.first_chunk()?));
     }
-    // A name and a comment.
+    // Skip the optional file name and comment, each of which ends in a zero byte.
     for _ in 0..(flags & 24).count_ones() {
         length += 1 + bytes.get(length..)?.iter().position(|byte| *byte == 0)?;
     }
     Some(length + usize::from(flags & 2))
 }
 
-/// True at the end of the block; false at the bit `end`, or when the segment is full.
+/// Decodes the literals and matches of a deflate block into `segment`. Returns true at the end of the block. Returns
+/// false if the bit position `end` is reached or the segment fills up first.
 fn tokens(
     codes: &Codes,
     bits: &mut BitReader<'_>,
@@ -227,14 +237,17 @@ fn tokens(
             END_OF_BLOCK => return Ok(true),
             symbol => {
                 let ((length, distance), at) = (codes.read_match(symbol, bits)?, plain.len());
-                require(distance <= at, "a match before the start")?;
+                require(
+                    distance <= at,
+                    "a deflate back-reference points before the start of the data",
+                )?;
                 matches.push(Match {
                     at: at as u32,
                     length: length as u16,
                     distance: distance as u16,
                 });
                 let from = at - distance;
-                // A copy of constant size needs no call.
+                // Fast path for short matches: a fixed 32-byte copy is inlined, which avoids a call to `memcpy`.
                 if let Some(&short) = plain[from..].first_chunk::<32>().filter(|_| length <= 32) {
                     plain.extend_from_slice(&short);
                     plain.truncate(at + length);

@@ -1,8 +1,10 @@
-//! Layer patches: from a base layer and a patch, rebuilds a gzip or tar layer bit for bit. See `node/docs/patch-format.md`.
+//! Layer patches. Given a base layer and a patch, this crate rebuilds a gzip or tar layer bit for bit. See
+//! `node/docs/patch-format.md`.
 //!
-//! All calls block. The caller supplies the streams and the scratch space, and checks the digest of the result.
+//! All calls are blocking. The caller supplies the streams and the scratch space, and verifies the digest of the
+//! result.
 //!
-//! This crate must not know files, snapshots or the network.
+//! This crate must not depend on files, snapshots or the network.
 
 #![allow(
     clippy::cast_possible_truncation,

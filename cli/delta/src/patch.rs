@@ -1,4 +1,5 @@
-//! A patch as a sequence of frames, one for each segment, which are made and applied in parallel.
+//! Creates and applies patches. A patch is a sequence of frames, one for each segment (about 4 MiB of uncompressed
+//! data) of the layer. Frames are processed in parallel.
 
 use std::collections::VecDeque;
 use std::io::{Read, Write};
@@ -14,9 +15,11 @@ use crate::{align, deflate, edits, recipe};
 
 const MAGIC: &[u8] = b"ARGOSYP1";
 const FRAME_MAX_BYTES: usize = 12 << 20;
-/// A full segment cannot compress to less. This bounds the work by the size of the layer.
+/// The minimum number of bytes that every frame but the last must produce. A full segment cannot compress to less. The
+/// limit keeps the work for a malicious patch proportional to the layer's size.
 const OUTPUT_MIN_BYTES: usize = 2048;
-/// Each takes about 40 MiB. More would wait for the one that inflates.
+/// The maximum number of worker threads, each of which uses about 40 MiB. More workers would only wait for the single
+/// thread that decompresses the layer.
 const THREADS_MAX: usize = 8;
 
 #[derive(Message)]
@@ -25,7 +28,7 @@ struct Frame {
     history: u32,
     #[prost(uint32, tag = "2")]
     phase: u32,
-    /// The window, as pairs of a first page and a count.
+    /// The pages of the base layer that this frame refers to, as pairs of a first page number and a page count.
     #[prost(uint32, repeated, tag = "3")]
     pages: Vec<u32>,
     #[prost(bytes = "vec", tag = "4")]
@@ -72,7 +75,7 @@ impl Frame {
             .ok()
             .filter(is_valid)
             .map(Some)
-            .ok_or(DeltaError::Malformed("a damaged frame"))
+            .ok_or(DeltaError::Malformed("a frame of the patch is corrupt"))
     }
 
     fn rebuild(self, base: &Base) -> Result<BitString> {
@@ -102,13 +105,16 @@ fn read_up_to(input: &mut impl Read, limit: usize) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Writes the patch that turns `base` into `layer`, on up to 8 `threads`.
+/// Writes a patch that turns `base` into `layer`. Uses `threads` worker threads, but at most 8.
 pub fn make(base: &Base, layer: impl Read, mut patch: impl Write, threads: usize) -> Result<()> {
     let mut inflater = Inflater::new(layer)?;
     patch.write_all(MAGIC)?;
     let write = |frame: Frame| {
         let body = frame.encode_to_vec();
-        require(body.len() <= FRAME_MAX_BYTES, "a frame is too large")?;
+        require(
+            body.len() <= FRAME_MAX_BYTES,
+            "a frame of the patch would exceed the limit of 12 MiB",
+        )?;
         patch.write_all(&(body.len() as u32).to_le_bytes())?;
         Ok(patch.write_all(&body)?)
     };
@@ -120,7 +126,8 @@ pub fn make(base: &Base, layer: impl Read, mut patch: impl Write, threads: usize
     )
 }
 
-/// Writes a layer of exactly `size_bytes`, or fails. Another base or a damaged patch may give wrong bytes, so check their digest.
+/// Applies `patch` to `base` and writes the rebuilt layer. Fails unless the result has exactly `size_bytes` bytes. The
+/// caller must verify the digest, because a wrong base or a corrupt patch may produce wrong bytes without an error.
 pub fn apply(
     base: &Base,
     mut patch: impl Read,
@@ -128,10 +135,16 @@ pub fn apply(
     mut layer: impl Write,
     threads: usize,
 ) -> Result<()> {
-    require(read_up_to(&mut patch, MAGIC.len())? == MAGIC, "not a patch")?;
+    require(
+        read_up_to(&mut patch, MAGIC.len())? == MAGIC,
+        "the file is not a layer patch",
+    )?;
     let (mut left, mut shared_byte, mut was_short) = (size_bytes, 0, false);
     let write = |BitString { mut bytes, length }| {
-        require(!was_short && length > 0, "a segment is too short")?;
+        require(
+            !was_short && length > 0,
+            "a frame of the patch produces too little output",
+        )?;
         bytes[0] |= shared_byte;
         let (whole, rest) = bytes.split_at(length / 8);
         (shared_byte, was_short) = (
@@ -140,7 +153,9 @@ pub fn apply(
         );
         left = left
             .checked_sub(whole.len() as u64)
-            .ok_or(DeltaError::Malformed("the layer is too long"))?;
+            .ok_or(DeltaError::Malformed(
+                "the rebuilt layer is longer than its expected size",
+            ))?;
         Ok(layer.write_all(whole)?)
     };
     in_order(
@@ -149,10 +164,14 @@ pub fn apply(
         |frame| frame.rebuild(base),
         write,
     )?;
-    require(left == 0, "the layer is too short")
+    require(
+        left == 0,
+        "the rebuilt layer is shorter than its expected size",
+    )
 }
 
-/// A parallel map that keeps the order, and reads only one input ahead of its threads.
+/// Runs `map` on the inputs in parallel, and passes the results to `write` in input order. At most one input is read
+/// ahead while all threads are busy.
 fn in_order<I: Send, O: Send>(
     threads: usize,
     mut read: impl FnMut() -> Result<Option<I>>,

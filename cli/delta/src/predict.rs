@@ -1,6 +1,8 @@
-//! Codes the compressor's tokens. Within a span the guess is the base's token; otherwise a hash chain ranks the choices.
+//! Encodes the original compressor's tokens (literals and LZ77 matches) compactly by predicting them. Where the data
+//! matches the base layer, the prediction is the token that the base has there. Elsewhere, a hash chain ranks the
+//! possible matches.
 //!
-//! Everything here is part of the format.
+//! Any change in behaviour here changes the patch format.
 
 use crate::align::Span;
 use crate::base::Window;
@@ -20,17 +22,18 @@ pub(crate) const LITERAL: Token = Token {
     distance: 0,
 };
 
-/// What a failed guess still tells.
+/// The way in which the prediction from the base layer failed. It is used as context for encoding the actual token.
 #[derive(Clone, Copy)]
 enum Hint {
     None,
     NoLiteral,
     OtherMatch,
-    /// The same bytes, whose earlier occurrence has moved.
+    /// The base layer has a match for the same bytes, but the earlier data that the match refers to is no longer at the
+    /// same distance.
     Moved,
 }
 
-/// Contexts, by a number made of their features.
+/// The adaptive probability tables for encoding tokens. The vectors are indexed by the result of [`context`].
 struct Model {
     is_guessed: Vec<Odds>,
     is_match: Vec<Odds>,
@@ -42,7 +45,8 @@ struct Model {
     shortfall: [[Magnitude; 2]; 4],
 }
 
-/// Each feature comes with the number of its values.
+/// Combines several features into one index for a probability table. Each feature is a pair of its value and the number
+/// of values that it can take.
 #[inline(always)]
 fn context<const N: usize>(features: [(usize, usize); N]) -> usize {
     features
@@ -68,18 +72,22 @@ fn class(length: usize) -> usize {
 pub(crate) struct Predictor<'a> {
     plain: &'a [u8],
     window: &'a Window,
-    /// Those that are not passed yet.
+    /// The remaining ranges that match the base layer. A span is dropped once the current position has passed its end.
     spans: &'a [Span],
-    /// The first match of the window that is not passed yet; `None` at a new span.
+    /// The index in `window.matches` of the first match that ends after the current position in the base. Reset to
+    /// `None` at each new span.
     cursor: Option<usize>,
-    /// The next position at which the span differs, or ends.
+    /// The next position at which the data differs from the base layer, or the end of the current span if that comes
+    /// first.
     equal_until: usize,
     chain: Chain<'a>,
     model: Model,
-    /// One bit for each of the last guesses.
+    /// One bit for each of the last eight tokens, set if the token was predicted correctly. The lowest bit is the most
+    /// recent.
     hits: u8,
     was_match: bool,
-    /// The last token was a literal before a longer match.
+    /// True if the previous token was a literal and a longer match was available one byte later, which suggests lazy
+    /// matching.
     was_deferred: bool,
 }
 
@@ -114,7 +122,8 @@ impl<'a> Predictor<'a> {
         }
     }
 
-    /// The base's token that starts at the position aligned with `at`, and that position.
+    /// Predicts the token at `at` from the base layer. Returns the base's token at the corresponding position, and that
+    /// position. Returns `None` if `at` is outside all spans, or if no token of the base starts there.
     #[inline(always)]
     fn guess(&mut self, at: usize) -> Option<(Token, usize)> {
         while self.spans.first()?.end() <= at {
@@ -150,7 +159,8 @@ impl<'a> Predictor<'a> {
         }
     }
 
-    /// Positions must ascend. A returned match is valid for the plain bytes.
+    /// Encodes or decodes the token at position `at`. Calls must be made in ascending order of `at`. A returned match
+    /// is always valid for the uncompressed data.
     #[inline(always)]
     pub(crate) fn code<const E: bool>(
         &mut self,
@@ -281,7 +291,10 @@ impl<'a> Predictor<'a> {
             &mut model.shortfall[hint][usize::from(is_candidate)],
             reach.saturating_sub(token.length),
         );
-        require(reach >= shortfall + 3, "an impossible match")?;
+        require(
+            reach >= shortfall + 3,
+            "the patch describes a deflate back-reference that does not match the layer's data",
+        )?;
         Ok(Token {
             length: reach - shortfall,
             distance,
@@ -289,7 +302,8 @@ impl<'a> Predictor<'a> {
     }
 }
 
-/// The longest match at this distance.
+/// Returns the length of the longest LZ77 match at position `at` with the given distance, or 0 if the distance is out
+/// of range.
 #[inline(always)]
 fn reach(plain: &[u8], at: usize, distance: usize) -> usize {
     if (1..=at.min(HISTORY)).contains(&distance) {

@@ -1,4 +1,5 @@
-//! The recipe of a segment: all that turns its plain bytes into its compressed bits.
+//! Encodes and decodes a segment's recipe: the headers, block boundaries and LZ77 matches that are needed to reproduce
+//! the original compressed bits from the uncompressed bytes.
 
 use crate::align::Span;
 use crate::base::Window;
@@ -16,7 +17,8 @@ const END_OF_BLOCK: usize = 4;
 const STORED: usize = 5;
 const END: usize = 6;
 
-/// Codes the kind of each piece by the previous one, and its length by its kind.
+/// The probability model for a segment's sequence of [`Piece`]s. A piece's kind is predicted from the previous piece's
+/// kind, and its length from its own kind.
 #[derive(Default)]
 struct Outline {
     kinds: [Magnitude; END + 1],
@@ -41,7 +43,8 @@ impl Outline {
 
 pub(crate) fn encode(segment: &Segment, window: &Window, spans: &[Span]) -> Result<Vec<u8>> {
     let (mut coder, mut outline) = (Coder::<true>::new(Vec::new()), Outline::default());
-    // Some compressors that hash four bytes end a long run with a match of three.
+    // Infer whether the compressor's minimum match length was 3 or 4. Tolerate a few 3-byte matches, because some
+    // compressors with a minimum of 4 emit them at the end of a long run.
     let triples = segment.matches.iter().filter(|one| one.length == 3).count();
     let shortest = 3 + coder.raw(usize::from(triples <= segment.matches.len() / 256), 1);
     let mut predictor = Predictor::new(&segment.plain, window, spans, shortest);
@@ -81,7 +84,8 @@ pub(crate) fn encode(segment: &Segment, window: &Window, spans: &[Span]) -> Resu
     Ok(coder.finish())
 }
 
-/// Fills the pieces and matches of a segment, all within its plain bytes.
+/// Decodes `recipe` into `segment.pieces` and `segment.matches`. Fails if a piece or match extends beyond
+/// `segment.plain`.
 pub(crate) fn decode(
     recipe: Vec<u8>,
     segment: &mut Segment,
@@ -95,7 +99,10 @@ pub(crate) fn decode(
         let (kind, length) = outline.code(&mut coder, 0, 0);
         let mut bits = || {
             framing_bits += length;
-            require(framing_bits <= FRAMING_MAX_BITS, "too much framing")?;
+            require(
+                framing_bits <= FRAMING_MAX_BITS,
+                "a segment of the patch has more than 1 MiB of gzip and deflate headers",
+            )?;
             let mut bits = BitWriter::default();
             (0..length).for_each(|_| bits.put(coder.raw(0, 1), 1));
             Ok::<_, DeltaError>(bits.finish())
@@ -122,12 +129,17 @@ pub(crate) fn decode(
                     }
                     at += token.length;
                 }
-                require(at == end, "a match beyond its block")?;
+                require(
+                    at == end,
+                    "the patch describes a match that extends beyond its deflate block",
+                )?;
                 Piece::Coded(length)
             }
             END if at == segment.plain.len() => return Ok(()),
             _ => break,
         });
     }
-    Err(DeltaError::Malformed("a damaged recipe"))
+    Err(DeltaError::Malformed(
+        "the recompression data in the patch is corrupt",
+    ))
 }

@@ -1,17 +1,18 @@
-//! A part of a layer as its plain bytes and the choices of its compressor. Segments are independent of each other.
+//! A segment is a section of a layer, held as its uncompressed bytes plus the blocks and matches that the compressor
+//! chose. Each segment can be processed independently.
 
 use crate::bits::BitString;
 
-/// Deflate's longest distance.
+/// The size of deflate's sliding window in bytes, which is the maximum distance of a match.
 pub(crate) const HISTORY: usize = 32 << 10;
 pub(crate) const MATCH_MAX: usize = 258;
-/// A segment ends with the token that reaches this length.
+/// The target uncompressed size of a segment. A segment may be slightly larger, because its last match is never split.
 pub(crate) const SEGMENT_BYTES: usize = 4 << 20;
 pub(crate) const PIECES_MAX: usize = 1 << 15;
-/// Of all headers and trailers in a segment.
+/// The maximum total size of the gzip and deflate headers and trailers in one segment, in bits.
 pub(crate) const FRAMING_MAX_BITS: usize = 8 << 20;
 
-/// An LZ77 match. Coded bytes outside all matches are literals.
+/// An LZ77 match (back-reference). In a Huffman block, every byte that no match covers is a literal.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Match {
     pub(crate) at: u32,
@@ -27,31 +28,33 @@ impl Match {
 
 #[derive(Debug)]
 pub(crate) enum Piece {
-    /// Written as it is: gzip's framing, padding, the header of a stored block.
+    /// Bits that are copied to the output unchanged: a gzip header or trailer, padding, or the header of a stored
+    /// block.
     Framing(BitString),
-    /// The header of a Huffman block, written as it is.
+    /// The header of a Huffman block, which is copied to the output unchanged.
     Header(BitString),
     /// The header of a block that began in an earlier segment.
     Continued(BitString),
-    /// So many plain bytes, as tokens.
+    /// This many uncompressed bytes are written as Huffman-coded literals and matches.
     Coded(usize),
     EndOfBlock,
-    /// So many plain bytes, as they are.
+    /// This many bytes are copied to the output without compression.
     Stored(usize),
 }
 
 #[derive(Default)]
 pub(crate) struct Segment {
     pub(crate) plain: Vec<u8>,
-    /// The length of the start of `plain` that repeats the previous segment.
+    /// The number of bytes at the start of `plain` that repeat the end of the previous segment, so that matches can
+    /// refer to them.
     pub(crate) history: usize,
-    /// The bits of its first byte that belong to the previous segment.
+    /// The number of bits (0 to 7) in this segment's first compressed byte that belong to the previous segment.
     pub(crate) phase: usize,
     pub(crate) pieces: Vec<Piece>,
     pub(crate) matches: Vec<Match>,
 }
 
-/// The length of the common prefix, up to `limit`.
+/// Returns the length of the common prefix of `a` and `b`, up to `limit`.
 #[inline]
 pub(crate) fn common(a: &[u8], b: &[u8], limit: usize) -> usize {
     let limit = limit.min(a.len()).min(b.len());
