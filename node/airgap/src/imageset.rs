@@ -1,15 +1,16 @@
-//! The image set that a snapshot carries. A delta lists all of it too.
+//! The description of an image set in a snapshot. Even a delta snapshot lists every image of the set.
 
 use oci::{Digest, ImageName, Platforms, RepositoryName, Tag};
 use serde::{Deserialize, Serialize};
 
-/// What the far side is to have. Its name is in the selection.
+/// The list of images that the importing cluster should hold. The set's name is stored in the inventory's
+/// `selection.imageset`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ImageSet {
-    /// Empty: all.
+    /// The platforms to include, such as `linux/amd64`. An empty list means all platforms.
     pub platforms: Vec<String>,
-    /// Ascending by name.
+    /// The images of the set, sorted by name.
     pub images: Vec<SetImage>,
 }
 
@@ -17,15 +18,16 @@ pub struct ImageSet {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SetImage {
-    /// As the set names it.
+    /// The image reference as it is written in the set, such as `nginx:1.27`.
     pub name: String,
-    /// At the source.
+    /// The repository that stores the image in the exporting cluster.
     pub repository: RepositoryName,
-    /// If the name has one.
+    /// The image's tag, or `None` if the set refers to the image by digest.
     pub tag: Option<Tag>,
-    /// What the name was resolved to.
+    /// The manifest digest to which the image reference was resolved.
     pub digest: Digest,
-    /// `HOST/REPOSITORY` at the registry that it comes from.
+    /// The image's `HOST/REPOSITORY` in its original registry. The importing cluster also serves the image under this
+    /// name.
     pub original: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! The inventory: what a snapshot contains and changes.
+//! The inventory of a snapshot, which lists its files and the changes that importing it makes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -11,48 +11,49 @@ use crate::{FORMAT, FormatError, NEWEST_FORMAT, malformed};
 
 const DOCUMENT: &str = "inventory";
 
-/// What a snapshot contains. A delta lists only what changed since its base.
+/// The table of contents of a snapshot. A delta snapshot lists only the changes since an earlier snapshot, its base.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Inventory {
-    /// Unique; letters, digits and `-`.
+    /// The snapshot's unique ID, which consists of letters, digits and `-`.
     pub id: String,
-    /// By the clock of the exporting node.
+    /// The time at which the snapshot was created, by the clock of the exporting node.
     pub created_unix_ms: u64,
-    /// Where and when it was cut.
+    /// The cluster and log index from which the snapshot was exported.
     pub source: Source,
-    /// The snapshot that a delta follows.
+    /// The ID of the earlier snapshot on which this delta builds, or `None` for a full snapshot.
     pub base: Option<String>,
-    /// What the receipt for a delta reported missing. If more is, the next receipt repeats these.
+    /// The digests that the importing cluster reported missing, in the receipt from which this delta was made. If the
+    /// import finds more content missing, its next receipt lists these digests again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub resent: Vec<Digest>,
-    /// What was asked for.
+    /// The patterns or the image set that selected the images for export.
     pub selection: Selection,
-    /// Ascending by name.
+    /// The repositories that have changes, sorted by name.
     pub repositories: Vec<Repository>,
     /// Every manifest and blob in the archive, ascending by digest.
     pub files: Vec<File>,
-    /// Layers that travel as patches, ascending by digest. Format 2.
+    /// The layers that the snapshot holds as patches, sorted by the layer's digest. Requires snapshot format 2.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub patches: Vec<Patch>,
-    /// With `selection.imageset`. Format 3.
+    /// The exported image set. Present if and only if `selection.imageset` is set. Requires snapshot format 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub imageset: Option<crate::ImageSet>,
-    /// The registry of each upstream whose cache a pattern has selected. It travels in `index.json`, where older versions
-    /// ignore it.
+    /// The registry host of each upstream whose cached repositories were selected by a pattern, by upstream name. This
+    /// map is stored in `index.json`, because older versions reject unknown fields in the inventory.
     #[serde(skip)]
     pub upstreams: BTreeMap<String, String>,
 }
 
-/// A layer that the far side rebuilds. It is not among the files.
+/// A layer that the importing cluster rebuilds from a patch and a base layer. The layer itself is not in the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Patch {
-    /// The result.
+    /// The digest and size of the layer that applying the patch produces.
     pub layer: File,
-    /// A layer that the far side has.
+    /// The digest of the layer to which the patch is applied. The importing cluster must already have it.
     pub base: Digest,
-    /// The file with the patch.
+    /// The digest of the file that contains the patch.
     pub file: Digest,
 }
 
@@ -60,9 +61,9 @@ pub struct Patch {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Source {
-    /// Its ID.
+    /// The ID of the exporting cluster.
     pub cluster: String,
-    /// The log index of the cut.
+    /// The Raft log index at which the snapshot was taken.
     pub revision: u64,
 }
 
@@ -70,31 +71,33 @@ pub struct Source {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Repository {
-    /// At the source.
+    /// The repository's name in the exporting cluster.
     pub name: RepositoryName,
-    /// Children before their indexes.
+    /// The manifests to import. Each child manifest comes before the indexes that list it.
     pub manifests: Vec<ManifestEntry>,
-    /// Ascending by name.
+    /// The tags to create or move, sorted by name.
     pub tags: Vec<TagEntry>,
-    /// Ascending by name.
+    /// The tags that were deleted since the base snapshot, sorted by name.
     pub deleted: Vec<Deletion>,
-    /// The manifests that the source deleted. Format 2; without it, images are taken to have gone with their tags.
+    /// The manifests that the exporting cluster has deleted. Requires snapshot format 2. If this is `None`, the images
+    /// of the deleted tags are assumed to be deleted too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removed: Option<Vec<Digest>>,
 }
 
-/// A manifest, whose bytes are among the files.
+/// A manifest in the snapshot. Its content is the entry of [`Inventory::files`] with the same digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ManifestEntry {
-    /// Its digest.
+    /// The manifest's digest.
     pub digest: Digest,
-    /// As it was pushed.
+    /// The media type with which the manifest was pushed.
     pub media_type: MediaType,
-    /// An index of which the source lacks some children.
+    /// True for an index of which some child manifests were left out, or are absent from the exporting cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sparse: bool,
-    /// Sent again only with a lost blob. A far side that has deleted it ignores it. Format 2.
+    /// True if the manifest is sent again only because one of its blobs was lost. An importing cluster that has deleted
+    /// the manifest ignores it. Requires snapshot format 2.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repair: bool,
 }
@@ -103,11 +106,11 @@ pub struct ManifestEntry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TagEntry {
-    /// Its name.
+    /// The tag's name.
     pub name: Tag,
-    /// Where it points.
+    /// The digest of the manifest that the tag points to.
     pub digest: Digest,
-    /// Where it pointed in the base.
+    /// The digest that the tag pointed to in the base snapshot, or `None` for a new tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<Box<Digest>>,
 }
@@ -116,9 +119,9 @@ pub struct TagEntry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Deletion {
-    /// Its name.
+    /// The name of the deleted tag.
     pub name: Tag,
-    /// Where it pointed in the base.
+    /// The digest that the tag pointed to in the base snapshot.
     pub from: Digest,
 }
 
@@ -126,14 +129,14 @@ pub struct Deletion {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct File {
-    /// Its digest.
+    /// The digest of the file's content.
     pub digest: Digest,
-    /// Its length in bytes.
+    /// The file's size in bytes.
     pub size: u64,
 }
 
 impl Repository {
-    /// Without changes.
+    /// Creates an entry for the repository `name` with no changes.
     pub fn new(name: RepositoryName) -> Repository {
         Repository {
             name,
@@ -144,7 +147,7 @@ impl Repository {
         }
     }
 
-    /// Whether nothing changes.
+    /// Returns true if this entry contains no changes.
     pub fn is_empty(&self) -> bool {
         self.manifests.is_empty()
             && self.tags.is_empty()
@@ -154,14 +157,15 @@ impl Repository {
 }
 
 impl Inventory {
-    /// The largest inventory.
+    /// The maximum size of an inventory's JSON, in bytes.
     pub const MAX_BYTES: u64 = 128 << 20;
     /// The largest manifest that any node accepts.
     pub const MANIFEST_MAX_BYTES: u64 = 8 << 20;
-    /// All tag changes are one log entry, and this is what they may take of it.
+    /// The maximum total size of a snapshot's tag changes, in bytes. An import commits them all in a single Raft log
+    /// entry.
     pub const TAGS_MAX_BYTES: u64 = 10 << 20;
 
-    /// Reads and validates one. `reader` should be buffered.
+    /// Reads and validates an inventory. `reader` should be buffered.
     pub fn read(reader: impl Read, size_bytes: u64) -> Result<Inventory, FormatError> {
         Inventory::check_size(size_bytes)?;
         let mut inventory: Inventory = serde_json::from_reader(reader.take(size_bytes))
@@ -172,19 +176,19 @@ impl Inventory {
         Ok(inventory)
     }
 
-    /// Refuses an inventory of this length.
+    /// Fails if `size_bytes` exceeds the maximum size of an inventory.
     pub fn check_size(size_bytes: u64) -> Result<(), FormatError> {
         at_most(size_bytes, Inventory::MAX_BYTES, "bytes of inventory")
     }
 
-    /// The JSON that [`Inventory::read`] accepts.
+    /// Validates the inventory and serializes it to the JSON that [`Inventory::read`] accepts.
     pub fn to_json(&self) -> Result<Vec<u8>, FormatError> {
         self.validate()?;
         let json = serde_json::to_vec(self).map_err(|error| malformed(DOCUMENT, error))?;
         Inventory::check_size(json.len() as u64).map(|()| json)
     }
 
-    /// Whether `text` can be the ID of a snapshot.
+    /// Returns true if `text` is a well-formed snapshot ID.
     pub fn is_id(text: &str) -> bool {
         (1..=64).contains(&text.len())
             && text
@@ -192,7 +196,7 @@ impl Inventory {
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     }
 
-    /// What a change to this tag takes of [`Inventory::TAGS_MAX_BYTES`].
+    /// Returns the number of bytes that a change to this tag counts towards [`Inventory::TAGS_MAX_BYTES`].
     pub fn tag_bytes(tag: &Tag, digest: &Digest) -> u64 {
         (tag.as_str().len() + digest.as_bytes().len() + 11) as u64
     }
@@ -201,7 +205,10 @@ impl Inventory {
         let mut ids = [&self.id, &self.source.cluster]
             .into_iter()
             .chain(&self.base);
-        require(ids.all(|id| Inventory::is_id(id)), "an ID is invalid")?;
+        require(
+            ids.all(|id| Inventory::is_id(id)),
+            "the snapshot ID, base snapshot ID or cluster ID is invalid",
+        )?;
         self.selection.validate()?;
         self.validate_files()?;
         let is_named = !self.selection.imageset.is_empty();
@@ -213,7 +220,7 @@ impl Inventory {
         )?;
         require(
             self.repositories.is_sorted_by(|a, b| a.name < b.name),
-            "repositories are not ascending",
+            "the repositories are not sorted by name, or one is listed twice",
         )?;
         let mut tag_bytes = 0;
         for repository in &self.repositories {
@@ -226,7 +233,7 @@ impl Inventory {
                 && deleted.is_sorted_by(|a, b| a.name < b.name);
             require(
                 is_ascending && !deleted.iter().any(is_set),
-                "tags are not ascending, or repeat",
+                "the tags are not sorted by name, or one is listed twice",
             )?;
             for manifest in &repository.manifests {
                 let is_file = self
@@ -234,7 +241,7 @@ impl Inventory {
                     .is_some_and(|file| file.size <= Inventory::MANIFEST_MAX_BYTES);
                 require(
                     is_file,
-                    "a manifest is not among the files, or is larger than 8 MiB",
+                    "a manifest is missing from the list of files, or is larger than 8 MiB",
                 )?;
             }
             let changes = tags
@@ -256,7 +263,7 @@ impl Inventory {
     fn validate_files(&self) -> Result<(), FormatError> {
         require(
             self.files.is_sorted_by(|a, b| a.digest < b.digest),
-            "files are not ascending",
+            "the files are not sorted by digest, or one is listed twice",
         )?;
         let mut all = self
             .files
@@ -267,7 +274,7 @@ impl Inventory {
         require(
             self.patches
                 .is_sorted_by(|a, b| a.layer.digest < b.layer.digest),
-            "patches are not ascending",
+            "the patches are not sorted by layer digest, or one is listed twice",
         )?;
         let is_valid = |patch: &Patch| {
             self.base.is_some()
@@ -277,11 +284,12 @@ impl Inventory {
         };
         require(
             self.patches.iter().all(is_valid),
-            "a patch has no file, or no base in an earlier snapshot",
+            "a layer patch is missing from the list of files, or its base layer is not from an \
+             earlier snapshot",
         )
     }
 
-    /// The oldest format that can express it.
+    /// Returns the lowest snapshot format version that can represent this inventory.
     pub fn format(&self) -> u32 {
         if self.imageset.is_some() {
             crate::SET_FORMAT
@@ -298,7 +306,7 @@ impl Inventory {
         }
     }
 
-    /// The patch that yields this layer.
+    /// Returns the patch that rebuilds `layer`, if the snapshot has one.
     pub fn patch(&self, layer: &Digest) -> Option<&Patch> {
         let at = self
             .patches
@@ -306,13 +314,14 @@ impl Inventory {
         at.ok().map(|at| &self.patches[at])
     }
 
-    /// Content that travels, whole or as a patch.
+    /// Returns the digest and size of a blob or manifest if the snapshot includes it, either in full or as a patch.
     pub fn carried(&self, digest: &Digest) -> Option<&File> {
         self.file(digest)
             .or_else(|| Some(&self.patch(digest)?.layer))
     }
 
-    /// Replaces layers by their patches, each given with the size of its file.
+    /// Records `patches`, and replaces their layers by the patch files in the list of files. Each patch is paired with
+    /// the size of its file.
     pub fn add_patches(&mut self, patches: &[(Patch, u64)]) {
         self.patches.extend(patches.iter().map(|(patch, _)| patch));
         self.patches.sort_by_key(|patch| patch.layer.digest);
@@ -327,25 +336,25 @@ impl Inventory {
         self.files = files;
     }
 
-    /// By how much the patches are smaller than their layers.
+    /// Returns the number of bytes saved by including patches instead of whole layers.
     pub fn saved_bytes(&self) -> u64 {
         let saved = |patch: &Patch| patch.layer.size.checked_sub(self.file(&patch.file)?.size);
         self.patches.iter().filter_map(saved).sum()
     }
 
-    /// The position of a digest among the files.
+    /// Returns the index in `files` of the file with this digest.
     pub fn position(&self, digest: &Digest) -> Option<usize> {
         self.files
             .binary_search_by_key(&digest, |file| &file.digest)
             .ok()
     }
 
-    /// The file with this digest.
+    /// Returns the file with this digest, if the snapshot has one.
     pub fn file(&self, digest: &Digest) -> Option<&File> {
         self.position(digest).map(|at| &self.files[at])
     }
 
-    /// Every manifest with its repository, in the order in which they are imported.
+    /// Returns every manifest with its repository, in the order in which they are imported.
     pub fn manifests(&self) -> impl Iterator<Item = (&Repository, &ManifestEntry)> {
         let repositories = self.repositories.iter();
         repositories.flat_map(|repository| {
@@ -356,7 +365,7 @@ impl Inventory {
         })
     }
 
-    /// The files that are no manifests.
+    /// Returns the files that are not manifests.
     pub fn blobs(&self) -> impl Iterator<Item = &File> {
         let manifests: BTreeSet<&Digest> = self
             .manifests()
@@ -367,7 +376,7 @@ impl Inventory {
             .filter(move |file| !manifests.contains(&file.digest))
     }
 
-    /// How many tags it sets.
+    /// Returns the number of tags that the snapshot creates or moves.
     pub fn tag_count(&self) -> u64 {
         self.repositories
             .iter()
@@ -375,7 +384,7 @@ impl Inventory {
             .sum()
     }
 
-    /// The length of all files.
+    /// Returns the total size of all files, in bytes.
     pub fn content_bytes(&self) -> u64 {
         self.files.iter().map(|file| file.size).sum()
     }

@@ -1,6 +1,7 @@
-//! The documents of an air-gap snapshot, which nodes and `clusterctl` both read. See `node/docs/snapshot-format.md`.
+//! The JSON documents of an air-gap snapshot (inventory, signature and receipt), shared by nodes and `clusterctl`. See
+//! `node/docs/snapshot-format.md`.
 //!
-//! This crate must not know files, the replicated state or the network.
+//! This crate must not access files, the replicated state or the network.
 
 mod imageset;
 mod inventory;
@@ -16,36 +17,40 @@ pub use names::{PrefixMap, Selection, attached_to, attachment_prefix};
 pub use receipt::Receipt;
 pub use signature::Signature;
 
-/// The format of receipts and parts, and of snapshots that every version reads.
+/// The original format version, which every release that supports snapshots can read. Receipts and the parts of split
+/// archives always use it.
 pub const FORMAT: u32 = 1;
 /// The snapshot format with layer patches and removed manifests.
 pub const NEWEST_FORMAT: u32 = 2;
 /// The format of a snapshot that carries an image set. No other snapshot needs it.
 pub const SET_FORMAT: u32 = 3;
 
-/// Why a document is refused.
+/// An error from parsing or validating a snapshot's documents or options.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
-    /// It is from a later version.
-    #[error("snapshot format {0} is newer than this version reads ({SET_FORMAT}); upgrade Argosy")]
+    /// The document has a format version that this release does not support.
+    #[error(
+        "snapshot format {0} is newer than this version supports (up to format {SET_FORMAT}); \
+         upgrade Argosy"
+    )]
     TooNew(u32),
-    /// It is not what it should be.
+    /// The document cannot be parsed, or breaks a rule of the format.
     #[error("malformed {document}: {problem}")]
     Malformed {
-        /// Which document.
+        /// The kind of input that is malformed, such as "inventory" or "receipt".
         document: &'static str,
-        /// What is wrong.
+        /// A description of the problem.
         problem: String,
     },
-    /// It exceeds a limit.
+    /// The snapshot exceeds a size limit.
     #[error("a snapshot may have at most {limit} {of}; split it with --repos")]
     TooLarge {
-        /// The limit.
+        /// The maximum allowed value.
         limit: u64,
-        /// Its unit.
+        /// The quantity that is limited, such as "bytes of inventory".
         of: &'static str,
     },
-    /// The signature does not fit.
+    /// The signature does not match the signed content.
     #[error("the snapshot's signature is invalid: it was damaged or altered")]
     BadSignature,
 }
@@ -55,7 +60,8 @@ fn malformed(document: &'static str, problem: impl ToString) -> FormatError {
     FormatError::Malformed { document, problem }
 }
 
-/// Reads a small document, whose `format` is checked before anything else.
+/// Parses a small JSON document. Checks its `format` field first, so that a newer format is reported as such and not as
+/// a parse error.
 fn versioned<T: serde::de::DeserializeOwned>(
     document: &'static str,
     json: &[u8],

@@ -1,4 +1,4 @@
-//! Which names a snapshot covers, and what an import renames them to.
+//! Selects the repositories and tags to export, and renames repositories on import.
 
 use oci::{Digest, RepositoryName, Tag, glob_matches};
 use serde::{Deserialize, Serialize};
@@ -7,21 +7,23 @@ use crate::{FormatError, malformed};
 
 const PATTERNS_MAX: usize = 100;
 
-/// Patterns in which `*` matches any characters. An empty list matches everything.
+/// Selects the repositories and tags of a snapshot, by patterns in which `*` matches any characters. An empty list of
+/// patterns matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Selection {
-    /// Of repository names.
+    /// The patterns for repository names.
     pub repositories: Vec<String>,
-    /// Of tags. Without any, untagged manifests are selected too.
+    /// The patterns for tags. If there are none, all tags and all untagged manifests are selected.
     pub tags: Vec<String>,
-    /// An image set, which selects instead of the patterns. Format 3.
+    /// The name of an image set to export instead of using patterns, or empty. Requires snapshot format 3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub imageset: String,
 }
 
 impl Selection {
-    /// Refuses a pattern that no name could match.
+    /// Fails if a pattern or the image set's name is invalid, if there are too many patterns, or if patterns are
+    /// combined with an image set.
     pub fn validate(&self) -> Result<(), FormatError> {
         let is_name =
             self.imageset.len() <= 256 && self.imageset.bytes().all(|byte| byte.is_ascii_graphic());
@@ -30,7 +32,8 @@ impl Selection {
         {
             return Err(malformed(
                 "selection",
-                "an image set has a short name, and stands without patterns",
+                "an image set is combined with repository or tag patterns, or its name is invalid \
+                 (use at most 256 ASCII characters without spaces)",
             ));
         }
         for (patterns, is_repository) in [(&self.repositories, true), (&self.tags, false)] {
@@ -45,7 +48,10 @@ impl Selection {
             if let Some(pattern) = patterns.iter().find(is_wrong) {
                 return Err(malformed(
                     "pattern",
-                    format!("{pattern}: use a name, with * for any characters"),
+                    format!(
+                        "{pattern}: no repository or tag can match this; use a name, with * for \
+                         any characters"
+                    ),
                 ));
             }
             if patterns.len() > PATTERNS_MAX {
@@ -58,12 +64,13 @@ impl Selection {
         Ok(())
     }
 
-    /// Whether the repository is selected.
+    /// Returns true if the repository is selected.
     pub fn has_repository(&self, name: &RepositoryName) -> bool {
         any_matches(&self.repositories, name.as_str())
     }
 
-    /// Whether the patterns select the tag, in a repository that is. An image set lists its tags itself.
+    /// Returns true if the tag patterns match `tag`. Always returns false for an image set, which lists its tags
+    /// explicitly.
     pub fn has_tag(&self, tag: &Tag) -> bool {
         self.imageset.is_empty() && any_matches(&self.tags, tag.as_str())
     }
@@ -73,12 +80,13 @@ fn any_matches(patterns: &[String], text: &str) -> bool {
     patterns.is_empty() || patterns.iter().any(|pattern| glob_matches(pattern, text))
 }
 
-/// What the tags of cosign, and of the referrers fallback, start with for a subject.
+/// Returns the prefix (`sha256-HEX`) of the cosign tags and the referrers fallback tag for the manifest `subject`.
 pub fn attachment_prefix(subject: &Digest) -> String {
     Tag::fallback(subject).to_string()
 }
 
-/// The subject that such a tag names.
+/// Returns the digest of the manifest that a cosign tag or referrers fallback tag refers to, or `None` for any other
+/// tag.
 pub fn attached_to(tag: &Tag) -> Option<Digest> {
     tag.attachment().map(|(subject, _)| subject)
 }
@@ -110,13 +118,16 @@ impl PrefixMap {
         if pairs.len() > PATTERNS_MAX || !pairs.is_sorted_by(|a, b| a.0 < b.0) {
             return Err(malformed(
                 "--map",
-                format!("give at most {PATTERNS_MAX} different prefixes"),
+                format!(
+                    "the same prefix is mapped twice, or there are too many mappings; give at \
+                     most {PATTERNS_MAX} different prefixes"
+                ),
             ));
         }
         Ok(PrefixMap(pairs))
     }
 
-    /// The pairs in one spelling and order.
+    /// Returns the mappings as normalised `FROM=TO` strings, sorted by `FROM`.
     pub fn to_strings(&self) -> Vec<String> {
         self.0
             .iter()
@@ -124,22 +135,27 @@ impl PrefixMap {
             .collect()
     }
 
-    /// The new name.
+    /// Returns `name` with its longest matching prefix replaced, or unchanged if no prefix matches. Fails if the result
+    /// is not a valid repository name.
     pub fn apply(&self, name: &RepositoryName) -> Result<RepositoryName, FormatError> {
-        // Sorted, so that the last prefix that fits is the longest.
+        // The prefixes are sorted, so the last one that matches is the longest.
         match self
             .0
             .iter()
             .rev()
             .find_map(|(from, to)| replaced(name.as_str(), from, to))
         {
-            Some(text) => RepositoryName::parse(&text)
-                .map_err(|error| malformed("--map", format!("{name} gets no valid name: {error}"))),
+            Some(text) => RepositoryName::parse(&text).map_err(|error| {
+                malformed(
+                    "--map",
+                    format!("{name} would be renamed to an invalid repository name: {error}"),
+                )
+            }),
             None => Ok(name.clone()),
         }
     }
 
-    /// The names that [`PrefixMap::apply`] turns into `name`.
+    /// Returns all names that [`PrefixMap::apply`] turns into `name`.
     pub fn origins(&self, name: &RepositoryName) -> Vec<RepositoryName> {
         let candidates = self
             .0

@@ -1,29 +1,31 @@
-//! What the far side sends back.
+//! The receipt: a file that the importing cluster sends back, to tell the exporting cluster what the next snapshot must
+//! contain.
 
 use oci::Digest;
 use serde::{Deserialize, Serialize};
 
 use crate::{FORMAT, FormatError, Inventory, malformed, versioned};
 
-/// What an importing cluster has. It names nothing that the source did not send, and is unsigned: a wrong receipt only
-/// makes a delta too large, or one that is refused.
+/// Tells the exporting cluster which content the importing cluster has. A receipt mentions only content that the
+/// exporter sent. It is unsigned, because a wrong receipt can only make the next delta larger than needed or make its
+/// import fail.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
     format: u32,
-    /// The last snapshot that it imported.
+    /// The ID of the last snapshot that was imported, or `None` to request a full snapshot.
     pub snapshot: Option<String>,
-    /// Manifests and blobs of that snapshot which it no longer has.
+    /// The manifests and blobs of the last imported snapshot that the importing cluster no longer has.
     pub missing: Vec<Digest>,
-    /// The newest snapshot format that it imports; 0: not stated.
+    /// The newest snapshot format that the importing cluster supports, or 0 if the receipt does not say.
     #[serde(default)]
     pub reads_format: u32,
 }
 
 impl Receipt {
-    /// The largest file.
+    /// The maximum size of a receipt file, in bytes.
     pub const MAX_BYTES: u64 = 32 << 20;
 
-    /// A receipt of this format.
+    /// Creates a receipt with `reads_format` unset.
     pub fn new(snapshot: Option<String>, missing: Vec<Digest>) -> Receipt {
         Receipt {
             format: FORMAT,
@@ -33,12 +35,12 @@ impl Receipt {
         }
     }
 
-    /// Accepts a BOM, and UTF-16 as Windows saves it.
+    /// Parses a receipt file. Accepts a byte order mark, and the UTF-16LE encoding that Windows tools write.
     pub fn parse(bytes: &[u8]) -> Result<Receipt, FormatError> {
         let start = [b"\xef\xbb\xbf".as_slice(), b"\xff\xfe"]
             .into_iter()
             .find(|mark| bytes.starts_with(mark));
-        // The document is ASCII.
+        // A receipt contains only ASCII, so dropping the zero bytes converts UTF-16 to UTF-8.
         let json: Vec<u8> = bytes[start.map_or(0, <[u8]>::len)..]
             .iter()
             .copied()
@@ -51,7 +53,7 @@ impl Receipt {
         Ok(receipt)
     }
 
-    /// The file's content.
+    /// Serializes the receipt as pretty-printed JSON.
     pub fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).unwrap_or_default() + "\n"
     }

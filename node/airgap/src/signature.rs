@@ -6,29 +6,30 @@ use trust::signing::{PublicKey, SigningKey};
 
 use crate::{FORMAT, FormatError, versioned};
 
-/// `argosy/signature.json`. The inventory has the digest of every other file.
+/// The content of `argosy/signature.json`. Signing the inventory also protects all blobs and manifests, because the
+/// inventory lists their digests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Signature {
     format: u32,
-    /// Of `argosy/inventory.json`.
+    /// The digest of `argosy/inventory.json`.
     pub inventory: Digest,
-    /// Of `index.json`.
+    /// The digest of `index.json`.
     pub index: Digest,
     key: String,
     signature: String,
 }
 
 impl Signature {
-    /// The largest file.
+    /// The maximum size of a signature file, in bytes.
     pub const MAX_BYTES: u64 = 4096;
 
-    /// The file's content.
+    /// Signs the two digests, and returns the content of the signature file for a snapshot of format 1.
     pub fn create(key: &SigningKey, inventory: Digest, index: Digest) -> Vec<u8> {
         Signature::create_in(FORMAT, key, inventory, index)
     }
 
-    /// The file's content for a snapshot of this format.
+    /// Signs the two digests, and returns the content of the signature file for a snapshot of the given format.
     pub fn create_in(format: u32, key: &SigningKey, inventory: Digest, index: Digest) -> Vec<u8> {
         let signature = Signature {
             format,
@@ -40,7 +41,8 @@ impl Signature {
         serde_json::to_vec(&signature).unwrap_or_default()
     }
 
-    /// Returns the signature and who made it. Whether that key is trusted is the caller's question.
+    /// Parses and verifies a signature file, and returns it with the signer's public key. The caller must check that
+    /// the key is trusted.
     pub fn verify(json: &[u8]) -> Result<(Signature, PublicKey), FormatError> {
         let parsed: Signature = versioned("signature", json)?;
         let signed = |key: &PublicKey| {
