@@ -1,4 +1,5 @@
-//! Reads a list of images: one on each line, those in Kubernetes and Compose YAML, or both.
+//! Extracts image names from a file. The file may be a plain list with one image on each line, Kubernetes or Compose
+//! YAML, or a mix of both.
 
 mod find;
 mod likely;
@@ -13,21 +14,25 @@ use std::io::Read;
 
 use oci::{DOCKER_HUB, ImageName, glob_matches};
 
-/// Beyond this, a file has far more than a set takes.
+/// The maximum number of images read from one file. This is far more than an image set can hold.
 const IMAGES_MAX: usize = 100_000;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ImageList {
     pub(crate) images: BTreeSet<String>,
-    /// The `imageID`s of pods. A node may have loaded one from an archive, so no registry need have it.
+    /// The images from the `imageID` fields of pod statuses. They may not exist in any registry, because a Kubernetes
+    /// node can load an image from an archive.
     pub(crate) running: BTreeSet<String>,
-    /// What looks like an image elsewhere, with the first line that has it.
+    /// Strings that look like image names but are not certain to be, each with the number of the first line on which it
+    /// occurs.
     pub(crate) likely: BTreeMap<String, usize>,
-    /// The lines of values that should name an image and do not. Their text may be anything, and is not kept.
+    /// The line numbers of image fields whose value is not a valid image name. The values are not kept, because they
+    /// could contain anything, including secrets.
     pub(crate) skipped: BTreeSet<usize>,
 }
 
-/// Docker Hub's images have a short name and a long one.
+/// Returns the equivalent ways to write the image's repository name. Docker Hub images have several, such as `nginx`
+/// and `docker.io/library/nginx`.
 fn spellings(image: &ImageName) -> Vec<String> {
     let name = image.repository.as_str();
     match image.host.as_deref() {
@@ -49,7 +54,7 @@ fn spellings(image: &ImageName) -> Vec<String> {
     }
 }
 
-/// With or without its tag or digest.
+/// Returns true if `pattern` matches any spelling of the image's name, with or without its tag or digest.
 fn matches(pattern: &str, image: &str) -> bool {
     ImageName::parse(image).is_ok_and(|image| {
         let separator = if image.reference.tag().is_some() {
@@ -65,7 +70,7 @@ fn matches(pattern: &str, image: &str) -> bool {
 }
 
 impl ImageList {
-    /// The error names the bad line.
+    /// Reads all image names from `input`. A syntax error includes its line number.
     pub(crate) fn read(input: impl Read) -> Result<ImageList, String> {
         let (mut list, mut text) = (ImageList::default(), text::Text::new(input));
         let parsed = tree::parse(&mut text, |node, is_item| {
@@ -74,7 +79,8 @@ impl ImageList {
                 list.images.len() + list.running.len() + list.likely.len() + list.skipped.len(),
             )
         });
-        // Its error has ended the YAML early.
+        // Report the text reader's error first. Such an error cuts the YAML short, so a parse error would only be its
+        // consequence.
         list.images.extend(text.finish()?);
         parsed?;
         Ok(list)
@@ -84,7 +90,7 @@ impl ImageList {
         self.images.is_empty() && self.running.is_empty() && self.likely.is_empty()
     }
 
-    /// Returns the images that it has removed.
+    /// Removes the images that match `pattern`, and returns them.
     pub(crate) fn exclude(&mut self, pattern: &str) -> BTreeSet<String> {
         let is_excluded = |image: &String| matches(pattern, image);
         let mut excluded = BTreeSet::from_iter(self.images.extract_if(.., is_excluded));
@@ -100,7 +106,7 @@ impl ImageList {
 
 fn check_count(count: usize) -> Result<(), String> {
     if count > IMAGES_MAX {
-        return Err(format!("it names more than {IMAGES_MAX} images"));
+        return Err(format!("the input names more than {IMAGES_MAX} images"));
     }
     Ok(())
 }

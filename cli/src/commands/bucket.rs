@@ -1,4 +1,4 @@
-//! `clusterctl bucket`.
+//! Implements `clusterctl bucket`, which manages the object storage that holds a cluster's blobs.
 
 use std::time::Duration;
 
@@ -19,9 +19,10 @@ use crate::output::{self, Format};
 use crate::progress::Progress;
 
 const IMAGES_SHOWN: usize = 50;
-/// Of 256 lost blobs each.
+/// The maximum number of pages to read from the list of lost blobs. A page has 256 blobs.
 const PAGES_READ: usize = 4;
-/// Other nodes replace missing objects from their caches. A claim waits until that has paused for this long.
+/// The interval at which `bucket claim` polls the number of missing objects, while nodes upload them again from their
+/// caches. It stops waiting once that number no longer falls.
 const REPAIR_PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
@@ -30,17 +31,18 @@ pub(crate) enum Command {
     Status,
     /// Move every blob back to the nodes' disks, and wait until the bucket is no longer needed.
     Leave {
-        /// Return at once; `bucket status` shows the progress.
+        /// Do not wait for the blobs to move; `bucket status` shows the progress.
         #[arg(long)]
         no_wait: bool,
-        /// Use the bucket again.
+        /// Undo an earlier `bucket leave`, and store blobs in the bucket again.
         #[arg(long)]
         cancel: bool,
     },
-    /// Restore the registry from its bucket as a new cluster, on an empty node with the same [bucket]. Refused while the old
-    /// cluster runs. Exits with 1 if the bucket lacks blobs.
+    /// Restore the registry from its bucket as a new cluster, on an empty node with the same [bucket] configuration.
+    /// Refused while the old cluster runs. Exits with 1 if the bucket lacks blobs.
     Restore {
-        /// If a part of the log is missing or corrupt, restore the state before it.
+        /// If a part of the bucket's metadata log is missing or corrupt, restore up to that point and lose the later
+        /// changes.
         #[arg(long)]
         allow_missing: bool,
         /// Restore without the placement rules.
@@ -49,8 +51,9 @@ pub(crate) enum Command {
         #[command(flatten)]
         old_secret: OldSecret,
     },
-    /// Make this cluster the bucket's owner, after it was fenced, the bucket was emptied or its owner object was damaged.
-    /// Refused while the owner runs. Exits with 1 if the bucket lacks blobs.
+    /// Make this cluster the bucket's owner. Use this if the cluster was fenced from the bucket, the bucket was
+    /// emptied, or the object argosy/owner was damaged. Refused while the current owner runs. Exits with 1 if the
+    /// bucket lacks blobs.
     Claim {
         /// Do not ask for confirmation.
         #[arg(long, short)]
@@ -99,8 +102,10 @@ pub(crate) async fn run(
         Command::Claim { yes } => {
             if !yes {
                 confirm(
-                    "whatever only the bucket's present owner knows will be deleted; continue?",
-                    "nothing was claimed; confirm, or pass --yes",
+                    "data that the bucket's current owner has stored and this cluster does not \
+                     know about will be deleted; continue?",
+                    "nothing was claimed; confirm at the prompt, or pass --yes to take over the \
+                     bucket",
                 )?;
             }
             client.claim(ClaimBucketRequest {}).await?;
@@ -117,7 +122,8 @@ pub(super) async fn status(endpoints: &Endpoints) -> Result<BucketStatus, Comman
     Ok(status.into_inner())
 }
 
-/// Has the leader delete the bucket's garbage now. `None` if it is older than 0.5.0.
+/// Asks the leader to delete the bucket's unused objects now. Returns `None` if the leader is older than 0.5.0 and does
+/// not support this.
 pub(super) async fn sweep(endpoints: &Endpoints) -> Result<Option<BucketSweep>, CommandError> {
     let attempt = async || {
         let leader = crate::client::leader(endpoints).await?;
@@ -130,7 +136,7 @@ pub(super) async fn sweep(endpoints: &Endpoints) -> Result<Option<BucketSweep>, 
     crate::client::insist_through_election(endpoints, attempt).await
 }
 
-/// Has the node record the objects that its bucket lacks.
+/// Asks the node to check that its bucket has an object for every blob, and to record the missing objects.
 pub(crate) async fn check_objects(endpoints: &Endpoints) -> Result<(), CommandError> {
     let (mut client, mut cursor) = (
         BucketClient::new(endpoints.channel().await?),
@@ -147,13 +153,15 @@ pub(crate) async fn check_objects(endpoints: &Endpoints) -> Result<(), CommandEr
     }
 }
 
-/// After a restore or a claim, when the node may not lead yet.
+/// Checks the bucket for missing objects after a restore or a claim. Retries during an election, because the cluster
+/// may not have a leader yet.
 async fn check_again(endpoints: &Endpoints) -> Result<(), CommandError> {
     let check = async || check_objects(endpoints).await;
     let checked = crate::client::insist_through_election(endpoints, check).await;
     checked.map_err(|error| {
         CommandError::Refused(format!(
-            "failed to check that the bucket has every blob: {error}; `bucket claim` checks again"
+            "failed to check that the bucket has every blob: {error}; run `bucket claim` to check \
+             again"
         ))
     })
 }
@@ -196,13 +204,14 @@ async fn report_claim(endpoints: &Endpoints, format: Format) -> Result<(), Comma
     require_all(lost_blobs)
 }
 
-/// A backup is restored to the disk, so it also succeeds beside another cluster's prefix.
+/// Fails if the node's bucket prefix belongs to another cluster, or if its owner cannot be determined. Restoring a
+/// backup writes only to the disk, and would not notice this by itself.
 pub(crate) async fn require_unfenced(endpoints: &Endpoints) -> Result<(), CommandError> {
     let status = BucketClient::new(endpoints.channel().await?)
         .status(request(BucketStatusRequest {}))
         .await;
     let status = match status {
-        // Version 0.1.0 has no bucket.
+        // A node of version 0.1.0 does not support buckets, so there is nothing to check.
         Err(error) if error.code() == tonic::Code::Unimplemented => return Ok(()),
         status => status?.into_inner(),
     };
@@ -213,7 +222,8 @@ pub(crate) async fn require_unfenced(endpoints: &Endpoints) -> Result<(), Comman
         )));
     } else if status.is_fenced {
         return Err(CommandError::Refused(
-            "the node's bucket.url belongs to another cluster; restart it with another prefix"
+            "the node's bucket.url belongs to another cluster; restart the node with another \
+             prefix"
                 .to_owned(),
         ));
     }
@@ -233,7 +243,8 @@ async fn await_leave(
             ));
         } else if (1..=status.damaged_blobs).contains(&status.blobs) {
             return Err(CommandError::Refused(format!(
-                "{} missing or corrupt; supply or delete their images, which `repair status` names",
+                "cannot finish leaving the bucket: {} missing or corrupt. `repair status` lists \
+                 the affected images; push them again or delete them",
                 plural(status.blobs, "object is", "objects are")
             )));
         }
@@ -274,7 +285,7 @@ async fn report_restore(
         });
         println!("{document:#}");
     } else if log_index == 0 {
-        println!("cluster {cluster_id} was restored from the bucket before");
+        println!("cluster {cluster_id} was already restored from the bucket");
     } else {
         let rest = if is_complete {
             ""
@@ -314,9 +325,11 @@ fn print(format: Format, status: BucketStatus) {
             output::printable(&status.url),
             match (status.is_in_use, status.is_leaving) {
                 (true, false) => "in use",
-                (true, true) => "moving its blobs to the disks",
-                (false, true) => "left; remove [bucket], or run `bucket leave --cancel` to use it",
-                (false, false) => "not in use until every node has reached it",
+                (true, true) => "moving its blobs to the nodes' disks",
+                (false, true) =>
+                    "left, and no longer in use; remove [bucket] from the configuration, or run \
+                     `bucket leave --cancel` to use the bucket again",
+                (false, false) => "not in use until every node has connected to the bucket",
             }
         );
         if !status.owner_error.is_empty() {
@@ -324,7 +337,8 @@ fn print(format: Format, status: BucketStatus) {
         }
         if status.is_fenced {
             println!(
-                "FENCED: the prefix belongs to the original or to another cluster; delete nothing there"
+                "FENCED: the bucket prefix belongs to another cluster, or to the original from \
+                 which this node was copied; do not delete anything under that prefix"
             );
         }
         println!(
@@ -340,7 +354,7 @@ fn print(format: Format, status: BucketStatus) {
         if let Some(scrub) = status.scrub {
             let state = match scrub.ended_unix_ms {
                 0 if scrub.resumes_unix_ms > 0 => format!(
-                    "paused by its budget until {}",
+                    "paused until {} to stay within its monthly read budget",
                     output::moment(scrub.resumes_unix_ms)
                 ),
                 0 => "running".to_owned(),
@@ -350,12 +364,15 @@ fn print(format: Format, status: BucketStatus) {
         }
         if status.damaged_blobs > 0 {
             println!(
-                "MISSING OR CORRUPT: {}; `repair status` names their images",
+                "MISSING OR CORRUPT: {}; `repair status` lists the affected images",
                 counted(status.damaged_blobs, "object")
             );
         }
         for node in status.waiting_nodes {
-            println!("node {node} has not reached it; check its [bucket] and its log");
+            println!(
+                "node {node} has not reached the bucket; check the node's [bucket] configuration \
+                 and its log"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `clusterctl imageset`.
+//! Implements `clusterctl imageset`. An image set is a named list of images that the cluster fetches and keeps.
 
 mod files;
 
@@ -19,7 +19,8 @@ use crate::output::{self, Format, printable};
 use crate::platforms::PlatformFlag;
 use crate::{plan, values};
 
-/// How long `--wait` expects an unreachable edge back: it may have just joined, or its link may flap.
+/// How long `--wait` keeps waiting for an unreachable edge node, which may have just joined or may have an unstable
+/// connection.
 const EDGE_SILENCE_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -27,16 +28,17 @@ const REPLY_MAX_BYTES: usize = 256 << 20;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Save a list of images, which the cluster fetches and keeps. Applying it again resolves its tags again.
+    /// Save a list of images, which the cluster fetches and keeps. Apply the list again to pick up tags that have
+    /// moved.
     Apply(Apply),
     /// List the image sets.
     List,
     /// Show each image's digest or why it is missing, and the edges that hold the set.
     Status {
-        /// The default is every set.
+        /// The image set to show. Defaults to all sets.
         name: Option<String>,
     },
-    /// Remove a set. Its images stay until a rule deletes them.
+    /// Remove an image set. This deletes no images, but the set no longer protects them from deletion.
     Remove {
         /// Set name.
         name: String,
@@ -51,16 +53,18 @@ pub(crate) struct Apply {
     input: Input,
     #[command(flatten)]
     only: PlatformFlag,
-    /// Have the edges of this region hold the set. Repeatable.
+    /// Keep the set's images cached on the edge nodes of this region. Repeatable.
     #[arg(long = "region", value_name = "REGION", value_delimiter = ',')]
     regions: Vec<String>,
-    /// Add an upstream, over HTTPS, for each registry that has none. Only for lists that you trust.
+    /// Add an HTTPS upstream for each registry in the list that has no upstream yet. Use this only with lists that you
+    /// trust.
     #[arg(long)]
     add_upstreams: bool,
-    /// Return when every image was tried and the edges have the set. Exits with 1 if anything is missing.
+    /// Wait until every image has been fetched or has failed, and the edge nodes have the set. Exits with 1 if anything
+    /// is missing.
     #[arg(long)]
     wait: bool,
-    /// Stop waiting after this long. The cluster continues.
+    /// Stop waiting after this long. The cluster continues to fetch the images.
     #[arg(long, value_name = "DURATION", default_value = "1h", requires = "wait", value_parser = values::timeout_ms)]
     timeout: u64,
 }
@@ -128,7 +132,10 @@ fn read_images(endpoints: &Endpoints, input: &Input) -> Result<Images, CommandEr
         .iter()
         .for_each(|text| output::remark("warning", text));
     if images.all.is_empty() {
-        Err(CommandError::Usage("no image is left".to_owned()))
+        Err(CommandError::Usage(
+            "no image is left for the set: all images in the input were excluded or skipped"
+                .to_owned(),
+        ))
     } else if endpoints.review().strict && !images.warnings.is_empty() {
         Err(CommandError::Refused(
             "nothing was changed, because --strict allows no warning".to_owned(),

@@ -1,4 +1,5 @@
-//! `clusterctl mirror-config`: the files that make a client pull other registries' images from this cluster.
+//! Implements `clusterctl mirror-config`, which writes the configuration files that make a client use this cluster as a
+//! mirror of other registries.
 
 mod blocks;
 mod files;
@@ -24,18 +25,19 @@ use crate::output::{self, Format, remark};
 pub(crate) struct Arguments {
     /// The client to configure.
     client: Client,
-    /// The directory to write to, such as the client's own.
+    /// The directory to write the files to. This may be the client's configuration directory.
     #[arg(long, value_name = "DIR", default_value = "mirror-config")]
     to: PathBuf,
-    /// How clients reach this cluster. The default is http.external_url, or else the cluster's name.
+    /// The URL at which clients reach this cluster. The default is http.external_url, or else the cluster's name.
     #[arg(long, value_name = "URL")]
     url: Option<String>,
-    /// The CA that clients must trust. The default is the cluster's own, if it has one.
+    /// The CA certificate that clients must trust. The default is the cluster's own CA, if it has one.
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
 }
 
-/// All of them, or none if one would replace somebody's own file.
+/// Writes `files` into `directory`, merging them with existing files, and returns their paths. Writes nothing if any
+/// existing file cannot be merged, for example because it was written by hand.
 fn write(directory: &Path, files: &[File], target: &Target) -> Result<Vec<PathBuf>, CommandError> {
     let mut texts = Vec::new();
     for file in files {
@@ -64,7 +66,8 @@ fn write(directory: &Path, files: &[File], target: &Target) -> Result<Vec<PathBu
 fn explain_docker(listed: &Mirrors) {
     remark(
         "note",
-        "restart Docker; its classic image store uses the cluster only for Docker Hub, and only while it is not logged in there",
+        "restart Docker to apply these files. With the classic image store, Docker pulls only \
+         Docker Hub images through the cluster, and only while it is not logged in to Docker Hub",
     );
     let Some(hub) = listed
         .mirrors
@@ -73,13 +76,17 @@ fn explain_docker(listed: &Mirrors) {
     else {
         return remark(
             "warning",
-            "the cluster has no image of Docker Hub, so only the containerd image store uses these files",
+            "the cluster has no images from Docker Hub, the only registry for which Docker's \
+             classic image store uses a mirror; only the containerd image store will use these \
+             files",
         );
     };
     if hub.lacks_default {
         remark(
             "warning",
-            "the classic image store gets only imported images; for the others, add Docker Hub's upstream again with --replace --default",
+            "Docker's classic image store can pull only imported images from the cluster; to \
+             serve all Docker Hub images, repeat `clusterctl upstream add` for Docker Hub with \
+             --replace --default",
         );
     }
     if listed.requires_login {
@@ -93,12 +100,15 @@ fn explain_docker(listed: &Mirrors) {
     }
 }
 
-/// A client takes a refusal for a failure of its mirror.
+/// Tells the operator whether the client can bypass the cluster. When a mirror refuses a pull, clients treat that as a
+/// failure of the mirror and fall back to the original registry.
 fn explain_fallback(client: Client, listed: &Mirrors, blocks: &Blocks) {
     if matches!(blocks, Blocks::Unknown) {
         return remark(
             "note",
-            "the file blocks these registries themselves, or it would lift a machine's own block; to let podman fall back or push to one, set its `blocked` to false",
+            "the generated file blocks direct access to the mirrored registries, because it could \
+             otherwise override a block in a machine's own configuration. To let podman fall back \
+             or push to a registry, set its `blocked` to false",
         );
     }
     let (name, remedy) = match client {
@@ -123,7 +133,8 @@ fn explain_fallback(client: Client, listed: &Mirrors, blocks: &Blocks) {
                 "note"
             },
             &format!(
-                "when the cluster refuses an image or is down, {name} falls back to its registry, past the scan and signature rules; to prevent that, {remedy}"
+                "when the cluster refuses an image or is down, {name} falls back to the original \
+                 registry, which bypasses the scan and signature rules; to prevent that, {remedy}"
             ),
         );
     }
@@ -135,7 +146,7 @@ async fn authority(endpoints: &Endpoints) -> Result<String, CommandError> {
         .await
     {
         Ok(reply) => Ok(reply.into_inner().certificate_pem),
-        // The cluster is not its own CA.
+        // The cluster has no built-in CA, so there is no CA certificate to give to clients.
         Err(status) if status.code() == tonic::Code::NotFound => Ok(String::new()),
         Err(status) => Err(status.into()),
     }
@@ -200,7 +211,8 @@ pub(crate) async fn run(
     } else if listed.requires_login {
         remark(
             "note",
-            "the files have no login; give the machines one, or grant anonymous the role pull on these images",
+            "the generated files contain no login credentials; configure credentials on each \
+             machine, or grant `anonymous` the role `pull` on these images",
         );
     }
     Ok(())

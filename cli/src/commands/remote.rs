@@ -11,13 +11,14 @@ use crate::client::CommandError;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Connection")]
 pub(super) struct Connection {
-    /// The login at the other registry.
+    /// The user name for logging in to the other registry.
     #[arg(long, requires = "password_stdin")]
     username: Option<String>,
-    /// Read its password or token from standard input. It is stored encrypted.
+    /// Read the user's password or token from standard input. It is stored encrypted.
     #[arg(long, requires = "username")]
     password_stdin: bool,
-    /// Log in by a helper from the nodes' mirror.credential_helpers, for ECR, Artifact Registry or ACR.
+    /// Log in with this credential helper, for ECR, Artifact Registry or ACR. It must be listed in the nodes'
+    /// mirror.credential_helpers.
     #[arg(long, value_name = "NAME", conflicts_with = "username")]
     credential_helper: Option<String>,
     /// A PEM file with the other registry's CA.

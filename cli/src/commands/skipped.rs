@@ -1,4 +1,4 @@
-//! `clusterctl skipped`.
+//! Implements `clusterctl skipped`, which lists and dismisses the images that an import or a sync rule could not copy.
 
 use std::path::Path;
 
@@ -15,16 +15,16 @@ use super::access::report;
 use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format};
 
-/// As many as a node keeps.
+/// The maximum number of skipped images that are reported by name. A node would not store more than this.
 const REPORTED_MAX: usize = 200;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List them with their sources and reasons.
+    /// List the skipped images, each with its source and the reason.
     List,
     /// Accept that a source's images are missing, so that `health` passes again.
     Dismiss {
-        /// As `skipped list` names it, such as sync:old or /var/lib/registry.
+        /// The source as `skipped list` shows it, such as sync:old or /var/lib/registry.
         source: String,
     },
 }
@@ -49,7 +49,8 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// A node of version 0.2.0 knows none.
+/// Fetches the skipped images, grouped by source. Returns an empty list from a node of version 0.2.0, which does not
+/// record them.
 async fn sources(endpoints: &Endpoints) -> Result<Vec<SkippedImages>, CommandError> {
     let mut remotes =
         RemotesClient::new(endpoints.channel().await?).max_decoding_message_size(64 << 20);
@@ -78,7 +79,7 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
             [
                 one.source,
                 format!("{unnamed} more"),
-                "named in the log or output of that run".to_owned(),
+                "listed in the log or output of the import or sync that skipped them".to_owned(),
             ]
         }));
     }
@@ -92,13 +93,14 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
     Ok(())
 }
 
-/// Records what an import has skipped, or that it skipped nothing this time.
+/// Reports the images that an import skipped to the cluster. An empty list clears the earlier report for the same
+/// source.
 pub(crate) async fn record(
     endpoints: &Endpoints,
     (path, selection, map): (&Path, &Selection, &PrefixMap),
     skipped: &[Skipped],
 ) -> Result<(), CommandError> {
-    // Under the name that it would have here, so that its arrival is noticed.
+    // Record each image under its name after `--map`, so that the cluster notices if the image arrives later.
     let mapped = |name: &str| {
         let (repository, reference) = name.split_at(name.find([':', '@'])?);
         Some(format!(
@@ -111,7 +113,7 @@ pub(crate) async fn record(
         reason: one.reason.clone(),
     };
     let is_pipe = path == Path::new("-");
-    // The next archive from a pipe is another one.
+    // Each import from standard input counts as a new source, so there is no earlier report to clear.
     if is_pipe && skipped.is_empty() {
         return Ok(());
     }
@@ -126,7 +128,8 @@ pub(crate) async fn record(
         ),
     };
     let images = SkippedImages {
-        // A run for some repositories says nothing about the others.
+        // Include the `--repos` patterns in the source's name, so that importing some repositories does not replace the
+        // report for the others.
         source: [source]
             .into_iter()
             .chain(selection.repositories.clone())

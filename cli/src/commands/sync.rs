@@ -1,4 +1,4 @@
-//! `clusterctl sync`.
+//! Implements `clusterctl sync`, which manages the rules that copy images from or to other registries.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use crate::platforms::PlatformFlag;
 use crate::values;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long `sync run` waits through a change of leader.
+/// How long `sync run` keeps polling while its status requests fail, for example during a leader election.
 const OUTAGE_LONGEST: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
@@ -27,7 +27,7 @@ pub(crate) enum Command {
     Run {
         /// Rule name.
         name: String,
-        /// Return at once.
+        /// Do not wait for the run to finish.
         #[arg(long)]
         no_wait: bool,
     },
@@ -41,10 +41,10 @@ pub(crate) enum Command {
     /// Show rules with their progress and last run.
     #[command(alias = "list")]
     Status {
-        /// Only this rule, with its failures.
+        /// Show only this rule, and list its failures.
         name: Option<String>,
     },
-    /// Remove a rule. What it copied stays.
+    /// Remove a rule. The images that it copied are kept.
     Remove {
         /// Rule name.
         name: String,
@@ -56,13 +56,13 @@ pub(crate) enum Command {
 pub(crate) struct Add {
     /// Rule name.
     name: String,
-    /// Pull from this registry, on `sync run`, with --every or with --follow.
+    /// Pull from this registry. The rule runs only on `sync run`, unless you add --every or --follow.
     #[arg(long, value_name = "URL")]
     from: Option<String>,
-    /// Push to this registry: what exists now, and then each change.
+    /// Push to this registry: first the existing images, and then each change.
     #[arg(long, value_name = "URL")]
     to: Option<String>,
-    /// Repositories at the source, such as 'team/*'. A pattern needs the source's catalog.
+    /// Repositories at the source, such as 'team/*'. A wildcard works only if the source supports the catalog API.
     #[arg(
         long = "repos",
         value_name = "PATTERN",
@@ -75,28 +75,29 @@ pub(crate) struct Add {
     tags: Vec<String>,
     #[command(flatten)]
     only: PlatformFlag,
-    /// Remove this from the start of source names.
+    /// Remove this prefix from the source's repository names.
     #[arg(long, value_name = "PATH")]
     strip_prefix: Option<String>,
-    /// Put this before the names at the destination.
+    /// Add this prefix to the repository names at the destination.
     #[arg(long, value_name = "PATH")]
     prefix: Option<String>,
     /// Run now, and again this long after each run.
     #[arg(long, value_name = "DURATION", value_parser = values::duration_ms)]
     every: Option<u64>,
-    /// With --to: do not push on changes.
+    /// With --to: push only on `sync run` or with --every, not after each change.
     #[arg(long, conflicts_with = "from")]
     no_events: bool,
-    /// With --from an Argosy registry: pull what exists now, and then each change.
+    /// With --from: pull the existing images, and then each change. The source must be an Argosy registry.
     #[arg(long, conflicts_with = "to")]
     follow: bool,
-    /// With --from: delete what this rule has copied once the source has deleted it. It stays restorable.
+    /// With --from: delete the tags and images that this rule copied once the source has deleted them. They stay
+    /// restorable.
     #[arg(long, conflicts_with = "to")]
     prune: bool,
-    /// Bytes a second for all blobs of the rule, such as 5MB.
+    /// Limit the rule's total blob transfer rate, in bytes per second, such as 5MB.
     #[arg(long, value_name = "SIZE", value_parser = input::bytes_per_second)]
     max_rate: Option<u64>,
-    /// Leave tags that exist at the destination.
+    /// Do not overwrite tags that already exist at the destination.
     #[arg(long)]
     no_overwrite: bool,
     /// Replace all settings of an existing rule.
@@ -173,7 +174,7 @@ pub(crate) async fn run(
 }
 
 async fn add_rule(endpoints: &Endpoints, format: Format, add: Add) -> Result<(), CommandError> {
-    // A node of version 0.2.0 would store the rule without these.
+    // A node of version 0.2.0 would store the rule but silently drop these options.
     if (add.follow || add.prune || add.max_rate.is_some() || !add.only.platforms.is_empty())
         && crate::client::status(endpoints).await?.feature_level < 4
     {
@@ -303,7 +304,7 @@ fn print_failures(label: &str, run: &SyncRun) {
     }
     let unnamed = run.failed_tags.saturating_sub(run.failures.len() as u64);
     if unnamed > 0 {
-        println!("{label}: {unnamed} more, which the node's log names");
+        println!("{label}: {unnamed} more, which are listed in the node's log");
     }
     for warning in &run.warnings {
         eprintln!("clusterctl: warning: {}", output::printable(warning));
@@ -311,7 +312,7 @@ fn print_failures(label: &str, run: &SyncRun) {
 }
 
 async fn verify(endpoints: &Endpoints, format: Format, name: String) -> Result<(), CommandError> {
-    // No deadline: it reads every manifest.
+    // This request has no deadline, because the node has to read every manifest.
     let run = RemotesClient::new(endpoints.channel().await?)
         .verify_sync(RemoteName { name })
         .await?
@@ -369,7 +370,8 @@ fn row(one: &SyncStatus) -> [String; 6] {
             .unwrap_or_else(|| "manual".to_owned()),
         match &progress.current {
             _ if one.progress.is_none() => {
-                "paused since a restore or recovery of either side; `sync run` resumes it"
+                "paused since a restore or recovery of this cluster or of the source; `sync run` \
+                 resumes the rule"
                     .to_owned()
             }
             _ if !progress.error.is_empty() => format!("failing: {}", progress.error),

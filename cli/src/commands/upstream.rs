@@ -1,4 +1,4 @@
-//! `clusterctl upstream`.
+//! Implements `clusterctl upstream`, which manages the registries for which the cluster is a pull-through cache.
 
 use clap::{Args, Subcommand};
 use input::counted;
@@ -17,9 +17,9 @@ use crate::values;
 pub(crate) enum Command {
     /// Serve another registry's repositories under NAME/, fetching them when they are first pulled.
     Add(Box<Add>),
-    /// List upstreams with what is cached of them.
+    /// List upstreams and the sizes of their caches.
     List,
-    /// Remove an upstream and everything cached of it.
+    /// Remove an upstream and delete its cached images.
     Remove {
         /// Upstream name.
         name: String,
@@ -32,16 +32,18 @@ pub(crate) struct Add {
     name: String,
     /// The registry, such as docker.io or https://ghcr.io.
     url: String,
-    /// Also serve its repositories without the prefix, for docker's registry-mirrors. Local names win.
+    /// Also serve the upstream's repositories without the NAME/ prefix, for docker's registry-mirrors. A local
+    /// repository of the same name takes precedence.
     #[arg(long)]
     default: bool,
-    /// The name by which containerd asks for it. The default is the URL's host.
+    /// The registry host that containerd sends in its ns parameter to select this upstream. The default is the URL's
+    /// host.
     #[arg(long, value_name = "HOST")]
     namespace: Option<String>,
     /// How long a tag is served before it is checked again; 0 checks on every pull.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = values::duration_or_zero_ms)]
     ttl: u64,
-    /// Evict the least recently pulled images above this size.
+    /// Evict the least recently pulled images when the cache exceeds this size.
     #[arg(long, value_name = "SIZE", value_parser = values::size_bytes)]
     max_size: Option<u64>,
     /// Evict images that were not pulled for this long; 0 keeps them.
@@ -104,7 +106,7 @@ pub(crate) async fn run(
         }
         Command::Remove { name } => {
             let done = format!("removed upstream {name} and its cache");
-            // No deadline: a large cache takes a while.
+            // This request has no deadline, because deleting a large cache can take a long time.
             change(
                 endpoints,
                 format,
@@ -118,7 +120,8 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Each node knows only of its own fetches, so this asks for the cluster's jobs.
+/// Prints a warning for each upstream that is failing on some node. Uses the cluster-wide health report, because each
+/// node knows only about its own fetches.
 async fn warn_of_failures(endpoints: &Endpoints) -> Result<(), CommandError> {
     for job in super::health::any_verdict(endpoints).await?.jobs {
         if let Some(name) = job.name.strip_prefix("upstream:") {
@@ -147,7 +150,7 @@ fn print(format: Format, listed: &[UpstreamStatus]) {
         output::remark(
             "note",
             &format!(
-                "image sets keep {} of {} from eviction",
+                "image sets keep {} of {} from being evicted from the cache",
                 counted(one.kept_manifests, "manifest"),
                 one.name
             ),

@@ -9,9 +9,10 @@ use super::{ImageList, likely};
 
 struct Finder<'a> {
     list: &'a mut ImageList,
-    /// One tenant's pod must not stop the list of a whole cluster.
+    /// True if invalid image names are skipped instead of causing an error, so that one bad pod does not invalidate a
+    /// listing of a whole Kubernetes cluster.
     is_lenient: bool,
-    /// Within a ConfigMap's value, which is parsed only one level deep.
+    /// True while searching YAML that is embedded in a ConfigMap's value. YAML embedded in that YAML is not parsed.
     is_embedded: bool,
     has_seen_secret: bool,
 }
@@ -24,7 +25,8 @@ fn text_of<'n>(node: &'n Node, key: &str) -> Option<&'n str> {
         .filter(|text| !matches!(*text, "" | "~" | "null"))
 }
 
-/// `is_item`: it is one of a list.
+/// Adds the images found in `node` to `list`. `is_item` is true if `node` is an item of a list rather than a whole
+/// document.
 pub(super) fn images(node: &Node, is_item: bool, list: &mut ImageList) -> Found {
     let mut finder = Finder {
         list,
@@ -39,7 +41,8 @@ pub(super) fn images(node: &Node, is_item: bool, list: &mut ImageList) -> Found 
     }
 }
 
-/// The images of a ConfigMap's value, as far as it is YAML or JSON, and whether it holds a Secret.
+/// Parses a ConfigMap's value as YAML or JSON. Returns the images found before any syntax error, and whether the value
+/// contains a Kubernetes Secret.
 fn embedded(text: &str) -> (ImageList, bool) {
     let mut list = ImageList::default();
     let mut finder = Finder {
@@ -48,9 +51,10 @@ fn embedded(text: &str) -> (ImageList, bool) {
         is_embedded: true,
         has_seen_secret: false,
     };
-    // Only aliases can make more values than bytes, and each ConfigMap must cost no more than its size.
+    // Visit at most one value for each byte of text, so that the work is proportional to the ConfigMap's size. Only
+    // YAML aliases can exceed this limit.
     let mut values_left = text.len();
-    // Any other format ends the parsing, and is still searched line by line.
+    // Ignore parse errors. The value may be in another format, and the caller also searches it line by line.
     drop(tree::parse(text.chars(), |node, _| {
         values_left = values_left.checked_sub(node.weight).ok_or("aliases")?;
         finder.below("", node, true)
@@ -60,7 +64,8 @@ fn embedded(text: &str) -> (ImageList, bool) {
 }
 
 impl Finder<'_> {
-    /// A blank value is what a template leaves of an unset one.
+    /// Records a value that must be an image name. A blank value counts as invalid, because it usually comes from an
+    /// unset template variable.
     fn certain(&mut self, node: &Node) -> Found {
         let text = node.text().filter(|text| !matches!(*text, "~" | "null"));
         match ImageName::parse(text.unwrap_or_default()) {
@@ -71,7 +76,8 @@ impl Finder<'_> {
         Ok(())
     }
 
-    /// In a custom resource, `image` may also name a virtual machine's disk.
+    /// Records the value of an `image` key that may not be a container image. In a custom resource, for example, it can
+    /// name a virtual machine's disk.
     fn possible(&mut self, node: &Node) {
         match node.text().map(|text| (text, ImageName::parse(text))) {
             Some(("" | "~" | "null", _)) => {}
@@ -84,7 +90,8 @@ impl Finder<'_> {
         }
     }
 
-    /// `image: {repository: ..., tag: ...}`, as Helm values and some operators have it.
+    /// Records an image that is given as `image: {repository: ..., tag: ...}`, as in Helm values and some Kubernetes
+    /// operators.
     fn in_parts(&mut self, node: &Node) {
         let name = ["repository", "name"]
             .into_iter()
@@ -100,7 +107,8 @@ impl Finder<'_> {
         }
     }
 
-    /// Whether the image has its tag in a key beside it, so that `latest` would be a wrong guess.
+    /// Records an image whose tag is in a sibling key (`tag`, `imageTag` or `version`), instead of assuming `latest`.
+    /// Returns false if the image is not written that way.
     fn with_sibling_tag(&mut self, map: &Node, image: &Node) -> bool {
         let tag = ["tag", "imageTag", "version"]
             .into_iter()
@@ -123,14 +131,15 @@ impl Finder<'_> {
         self.list.likely.entry(image.to_string()).or_insert(line);
     }
 
-    /// `label` is the key, variable or flag that the text belongs to.
+    /// Records the strings in the node's text that look like image names. `label` is the key, variable or flag that the
+    /// text belongs to.
     fn mentions(&mut self, label: &str, node: &Node) {
         for image in likely::images(label, node.text().unwrap_or_default()) {
             self.note_likely(&image, node.line);
         }
     }
 
-    /// The value of a ConfigMap's key, which is often a whole file.
+    /// Searches one value of a ConfigMap for images. The value is often a whole configuration file.
     fn file(&mut self, key: &str, node: &Node) {
         let text = node.text().unwrap_or_default();
         if self.is_embedded || !(likely::names_image(text) || text.contains("Secret")) {
@@ -144,7 +153,8 @@ impl Finder<'_> {
         if has_invalid {
             self.list.skipped.insert(node.line);
         }
-        // A line alone does not show a tag in the key beside it, and so suggests `latest`.
+        // The line-by-line search cannot see a tag in a sibling key, and assumes `latest`. Discard such a guess if the
+        // YAML parser found the same repository or an invalid image name.
         let is_guess = |one: &ImageName| {
             matches!(&one.reference, Reference::Tag(tag) if tag.as_str() == "latest")
                 && (has_invalid || known.contains(&(&one.host, &one.repository)))
@@ -171,7 +181,8 @@ impl Finder<'_> {
                         .into_iter()
                         .for_each(|(key, text)| self.file(key, text));
                 }
-                // The items of a SecretList have no kind.
+                // Skip the data of objects without a `kind`, because they may be Secrets: the items of a SecretList
+                // have no `kind`.
                 "data" | "stringData" | "binaryData"
                     if kind.is_none() || kind == Some("ConfigMap") => {}
                 _ if key.starts_with("x-") => {}
@@ -204,7 +215,7 @@ impl Finder<'_> {
         Ok(())
     }
 
-    /// What the containers run, if the runtime names it with its repository.
+    /// Records the `imageID` of each container in a pod's status, if it has the form `REPOSITORY@DIGEST`.
     fn running(&mut self, status: &Node) {
         let lists = status
             .entries()
@@ -222,7 +233,8 @@ impl Finder<'_> {
 
     fn entry(&mut self, key: &str, value: &Node) -> Found {
         match key {
-            // Its examples and defaults run nowhere.
+            // Skip these keys. Image names under them, such as a schema's examples and defaults, are not images that
+            // run.
             "openAPIV3Schema" | "managedFields" | "labels" => {}
             "annotations" => {
                 let named = value
@@ -260,12 +272,13 @@ impl Finder<'_> {
         Ok(())
     }
 
-    /// `has_entries`: maps are searched too.
+    /// Searches `node` recursively for images. Maps are searched only if `has_entries` is true.
     fn below(&mut self, label: &str, node: &Node, has_entries: bool) -> Found {
         match &node.value {
             Value::Text(_) => self.mentions(label, node),
             Value::List(items) => {
-                // A flag's value may be the next argument.
+                // In `["--image", "nginx:1"]`, the value follows its flag, so use a preceding flag as the label of the
+                // next item.
                 let mut before = label;
                 for item in items {
                     self.below(before, item, has_entries)?;

@@ -1,10 +1,12 @@
-//! Recognises what looks like an image in an argument, a variable or a configuration file.
+//! Heuristics that recognise image names in command arguments, environment variables and configuration files.
 
 use oci::{ImageName, Reference};
 
-/// `admin:hunter2` is a valid image name too.
+/// Words in a key that suggest that its value is a credential. Such values are checked more strictly, because
+/// `admin:hunter2` is also a valid image name.
 const SECRET_WORDS: [&str; 6] = ["secret", "passw", "token", "credential", "auth", "apikey"];
-/// Besides these, only a tag with a digit counts, or labels such as `kubernetes.io/os:linux` would.
+/// Tags that are recognised although they contain no digit. Accepting every tag would mistake labels such as
+/// `kubernetes.io/os:linux` for images.
 const COMMON_TAGS: [&str; 5] = ["latest", "stable", "main", "master", "edge"];
 
 fn has_word(label: &str, words: &[&str]) -> bool {
@@ -17,11 +19,11 @@ pub(super) fn names_image(label: &str) -> bool {
 }
 
 fn is_part_of_name(letter: char) -> bool {
-    // With what marks an unexpanded variable, which makes the name invalid.
+    // Include `$`, `{` and `}`, so that a name with an unexpanded variable stays one word and is rejected as a whole.
     letter.is_ascii_alphanumeric() || "._-:/@+${}".contains(letter)
 }
 
-/// `label` is the key, variable or flag before the word.
+/// Returns `word` as an image name if it is likely to be one. `label` is the key, variable or flag before the word.
 fn image(label: &str, word: &str) -> Option<ImageName> {
     let word = word.trim_end_matches(['.', '}']);
     let (path, _) = word.rsplit_once(':').unwrap_or((word, ""));
@@ -32,7 +34,7 @@ fn image(label: &str, word: &str) -> Option<ImageName> {
     let Reference::Tag(tag) = &image.reference else {
         return Some(image);
     };
-    // The colon may be that of a port.
+    // The word has no tag if it has no colon, or if its last colon introduces a port, as in `host:5000/app`.
     if path == word || word[path.len()..].contains('/') {
         let is_labelled = label
             .trim_end_matches(':')
@@ -52,14 +54,16 @@ fn image(label: &str, word: &str) -> Option<ImageName> {
     is_likely.then_some(image)
 }
 
-/// A name without a tag or a digest counts only with a host, and after a label that ends in "image".
+/// Returns the likely image names in `text`. A name without a tag or digest is accepted only if it has a host and
+/// follows a key or flag that ends in "image".
 pub(super) fn images(label: &str, text: &str) -> Vec<ImageName> {
     let mut found = Vec::new();
     let lines = text
         .lines()
         .filter(|line| line.contains([':', '/']) && !line.trim_start().starts_with('#'));
     for line in lines {
-        // The name of a whole file says little about each of its lines.
+        // Ignore the label of multi-line text. It is then usually a file name, which says little about the individual
+        // lines.
         let mut before = if text.contains('\n') { "" } else { label };
         let words = line.split(|letter| !is_part_of_name(letter));
         for word in

@@ -1,4 +1,4 @@
-//! Decodes a file as it is read, and takes the lines of plain lists out of its YAML.
+//! Decodes an input file as a stream, and separates lines that are plain image names from the YAML around them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{BufReader, Bytes, Read};
@@ -6,19 +6,20 @@ use std::iter::Peekable;
 
 use oci::ImageName;
 
-/// `kubectl get pods -A` prints about 10 kB for each pod.
+/// The maximum size of an input file. It is large because the YAML of `kubectl get pods -A` has about 10 kB for each
+/// pod.
 const MAX_BYTES: u64 = 256 << 20;
-/// More than any image name has.
+/// The number of characters read ahead to decide whether a line is an image name. No image name is this long.
 const LOOKAHEAD_CHARS: usize = 1024;
 
-/// UTF-8, or UTF-16 as PowerShell redirects it.
+/// Decodes UTF-8, or the UTF-16LE that PowerShell writes when output is redirected to a file.
 struct Decoder<R> {
     bytes: Bytes<BufReader<R>>,
     read_bytes: u64,
     is_utf16: bool,
 }
 
-const UNDECODABLE: &str = "it is not UTF-8 text";
+const UNDECODABLE: &str = "the input is not UTF-8 text";
 
 impl<R: Read> Decoder<R> {
     fn byte(&mut self) -> Result<Option<u8>, String> {
@@ -29,7 +30,9 @@ impl<R: Read> Decoder<R> {
             .transpose()
             .map_err(|error| error.to_string())?
         {
-            Some(_) if self.read_bytes > MAX_BYTES => Err(format!("larger than {MAX_BYTES} bytes")),
+            Some(_) if self.read_bytes > MAX_BYTES => {
+                Err(format!("the input is larger than {MAX_BYTES} bytes"))
+            }
             byte => Ok(byte),
         }
     }
@@ -59,7 +62,7 @@ impl<R: Read> Decoder<R> {
                 .ok()
                 .and_then(|text| text.chars().next())
         };
-        // The parser would take NUL for the end of the input.
+        // Reject NUL, because the YAML parser would treat it as the end of the input.
         decoded
             .filter(|decoded| *decoded != '\0')
             .ok_or_else(|| UNDECODABLE.to_owned())
@@ -75,18 +78,20 @@ impl<R: Read> Iterator for Decoder<R> {
     }
 }
 
-/// A document is known by its first line, so that a slip further down a list is named as such.
+/// The format of the current document. Its first line decides the format, so that a typo later in a plain list is
+/// reported as an invalid image name and not as invalid YAML.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
     Unknown,
     List,
-    /// Block YAML, which a list may follow without a `---`.
+    /// Block-style YAML. A plain list of images may follow it without a `---` separator.
     Block,
-    /// JSON, whose lines need no indentation.
+    /// JSON or flow-style YAML. Its lines may be unindented, so they are never treated as plain image names.
     Flow,
 }
 
-/// Yields the YAML, with an empty line for each line of a list.
+/// An iterator over the input's characters, for the YAML parser. Lines that are plain image names are collected
+/// separately and replaced by empty lines, which preserves line numbers.
 pub(super) struct Text<R: Read> {
     chars: Peekable<Decoder<R>>,
     ahead: VecDeque<char>,
@@ -132,12 +137,12 @@ impl<R: Read> Text<R> {
         }
     }
 
-    /// The images of the lists.
+    /// Returns the images found on plain list lines, or the error that stopped the reading.
     pub(super) fn finish(self) -> Result<BTreeSet<String>, String> {
         self.error.map_or(Ok(self.images), Err)
     }
 
-    /// With each line break as one line feed.
+    /// Returns the next character, converting CR and CRLF to a single LF.
     fn char(&mut self) -> Result<Option<char>, String> {
         let next = self.chars.next().transpose()?;
         if next == Some('\r') {
@@ -147,12 +152,14 @@ impl<R: Read> Text<R> {
         Ok(next)
     }
 
-    /// Reads the start of a line, and keeps it unless it belongs to a list.
+    /// Buffers the start of the next line. If the line is a plain image name, records the image and hides the line from
+    /// the YAML parser.
     fn start_line(&mut self) -> Result<(), String> {
         self.line += 1;
         while self.ahead.len() < LOOKAHEAD_CHARS && self.ahead.back() != Some(&'\n') {
             match self.char()? {
-                // Also of the files that `cat` has joined.
+                // Skip a byte order mark at the start of any line, because the input may be several files joined with
+                // `cat`.
                 Some('\u{feff}') if self.ahead.is_empty() => {}
                 Some(next) => self.ahead.push_back(next),
                 None => break,
@@ -202,14 +209,15 @@ impl<R: Read> Text<R> {
             Form::List => ImageName::parse(text)
                 .map(Some)
                 .map_err(|error| error.to_string()),
-            // It may be a piece of a Secret that has lost its indentation.
+            // Require a tag or digest, and do not quote the line in the error, because it may be part of a Secret that
+            // has lost its indentation.
             Form::Block if is_word => {
                 let image = ImageName::parse(text)
                     .ok()
                     .filter(|_| text.contains([':', '@']));
                 image
                     .map(Some)
-                    .ok_or_else(|| "it is neither YAML nor an image with a tag".to_owned())
+                    .ok_or_else(|| "this line is neither YAML nor an image with a tag".to_owned())
             }
             _ => Ok(None),
         }

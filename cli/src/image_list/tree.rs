@@ -6,24 +6,25 @@ use std::rc::Rc;
 use granit_parser::{Event, Parser};
 
 const DEPTH_MAX: usize = 128;
-/// In memory at once: of one document, or of one item of a list.
+/// The maximum number of YAML values held in memory at once, which is the limit for one document or one item of a
+/// top-level list.
 const VALUES_MAX: usize = 1_000_000;
-/// That all aliases of a file stand for.
+/// The maximum total number of values that the YAML aliases of a file may expand to.
 const ALIASED_MAX: usize = 1_000_000;
-/// A longer text counts as several values.
+/// When aliases are expanded, a string counts as one more value for each this many bytes.
 const VALUE_BYTES: usize = 64;
 
 pub(super) enum Value {
     Text(String),
     List(Vec<Rc<Node>>),
-    /// Keys and values in turns. A key may be repeated.
+    /// A mapping, stored as alternating keys and values. A key may occur more than once.
     Map(Vec<Rc<Node>>),
 }
 
 pub(super) struct Node {
     pub(super) value: Value,
     pub(super) line: usize,
-    /// Its values and its nesting, with aliases expanded.
+    /// The number of values in this subtree, with aliases expanded. `depth` is its nesting depth.
     pub(super) weight: usize,
     depth: usize,
 }
@@ -59,7 +60,8 @@ impl Node {
         }
     }
 
-    /// With those that `<<` merges in, unless the map has their key itself.
+    /// Returns the entries of a map, including those merged in with YAML's `<<` key. The map's own keys take
+    /// precedence.
     pub(super) fn entries(&self) -> Vec<(&str, &Node)> {
         let Value::Map(parts) = &self.value else {
             return Vec::new();
@@ -92,7 +94,7 @@ impl Node {
     }
 }
 
-/// A list or map whose end has not come.
+/// A list or map that is still being parsed.
 struct Open {
     parts: Vec<Rc<Node>>,
     is_map: bool,
@@ -104,14 +106,15 @@ struct Open {
 struct Builder {
     open: Vec<Open>,
     anchors: HashMap<usize, Rc<Node>>,
-    /// In memory, and the part of that which is freed with the current item.
+    /// The number of values currently in memory. `item_values` is how many of them will be freed after the current list
+    /// item.
     values: usize,
     item_values: usize,
     aliased: usize,
 }
 
 impl Builder {
-    /// Whether the next node is an item of a document that is a list, or of the `items` of a Kubernetes list.
+    /// Returns true if the next node is an item of a top-level list, or of the `items` field of a Kubernetes list.
     fn is_at_item(&self) -> bool {
         match &self.open[..] {
             [list] => !list.is_map && list.anchor == 0,
@@ -128,7 +131,7 @@ impl Builder {
         }
     }
 
-    /// Returns the node that the event completes.
+    /// Processes one parser event. If the event completes a node, returns that node.
     fn take(&mut self, event: Event<'_>, line: usize) -> Result<Option<Rc<Node>>, String> {
         if self.is_at_item() {
             self.item_values = 0;
@@ -174,7 +177,7 @@ impl Builder {
                 let node = self
                     .anchors
                     .get(&anchor_id)
-                    .ok_or("an alias lies within its own anchor")?;
+                    .ok_or("a YAML alias is used inside the definition of its own anchor")?;
                 self.aliased += node.weight;
                 (node.clone(), 0)
             }
@@ -183,7 +186,8 @@ impl Builder {
         self.values += 1;
         self.item_values += 1;
         if anchor != 0 {
-            // It outlasts its item.
+            // An anchored node stays in memory after its list item ends, so its values must keep counting towards the
+            // limit.
             self.item_values = 0;
             self.anchors.insert(anchor, node.clone());
         }
@@ -192,14 +196,14 @@ impl Builder {
 
     fn check(&self, depth: usize) -> Result<(), String> {
         if self.open.len() + depth > DEPTH_MAX {
-            Err(format!("it is nested deeper than {DEPTH_MAX} levels"))
+            Err(format!("the YAML is nested deeper than {DEPTH_MAX} levels"))
         } else if self.values > VALUES_MAX {
             Err(format!(
                 "a document or list item has more than {VALUES_MAX} values"
             ))
         } else if self.aliased > ALIASED_MAX {
             Err(format!(
-                "its aliases stand for more than {ALIASED_MAX} values"
+                "the YAML aliases expand to more than {ALIASED_MAX} values"
             ))
         } else {
             Ok(())
@@ -207,7 +211,8 @@ impl Builder {
     }
 }
 
-/// Calls `visit` with each item of a list, and `true`, and then with the rest of its document.
+/// Parses a YAML stream. Calls `visit(item, true)` for each item of a top-level or Kubernetes list, and then
+/// `visit(document, false)` for the document without those items.
 pub(super) fn parse(
     text: impl Iterator<Item = char>,
     mut visit: impl FnMut(&Node, bool) -> Result<(), String>,

@@ -1,4 +1,4 @@
-//! From the cluster into an archive.
+//! Downloads the manifests and blobs of an export from the cluster, and writes them to an archive.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,12 +16,13 @@ use crate::client::{self, CommandError, Endpoints};
 use crate::holders::Holders;
 use crate::progress::Progress;
 
-/// Blobs that are located in one call.
+/// The number of blobs whose locations are looked up in one request.
 const BATCH: usize = 500;
-/// Blobs that are fetched and hashed ahead of the one that is written.
+/// The number of blobs that are downloaded and hashed concurrently, including the blob that is being written.
 const AHEAD: usize = 4;
 
-/// A cut of the cluster. Its manifests are still to be read.
+/// An export of the cluster's content at one log index. The inventory has been received, and the manifests are still to
+/// be read from the response stream.
 pub(crate) struct Cut {
     pub(crate) inventory: Inventory,
     pub(crate) json: Vec<u8>,
@@ -73,7 +74,8 @@ impl Cut {
         })
     }
 
-    /// Replaces layers by patches where that pays. Returns warnings about those that travel whole after a failure.
+    /// Replaces layers by patches where that saves enough space. Returns a warning for each layer that is exported in
+    /// full because creating its patch failed.
     pub(crate) async fn patch(&mut self) -> Result<Vec<String>, CommandError> {
         if self.notes.layers.is_empty() {
             return Ok(Vec::new());
@@ -130,7 +132,7 @@ impl Cut {
         writer: &mut Writer,
         progress: &Progress,
     ) -> Result<(), CommandError> {
-        // Repositories share manifests.
+        // Several repositories may list the same manifest, but it must be written only once.
         let mut is_written = vec![false; self.inventory.files.len()];
         let mut expected = self
             .inventory
@@ -141,7 +143,7 @@ impl Cut {
                 let digest = expected.next().ok_or_else(ended_early)?;
                 if Digest::of(digest.algorithm(), &body) != digest {
                     return Err(CommandError::Refused(format!(
-                        "manifest {digest} is damaged on the node; run `clusterctl scrub`"
+                        "manifest {digest} is damaged on the node; run `clusterctl scrub start`"
                     )));
                 }
                 let at = self.inventory.position(&digest).ok_or_else(ended_early)?;

@@ -10,7 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::client::CommandError;
 use crate::holders::{Download, Failure, Fetched, Holders, Located, Receiver};
 
-/// Read ahead.
+/// The maximum number of downloaded chunks that are buffered ahead of the reader.
 const PIECES: usize = 8;
 
 pub(super) struct Fetch {
@@ -36,7 +36,8 @@ impl Fetch {
         }
     }
 
-    /// Not to be called again after `None` or an error.
+    /// Returns the next chunk of the blob, or `None` at its end. Must not be called again after it has returned `None`
+    /// or an error.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, CommandError> {
         if let Some(piece) = self.pieces.recv().await {
             return Ok(Some(piece));
@@ -57,7 +58,8 @@ impl Fetch {
     }
 }
 
-/// An archive cannot be rewound, so the next holder continues where the last one stopped.
+/// Hashes and forwards the chunks of a download. If a node fails, the download resumes from another node at the same
+/// offset, because bytes already written to the archive cannot be taken back.
 struct Relay {
     digest: Digest,
     hasher: Hasher,
@@ -81,7 +83,8 @@ impl Receiver for Relay {
         }
         if self.hasher.clone().finish() != self.digest {
             return Err(CommandError::Refused(format!(
-                "{} arrived damaged; run `clusterctl scrub` and retry",
+                "the downloaded blob {} does not match its digest; run `clusterctl scrub start` \
+                 and retry",
                 self.digest
             ))
             .into());

@@ -1,4 +1,5 @@
-//! From an archive into the cluster: report, stage the needed blobs, commit. Every step can be repeated on any node.
+//! Imports an archive in three steps: ask the cluster which blobs it needs, upload those blobs, and commit. Every step
+//! can be retried on any node.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,18 +20,19 @@ use crate::hold::{holding, interrupted};
 use crate::holders::Holders;
 use crate::progress::Progress;
 
-/// Blobs that are sent at once.
+/// The number of blobs that are uploaded concurrently.
 const PARALLEL: usize = 4;
-/// For closing the hold after a signal.
+/// How long the process may take after a signal to release its hold on garbage collection, before it exits anyway.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How an import ended.
+/// The result of an import.
 pub(crate) struct Outcome {
     pub(crate) report: ImportReport,
-    /// The blobs that were sent, or that a dry run would send.
+    /// The number of blobs that were sent, or that a dry run would send.
     pub(crate) blobs: u64,
     pub(crate) bytes: u64,
-    /// Blobs that do not match their digests. If there are any, nothing was committed. A snapshot fails instead.
+    /// The blobs in another tool's archive that do not match their digests. If there are any, nothing was committed. A
+    /// corrupt blob in a signed snapshot causes an error instead.
     pub(crate) damaged: BTreeSet<Digest>,
 }
 
@@ -38,13 +40,13 @@ struct Import<'a> {
     endpoints: Endpoints,
     archive: &'a Arc<Archive>,
     options: ImportOptions,
-    /// The files that a node or this program has hashed.
+    /// The files whose digests a node or clusterctl has already verified, so that a retry need not hash them again.
     checked: RefCell<BTreeSet<Digest>>,
     damaged: RefCell<BTreeSet<Digest>>,
     sent: Cell<(u64, u64)>,
 }
 
-/// Without `options.commit` it only reports.
+/// Imports `archive` into the cluster. If `options.commit` is false, only reports what would change.
 pub(crate) async fn run(
     endpoints: &Endpoints,
     archive: &Arc<Archive>,
@@ -67,7 +69,8 @@ pub(crate) async fn run(
         damaged: RefCell::default(),
         sent: Cell::default(),
     };
-    // Between attempts nothing else listens for signals, and a thread that verifies files cannot be cancelled.
+    // Force an exit shortly after a signal. Nothing else listens for signals between attempts, and a thread that
+    // verifies files cannot be cancelled.
     tokio::spawn(async {
         let error = interrupted().await;
         tokio::time::sleep(CLOSE_TIMEOUT).await;
@@ -75,7 +78,8 @@ pub(crate) async fn run(
         std::process::exit(1)
     });
     let report = loop {
-        // The time for an election starts at a failure, and again after progress.
+        // After a retryable error, keep retrying for as long as an election may take. Start that period again if more
+        // blobs were uploaded in the meantime.
         let before = import.sent.get();
         let attempt = match import.attempt().await {
             Err(error) if error.may_pass() => {
@@ -113,8 +117,9 @@ pub(crate) async fn run(
 
 async fn unpack(holders: &Arc<Holders>, base: Digest) -> Result<delta::Base, CommandError> {
     layers::unpack(holders, base).await.map_err(|error| {
-        let message = format!("failed to read the base of a patch: {error}");
-        // A node that has found its copy damaged lists it as missing in the next attempt.
+        let message = format!("failed to read the base layer to which a patch applies: {error}");
+        // A failed download is retryable. If the node found its copy of the base layer corrupt, the next attempt
+        // reports that layer as missing.
         if matches!(error, LayerError::Fetch(_)) {
             CommandError::Unavailable(message)
         } else {
@@ -182,7 +187,8 @@ impl Import<'_> {
         }
     }
 
-    /// A damaged snapshot is refused whole, also if the cluster has the damaged blob already.
+    /// Verifies the snapshot's blobs that will not be uploaded. A corrupt snapshot is rejected entirely, even if the
+    /// cluster already has the affected blob.
     async fn check_the_rest(&self, needed: &[(Digest, NeededBlob)]) -> Result<(), CommandError> {
         if self.archive.signature.is_none() {
             return Ok(());
@@ -238,7 +244,7 @@ impl Import<'_> {
             &self.endpoints,
             client::backup(&self.endpoints).await?,
         ));
-        // A patch uses all cores, and much memory.
+        // Apply only one patch at a time, because each uses all cores and a lot of memory.
         let patching = tokio::sync::Mutex::new(());
         let staged = futures::stream::iter(needed).map(async |(digest, blob)| {
             let (_turn, base) = match self.archive.inventory.patch(&digest) {

@@ -22,7 +22,7 @@ pub(super) enum LayerError {
     Scratch { error: io::Error },
     #[error(transparent)]
     Delta(DeltaError),
-    #[error("the rebuilt layer has another digest")]
+    #[error("the layer rebuilt from the patch does not match its digest")]
     Mismatch,
 }
 
@@ -39,7 +39,7 @@ pub(super) fn threads() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// It has no name, so nothing stays after a kill.
+/// Creates an unnamed temporary file, which disappears even if the process is killed.
 pub(super) fn scratch() -> Result<File, DeltaError> {
     tempfile::tempfile_in(archive::scratch_directory()).map_err(DeltaError::Scratch)
 }
@@ -60,7 +60,8 @@ impl Read for Blob {
     }
 }
 
-/// Runs `work` on a blob as it arrives. The result is dropped if the download fails or has another digest.
+/// Runs `work` on a separate thread, streaming a blob to it from the cluster. If the download fails or does not match
+/// the digest, returns that error instead of the result of `work`.
 pub(super) async fn read<T: Send + 'static>(
     holders: &Arc<Holders>,
     digest: Digest,
@@ -70,7 +71,7 @@ pub(super) async fn read<T: Send + 'static>(
     let located = holders.locate(&[digest]).await?.pop().unwrap_or_default();
     let mut fetch = Fetch::start(holders.clone(), digest, located);
     let ((sender, pieces), (done, outcome)) = (mpsc::channel(1), oneshot::channel());
-    // Not a blocking task, for which the runtime would wait after Ctrl-C.
+    // Use a plain thread instead of `spawn_blocking`, because the runtime would wait for a blocking task after Ctrl-C.
     std::thread::spawn(move || {
         drop(done.send(work(Blob {
             pieces,
@@ -86,7 +87,7 @@ pub(super) async fn read<T: Send + 'static>(
         }
         Ok::<_, CommandError>(())
     };
-    // The thread ends first also after a failure, since it may be writing to a file that is used again.
+    // Wait for the thread even if the download failed, because it may still be writing to a file that will be reused.
     let (fed, outcome) = (feed.await, outcome.await);
     fed.and(outcome.map_err(|error| CommandError::Refused(error.to_string())))?
 }
@@ -98,7 +99,7 @@ pub(super) async fn unpack(holders: &Arc<Holders>, base: Digest) -> Result<Base,
     .await
 }
 
-/// Passes pieces that fit a gRPC message to a function.
+/// A writer that passes its data to a closure, in chunks small enough for a gRPC message.
 pub(super) struct Sink<F>(pub(super) F);
 
 impl<F: FnMut(&[u8]) -> io::Result<()>> Write for Sink<F> {
@@ -112,7 +113,8 @@ impl<F: FnMut(&[u8]) -> io::Result<()>> Write for Sink<F> {
     }
 }
 
-/// Applies a patch and checks the digest. It ends without an error once `take` returns false.
+/// Applies a patch, passes the rebuilt layer to `take` in chunks, and verifies its digest. Stops without an error if
+/// `take` returns false.
 pub(super) fn rebuild(
     base: &Base,
     patch: impl Read,

@@ -9,7 +9,7 @@ mod upload;
 
 use crate::client::CommandError;
 
-/// Runs file work on a thread of its own, starting now.
+/// Runs `work` on a blocking thread. The work starts immediately, before the returned future is polled.
 fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, CommandError>> {

@@ -1,4 +1,5 @@
-//! The patches of an export. They wait in a temporary file, since the signed inventory lists them and comes first.
+//! Creates the layer patches of an export. They are buffered in a temporary file, because the signed inventory lists
+//! their digests and must be written before them.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Seek as _, SeekFrom, Write as _};
@@ -15,16 +16,19 @@ use crate::client::CommandError;
 use crate::holders::Holders;
 use crate::progress::Progress;
 
-/// The percentage of a layer that a base must have, and that ends the search.
+/// A base layer must contain more than this percentage of the new layer's content to be used for a patch. The search
+/// for a better base stops at `SHARED_ENOUGH` percent.
 const SHARED_MIN: usize = 10;
 const SHARED_ENOUGH: usize = 70;
-/// Of the layer. A larger patch is not worth the dependence on a base.
+/// The maximum size of a patch, as a percentage of the layer's size. A larger patch saves too little to justify
+/// depending on a base layer.
 const PATCH_MAX_PERCENT: u64 = 80;
 const SKETCHES_KEPT: usize = 128;
 
 pub(super) struct Patches {
     holders: Arc<Holders>,
-    /// `None` for a blob that is neither gzip nor tar.
+    /// The cached content sample of each layer, used to compare layers. `None` for a blob that cannot be read as gzip
+    /// or tar.
     sketches: BTreeMap<Digest, Option<Arc<Sketch>>>,
     spool: Option<Arc<std::fs::File>>,
     offsets: BTreeMap<Digest, u64>,
@@ -42,7 +46,8 @@ impl Patches {
         }
     }
 
-    /// Returns warnings.
+    /// Creates patches for `layers` where that saves enough space, and records them in `inventory`. Returns a warning
+    /// for each layer for which this failed.
     pub(super) async fn make(
         &mut self,
         inventory: &mut Inventory,
@@ -61,7 +66,7 @@ impl Patches {
             match self.make_one(layer, bases, &progress).await {
                 Ok(patch) => made.extend(patch),
                 Err(error) => warnings.push(format!(
-                    "failed to patch {}, so it travels whole: {error}",
+                    "failed to patch {}, so the whole layer is exported: {error}",
                     layer.digest
                 )),
             }
@@ -172,7 +177,8 @@ impl Patches {
     }
 }
 
-/// Writes a patch at `offset`, and proves it by applying it. `None` if it gains too little.
+/// Writes a patch to `spool` at `offset`, and verifies it by rebuilding the layer. Returns the patch's digest and size,
+/// or `None` if it saves too little space.
 fn spool_patch(
     base: &Base,
     (layer, blob): (File, impl Read),

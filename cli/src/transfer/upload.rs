@@ -1,4 +1,4 @@
-//! The calls of an import, whose requests are read from an archive.
+//! The streaming gRPC calls that send an archive's content to a node during an import.
 
 use std::sync::Arc;
 
@@ -19,7 +19,8 @@ use crate::progress::Progress;
 
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Runs `produce` on a thread. A request stream cannot carry its error, so that is set aside before the stream ends.
+/// Runs `produce` on a blocking thread and returns its items as a stream. A gRPC request stream cannot carry errors, so
+/// an error is sent to the returned receiver before the stream ends.
 fn produced<T: Send + 'static>(
     archive: &Arc<Archive>,
     produce: impl FnOnce(&Archive, &mut Reader<'_>, &dyn Fn(T) -> bool) -> Result<(), ArchiveError>
@@ -44,7 +45,8 @@ fn produced<T: Send + 'static>(
     )
 }
 
-/// Asks for a report, or for the commit.
+/// Sends the archive's inventory and manifests to a node, and returns the node's report of the changes. The node
+/// commits them only if `options.commit` is set.
 pub(super) async fn ask(
     mut client: SnapshotClient<Channel>,
     archive: &Arc<Archive>,
@@ -99,11 +101,12 @@ pub(super) async fn ask(
         lists.pruned.extend(reply.pruned);
     }
     Err(CommandError::Unavailable(
-        "the import's report ended early".to_owned(),
+        "the node's response to the import ended early".to_owned(),
     ))
 }
 
-/// Sends one blob, or rebuilds it from `base`. The inner error means that the archive's copy is damaged.
+/// Uploads one blob, rebuilding it from `base` if the archive holds it as a patch. The inner error means that the
+/// archive's copy is corrupt or unreadable.
 pub(super) async fn stage(
     mut client: SnapshotClient<Channel>,
     archive: &Arc<Archive>,

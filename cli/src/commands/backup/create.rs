@@ -298,7 +298,8 @@ fn refuse_rollback(earlier: &[Summary], new: &Summary) -> Result<(), CommandErro
         |old: &&Summary| old.cluster_id == new.cluster_id && old.log_index > new.log_index;
     earlier.iter().find(is_ahead).map_or(Ok(()), |old| {
         Err(CommandError::Refused(format!(
-            "backup {} is ahead of this cluster, which was rolled back or copied; use another store",
+            "backup {} in this store has a higher log index than this cluster, which means that \
+             the cluster was rolled back or copied; use another backup store",
             old.id
         )))
     })

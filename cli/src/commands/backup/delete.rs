@@ -71,10 +71,11 @@ async fn no_room(place: &Place, arguments: &DeleteArguments, cause: &str) -> Com
         .and_then(|planned| planned.backups.into_iter().next())
     {
         Some(id) => format!("remove the folder {}/{id} by hand", layout::BACKUPS),
-        None => "remove something else from it, or enlarge it".to_owned(),
+        None => "remove something else from the store, or enlarge the store".to_owned(),
     };
     CommandError::Full(format!(
-        "the store has no room for the lock that a deletion needs ({cause}); {remedy}, and repeat this command"
+        "the store has no room for the lock file that must be written before backups are deleted \
+         ({cause}); {remedy}, and repeat this command"
     ))
 }
 
@@ -187,7 +188,9 @@ async fn require_restorable(place: &Place, kept: &[String]) -> Result<(), Comman
     for Summary { id, state, .. } in last_of_each_cluster(&summaries).into_values() {
         if let Some(problem) = source::file_problem(place, &layout::state_path(id), state).await? {
             return Err(CommandError::Refused(format!(
-                "nothing was deleted, because backup {id} is damaged: {problem}; create another, or delete that one by its ID"
+                "nothing was deleted, because backup {id} is damaged: {problem}. It is the newest \
+                 backup of its cluster, so create a new backup first, or delete the damaged \
+                 backup by its ID"
             )));
         }
     }
@@ -225,7 +228,9 @@ async fn older(
     let pruning = descent::prune(&summaries, count, cluster);
     for id in pruning.spared {
         eprintln!(
-            "clusterctl: cluster {id} has a successor that lacks its last backups, so they stay; --cluster {id} prunes them"
+            "clusterctl: the backups of cluster {id} were not pruned, because another cluster was \
+             restored or recovered from it and lacks the changes in its latest backups; pass \
+             --cluster {id} to prune them"
         );
     }
     let complete = BTreeSet::from_iter(summaries.iter().map(|summary| &summary.id));
@@ -249,7 +254,8 @@ async fn with_state(place: &Place, summaries: Vec<Summary>) -> Result<Vec<Summar
             && place.size(&layout::state_path(&one.id)).await? != Some(one.state.bytes)
         {
             eprintln!(
-                "clusterctl: the state of backup {} is damaged, so it does not count",
+                "clusterctl: the metadata of backup {} is damaged, so that backup does not count \
+                 towards --keep",
                 one.id
             );
             damaged.insert(one.id.clone());

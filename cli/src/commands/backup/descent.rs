@@ -1,4 +1,5 @@
-//! The order of backups: by the descent of their clusters and by log index, never by a clock.
+//! Orders backups and decides which of them to prune. Backups are ordered by log index and by which cluster was
+//! restored from which, never by wall-clock time.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -6,7 +7,8 @@ use std::collections::BTreeSet;
 use super::layout::Summary;
 
 impl Summary {
-    /// Whether `later` was made of the same history, further on.
+    /// Returns true if `later` is a newer backup of the same cluster, or a backup of a cluster that forked from this
+    /// backup's cluster at or after this backup's log index.
     fn precedes(&self, later: &Summary) -> bool {
         if self.cluster_id == later.cluster_id {
             return (self.log_index, &self.id) < (later.log_index, &later.id);
@@ -24,25 +26,28 @@ impl Summary {
         ancestor.map(|ancestor| ancestor.log_index)
     }
 
-    /// Whether `cluster_id` is this backup's cluster, or one that only restarted as it.
+    /// Returns true if `cluster_id` is this backup's cluster, or a predecessor that it replaced by restarting from the
+    /// same bucket without losing data.
     fn continues(&self, cluster_id: &str) -> bool {
         let mut ended = self.ancestors.iter().rev().take_while(|one| one.has_ended);
         self.cluster_id == cluster_id || ended.any(|one| one.cluster_id == cluster_id)
     }
 
-    /// The first cluster of a registry gave it its ID.
+    /// Returns the registry ID, which stays the same across restores. It is the ID of the original cluster.
     pub(super) fn registry(&self) -> &str {
         self.registry_id.as_ref().unwrap_or(&self.cluster_id)
     }
 }
 
-/// The last backup of each line of descent.
+/// Returns the newest backup of each branch of history. History branches when a cluster is restored while the original
+/// keeps making backups.
 pub(super) fn tips(all: &[Summary]) -> Vec<&Summary> {
     let is_tip = |one: &&Summary| !all.iter().any(|later| one.precedes(later));
     all.iter().filter(is_tip).collect()
 }
 
-/// `tip` and the backups that lead to it, newest first. A successor continues the log index of its parent.
+/// Returns `tip` and all earlier backups in its history, newest first. They can be sorted by log index, because a
+/// restored cluster continues the log of its parent.
 fn line<'a>(all: &'a [Summary], tip: &Summary) -> Vec<&'a Summary> {
     let mut line = Vec::from_iter(
         all.iter()
@@ -52,22 +57,27 @@ fn line<'a>(all: &'a [Summary], tip: &Summary) -> Vec<&'a Summary> {
     line
 }
 
-/// What `--keep` does.
+/// The result of applying `backup delete --keep` to the backups in a store.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Pruning<'a> {
     pub(super) deleted: BTreeSet<&'a str>,
-    /// Clusters that went on after a restore or recovery forked from them, and that exceed the count.
+    /// The clusters that have more backups than `--keep` allows, but are not pruned because they kept making backups
+    /// after another cluster was restored or recovered from them.
     pub(super) spared: Vec<&'a str>,
 }
 
-/// Keeps the newest `count` backups of every line. It prunes all lines but those of clusters that have a successor. With
-/// `cluster` it prunes only that one's backups: it may be a drill, whose parent still relies on its own.
+/// Selects the backups to delete, keeping the newest `count` of every branch of history.
+///
+/// By default, a branch is left alone if another cluster was restored or recovered from its cluster. If `cluster` is
+/// given, only that cluster's backups are pruned, because it may be a test restore whose parent still needs its own
+/// backups.
 pub(super) fn prune<'a>(all: &'a [Summary], count: usize, cluster: Option<&str>) -> Pruning<'a> {
     let (mut pruning, mut kept) = (Pruning::default(), BTreeSet::new());
     for tip in tips(all) {
         let line = line(all, tip);
         let (newest, older) = line.split_at(count.min(line.len()));
-        // Backups that lack blobs must not displace those that lack none.
+        // Also keep the newest `count` backups that have all their blobs, so that backups with missing blobs never push
+        // them out.
         let whole = line.iter().filter(|one| one.missing.is_empty()).take(count);
         kept.extend(newest.iter().chain(whole).map(|one| &*one.id));
         let has_successor = all

@@ -1,4 +1,4 @@
-//! `clusterctl backup fill`.
+//! Implements `clusterctl backup fill`, which copies a running cluster's lost blobs from a backup store.
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use input::{counted, plural};
@@ -18,18 +18,18 @@ use crate::progress::Progress;
 struct Filled {
     restored_blobs: u64,
     restored_bytes: u64,
-    /// Blobs that stay lost, with the reason.
+    /// One message for each blob that could not be restored, with the reason.
     missing: Vec<String>,
 }
 
-/// Sends the blobs that the first reachable node lists as lost to that node.
+/// Asks the first reachable node which blobs are lost, and sends it those blobs from the backup store.
 pub(super) async fn run(
     endpoints: &Endpoints,
     format: Format,
     arguments: FillArguments,
 ) -> Result<(), CommandError> {
     let place = Place::open(&arguments.from)?;
-    // Nobody may have missed them yet.
+    // Check the bucket first, because objects may have vanished from it without any node having noticed.
     crate::commands::bucket::check_objects(endpoints).await?;
     let status = client::status(endpoints).await?;
     let totals = status.totals.unwrap_or_default();
@@ -64,7 +64,8 @@ pub(super) async fn run(
     }
 }
 
-/// A blob is listed as lost only once its holders are marked down, or their region is lost.
+/// Fails if some blobs are stored only on unreachable nodes. `backup fill` cannot restore those yet, because a blob
+/// counts as lost only after its nodes are marked down or their region is lost.
 async fn require_reachable_copies(endpoints: &Endpoints) -> Result<(), CommandError> {
     let (_, rows) = crate::overview::look(endpoints).await?;
     let nodes = Vec::from_iter(
@@ -84,7 +85,7 @@ async fn require_reachable_copies(endpoints: &Endpoints) -> Result<(), CommandEr
     {
         0 => Ok(()),
         blobs => Err(CommandError::Refused(format!(
-            "{} only on unreachable nodes; repeat this once those are marked down",
+            "{} only on unreachable nodes; repeat this command once those nodes are marked down",
             plural(blobs, "blob is", "blobs are")
         ))),
     }

@@ -42,7 +42,7 @@ const PARALLEL: usize = 8;
 pub(crate) enum Command {
     /// Create a backup while the cluster is serving. Blobs already in the backup store are not copied again.
     Create(CreateArguments),
-    /// Have the leader make, prune and verify backups.
+    /// Manage scheduled backups, which the leader creates, prunes and verifies.
     #[command(subcommand)]
     Schedule(schedule::Command),
     /// List backups, oldest first.
@@ -61,7 +61,7 @@ pub(crate) enum Command {
     Delete(DeleteArguments),
 }
 
-/// What is copied, and where to.
+/// The arguments of `backup create`.
 #[derive(Debug, Args)]
 pub(crate) struct CreateArguments {
     /// Backup store: a directory or s3://BUCKET/PREFIX. S3 uses the standard AWS_ variables (AWS_ACCESS_KEY_ID,
@@ -76,7 +76,7 @@ pub(crate) struct CreateArguments {
     parallel: usize,
 }
 
-/// Where backups are.
+/// The arguments of `backup list`.
 #[derive(Debug, Args)]
 pub(crate) struct ListArguments {
     /// Backup store: a directory or s3://BUCKET/PREFIX.
@@ -84,7 +84,7 @@ pub(crate) struct ListArguments {
     from: String,
 }
 
-/// Which backups, and where they are.
+/// The arguments of `backup verify`.
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArguments {
     /// Backup ID. Defaults to all backups.
@@ -99,7 +99,8 @@ pub(crate) struct VerifyArguments {
     /// Replace missing and corrupt blobs with the cluster's copies.
     #[arg(long)]
     repair: bool,
-    /// For the schedule: read on from this digest for some minutes, and report every outcome as JSON.
+    /// Used by scheduled backups: verify the blobs after this digest for a limited time, and report the result as JSON
+    /// even on failure.
     #[arg(long, hide = true, value_name = "DIGEST")]
     resume_after: Option<String>,
     /// Number of blobs to verify in parallel.
@@ -107,10 +108,11 @@ pub(crate) struct VerifyArguments {
     parallel: usize,
 }
 
-/// Which backup, and where it is.
+/// The arguments of `backup restore`.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArguments {
-    /// Backup ID, or latest for the last complete backup, unless the store holds several histories.
+    /// Backup ID, or `latest` for the newest complete backup. `latest` is refused if the store holds backups of
+    /// unrelated or diverged clusters.
     #[arg(value_name = "ID")]
     id: String,
     /// Backup store: a directory or s3://BUCKET/PREFIX.
@@ -121,13 +123,15 @@ pub(crate) struct RestoreArguments {
     /// Skip and list missing or corrupt blobs instead of failing.
     #[arg(long)]
     allow_missing: bool,
-    /// Restore without the placement rules, as for a drill. Blobs then leave the regions that the rules kept them in.
+    /// Restore without the placement rules, for example to test a restore. Blobs may then be stored outside the regions
+    /// that the rules allowed.
     #[arg(long)]
     drop_placement_rules: bool,
-    /// For `argosy init --restore`: only list what would stop a node in this region.
+    /// Used by `argosy init --restore`: restore nothing, and list the problems that would prevent a restore on a node
+    /// in this region.
     #[arg(long, hide = true, value_name = "REGION")]
     check_for: Option<String>,
-    /// With `--check-for`.
+    /// With `--check-for`: accept that the backup's CA and stored passwords will be lost.
     #[arg(long, hide = true)]
     new_ca: bool,
     /// Number of blobs to copy in parallel.
@@ -135,7 +139,7 @@ pub(crate) struct RestoreArguments {
     parallel: usize,
 }
 
-/// Where lost blobs come from.
+/// The arguments of `backup fill`.
 #[derive(Debug, Args)]
 pub(crate) struct FillArguments {
     /// Backup store: a directory or s3://BUCKET/PREFIX. The blobs of all its backups are used.
@@ -146,7 +150,7 @@ pub(crate) struct FillArguments {
     parallel: usize,
 }
 
-/// Whose rules, and where it is.
+/// The arguments of `backup rules`.
 #[derive(Debug, Args)]
 pub(crate) struct RulesArguments {
     /// Backup ID.
@@ -157,16 +161,17 @@ pub(crate) struct RulesArguments {
     from: String,
 }
 
-/// Which backups go, and where they are.
+/// The arguments of `backup delete`.
 #[derive(Debug, Args)]
 pub(crate) struct DeleteArguments {
     /// Backup IDs. An incomplete backup can be deleted unless it is still being created.
     #[arg(value_name = "ID", required_unless_present = "keep")]
     ids: Vec<String>,
-    /// Keep the newest N backups of each line of descent; delete the rest, and incomplete backups older than those kept.
+    /// Keep the newest N backups and delete the rest, including incomplete backups older than those kept. Unrelated or
+    /// diverged clusters are counted separately.
     #[arg(long, value_name = "N", conflicts_with = "ids", value_parser = parse_count)]
     keep: Option<usize>,
-    /// Prune only the backups of this cluster, as a schedule does.
+    /// Apply --keep only to the backups of this cluster, as scheduled backups do.
     #[arg(
         long,
         value_name = "CLUSTER_ID",
@@ -180,7 +185,7 @@ pub(crate) struct DeleteArguments {
     /// Show what would be deleted without deleting it.
     #[arg(long)]
     dry_run: bool,
-    /// For the schedule: a store that denies deletes is no failure.
+    /// Used by scheduled backups: do not fail if the store denies deletes.
     #[arg(long, hide = true)]
     if_allowed: bool,
 }

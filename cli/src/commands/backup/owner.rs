@@ -1,4 +1,5 @@
-//! What root writes into another user's backup directory has to stay writable for that user, who may run the schedule.
+//! When root writes into another user's backup directory, this module gives the new files to that user. Otherwise
+//! scheduled backups, which may run as that user, could no longer write there.
 
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
@@ -13,12 +14,14 @@ pub(super) struct Owner {
     root: PathBuf,
     user: u32,
     group: u32,
-    /// The group's permissions, if it may write.
+    /// The group permission and setgid bits to add to new directories. 0 unless the store's directory is
+    /// group-writable.
     shared: u32,
 }
 
 impl Owner {
-    /// `None` unless this process is root, and others write to the directory.
+    /// Returns the directory's owner if new files need a change of ownership. That is the case when this process runs
+    /// as root, and the directory belongs to another user or is group-writable.
     pub(super) fn of(root: &Path) -> Option<Owner> {
         let found = fs::metadata(root).ok()?;
         let is_shared = found.mode() & GROUP_WRITE != 0;
@@ -30,7 +33,8 @@ impl Owner {
         })
     }
 
-    /// Creates the directories above `path`, each for the owner, so that an interrupted run leaves none of root's.
+    /// Creates the parent directories of `path`. Each is given to the store's owner immediately, so that an interrupted
+    /// run leaves no root-owned directories behind.
     pub(super) fn prepare(&self, path: &str) -> io::Result<()> {
         let mut directory = self.root.clone();
         for part in Path::new(path).parent().into_iter().flatten() {
@@ -48,14 +52,14 @@ impl Owner {
         Ok(())
     }
 
-    /// Gives a finished file to the owner.
+    /// Changes the owner and group of a finished file to those of the store's directory.
     pub(super) fn hand_over(&self, path: &str) -> io::Result<()> {
         self.give(&self.root.join(path))
     }
 
     fn give(&self, path: &Path) -> io::Result<()> {
         match lchown(path, Some(self.user), Some(self.group)) {
-            // Network file systems decide on owners themselves.
+            // Ignore these errors, because network file systems may not let a client change a file's owner.
             Err(error)
                 if matches!(
                     error.kind(),

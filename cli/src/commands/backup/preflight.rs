@@ -1,4 +1,4 @@
-//! All that would stop a restore, found before anything is written and without reading a blob.
+//! Finds the problems that would make a restore fail, before anything is written and without reading any blob.
 
 use std::path::PathBuf;
 
@@ -12,20 +12,21 @@ use super::{RestoreArguments, descent, list, verify};
 use crate::client::CommandError;
 use crate::output;
 
-/// The node that is to be restored, and what its operator accepts.
+/// Describes the node on which a backup will be restored, and the losses that the operator has agreed to.
 #[derive(Default)]
 pub(super) struct Target {
-    /// Of the secrets at hand.
+    /// The key IDs of the cluster secrets that are available for decrypting the backup's stored secrets.
     pub(super) key_ids: Vec<String>,
     pub(super) is_secret_given: bool,
-    /// The earlier secrets beside the given one, with their IDs.
+    /// The files of earlier cluster secrets that were found next to `--old-secret-file`, each with its key IDs.
     pub(super) earlier: Vec<(PathBuf, Vec<String>)>,
-    /// The operator does without the CA and the passwords.
+    /// True if the restore may proceed even though the backup's CA and stored passwords cannot be decrypted.
     pub(super) accepts_loss: bool,
-    /// `None` if no placement rules are restored.
+    /// The node's region, which is checked against the backup's placement rules. `None` if the rules will not be
+    /// restored.
     pub(super) region: Option<String>,
     pub(super) allows_missing: bool,
-    /// `argosy init` has other flags than `backup restore`.
+    /// True if the check runs for `argosy init`, so that messages name its flags instead of those of `backup restore`.
     pub(super) is_init: bool,
 }
 
@@ -35,7 +36,7 @@ impl Target {
         ids.any(|id| self.key_ids.contains(id))
     }
 
-    /// Names the latest backup that the secret opens, and how to choose it.
+    /// Returns a hint that names the latest backup that the available secrets can decrypt, and says how to select it.
     fn alternative(&self, all: &[Summary]) -> Option<String> {
         let opened = all.iter().filter(|one| self.opens(one));
         let Summary {
@@ -49,19 +50,22 @@ impl Target {
             "pass that ID in place of `latest`".to_owned()
         };
         Some(format!(
-            "The latest backup that this secret opens is {id}, of {} UTC; to restore it, {how}",
+            "The latest backup that this secret can decrypt is {id}, created {} UTC; to restore \
+             it, {how}",
             output::moment(*created_at_unix_ms)
         ))
     }
 
-    /// `others` are the store's backups if the operator has named none.
+    /// Returns an error message if the restore must stop because no available cluster secret decrypts the backup.
+    /// `others` lists the backups that may be suggested instead, and is empty if the operator named a backup.
     fn secret_problem(&self, backup: &Summary, others: &[Summary]) -> Option<String> {
         let (id, secrets) = (&backup.id, backup.secrets.as_ref()?);
         if self.opens(backup) || secrets.key_ids.is_empty() {
             return None;
         } else if let Some(alternative) = self.alternative(others) {
             return Some(format!(
-                "the latest backup, {id}, needs another cluster secret, as after a drill or a rotation. {alternative}"
+                "the latest backup, {id}, needs another cluster secret, which can happen after a \
+                 test restore or a rotation of the secret. {alternative}"
             ));
         }
         let authority = (!secrets.ca_sha256.is_empty()).then_some("the CA that clients trust");
@@ -71,24 +75,24 @@ impl Target {
                 .chain(secrets.names.iter().map(String::as_str)),
         );
         let cause = if self.is_secret_given {
-            "--old-secret-file is not the secret of that time"
+            "--old-secret-file is not the secret that the cluster had when the backup was made"
         } else {
             "--old-secret-file is missing"
         };
         let opens = |ids: &[String]| ids.iter().any(|id| secrets.key_ids.contains(id));
         let file = match self.earlier.iter().find(|(_, ids)| opens(ids)) {
             Some((file, _)) => format!("it is {}", file.display()),
-            None => "`certs rotate` keeps earlier ones as FILE.old-*".to_owned(),
+            None => "`certs rotate` keeps earlier secrets as FILE.old-*".to_owned(),
         };
         let how = if self.is_init {
             "with --new-ca"
         } else {
-            "and without that flag"
+            "by omitting --old-secret-file"
         };
         (!lost.is_empty() && !self.accepts_loss).then(|| {
             format!(
-                "backup {id} was not restored, because {cause}. These would be lost: {}. Pass the cluster secret as it was \
-                 then ({file}), or go on without them {how}",
+                "backup {id} was not restored, because {cause}. These would be lost: {}. Pass the \
+                 cluster secret from the time of the backup ({file}), or accept the loss {how}",
                 lost.join(", ")
             )
         })
@@ -109,15 +113,18 @@ impl Target {
         };
         (!excluding.is_empty()).then(|| {
             format!(
-                "this node {place}, so the placement rules do not let it hold the blobs of {}. Restore in such a region \
-                 ({setting}), or pass --drop-placement-rules, as for a drill. --allow-missing keeps the rules and leaves those \
-                 blobs out, for `clusterctl backup fill` through a node that may hold them",
+                "this node {place}, so the placement rules do not let it hold the blobs of {}. \
+                 Restore on a node in an allowed region ({setting}), or pass \
+                 --drop-placement-rules to restore without the rules. To keep the rules and skip \
+                 those blobs, pass --allow-missing, and later run `clusterctl backup fill` \
+                 against a node in an allowed region",
                 excluding.join(", ")
             )
         })
     }
 
-    /// The backup of this ID, or the latest, with the problems that its description shows. It never chooses between histories.
+    /// Loads the backup `id`, which may be `latest`, and returns it with any problems concerning its secret or
+    /// placement rules. `latest` fails if the store holds backups of unrelated or diverged clusters.
     pub(super) async fn choose(
         &self,
         place: &Place,
@@ -140,8 +147,9 @@ impl Target {
     fn latest(&self, all: &[Summary]) -> Result<Summary, CommandError> {
         match &descent::tips(all)[..] {
             [] => Err(CommandError::Refused(
-                "the backup store has no complete backup; name the store itself, which has the folder backups, or argosy if it \
-                 is a registry's bucket"
+                "the backup store has no complete backup; check the path. It must name the store \
+                 itself, which is the folder that contains `backups` (or `argosy`, for a \
+                 registry's bucket)"
                     .to_owned(),
             )),
             [only] => Ok((*only).clone()),
@@ -155,14 +163,16 @@ impl Target {
                 let alternative =
                     String::from_iter(self.alternative(all).map(|text| format!(". {text}")));
                 Err(CommandError::Refused(format!(
-                    "several clusters write to this backup store, and none continues all others; choose one of their last \
+                    "the latest backup is ambiguous, because this store holds backups of several \
+                     clusters that are unrelated or have diverged; choose one of their last \
                      backups {how}{alternative}"
                 )))
             }
         }
     }
 
-    /// Compares the backup's list of blobs with a listing of the store.
+    /// Verifies the backup's metadata files, and checks that the store has each of its blobs with the right size.
+    /// Returns the problems found.
     pub(super) async fn blob_problems(
         &self,
         place: &Place,
@@ -204,7 +214,8 @@ impl Target {
     }
 }
 
-/// Prints the backup's ID and the problems, for `argosy init --restore` to report with its own.
+/// Runs the checks for `argosy init --restore`, and prints the backup's ID, size and problems as JSON for that command
+/// to read.
 pub(super) async fn for_init(arguments: &RestoreArguments) -> Result<(), CommandError> {
     let secret = arguments.old_secret.load()?;
     let target = Target {

@@ -1,4 +1,4 @@
-//! `clusterctl backup schedule`.
+//! Implements `clusterctl backup schedule`, which sets, shows and removes the backup schedule.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub(crate) enum Command {
     Set(SetArguments),
     /// Show the schedule, its last backup and its last error.
     Status,
-    /// Stop making backups. Those in the store stay.
+    /// Stop making scheduled backups. Existing backups are kept.
     Remove,
 }
 
@@ -36,10 +36,11 @@ pub(crate) struct SetArguments {
     /// Keep the newest N backups of each cluster in the store, and delete the rest.
     #[arg(long, value_name = "N", default_value_t = 7, value_parser = super::parse_count)]
     keep: usize,
-    /// Store this shell's AWS_, GOOGLE_ or AZURE_ variables in the cluster, encrypted. Otherwise the nodes use their own.
+    /// Store this shell's AWS_, GOOGLE_ or AZURE_ variables in the cluster, encrypted. Otherwise each node uses its own
+    /// environment.
     #[arg(long)]
     store_credentials: bool,
-    /// Return at once.
+    /// Do not wait for the first backup.
     #[arg(long)]
     no_wait: bool,
 }
@@ -93,7 +94,7 @@ async fn set(
     endpoints: &Endpoints,
     arguments: SetArguments,
 ) -> Result<BackupScheduleStatus, CommandError> {
-    // A node of version 0.4.0 would store it.
+    // Reject a URL with credentials in the client, because a node of version 0.4.0 would accept the URL and store them.
     input::cloud::require_no_login(&arguments.to)
         .map_err(|error| CommandError::Usage(error.to_string()))?;
     let scheme = arguments
@@ -107,7 +108,9 @@ async fn set(
         .unwrap_or_default();
     if arguments.store_credentials && variables.is_empty() {
         return Err(CommandError::Usage(
-            "--store-credentials found no variables for this store".to_owned(),
+            "--store-credentials found no variables for this store in the environment; set its \
+             AWS_, GOOGLE_ or AZURE_ variables, or omit the flag"
+                .to_owned(),
         ));
     }
     let request = SetScheduleRequest {
@@ -126,7 +129,7 @@ async fn set(
             .map(|(name, value)| (name.to_uppercase(), value))
             .collect(),
     };
-    let mut now = client::backup(endpoints)
+    let now = client::backup(endpoints)
         .await?
         .set_schedule(client::request(request))
         .await?
@@ -134,6 +137,14 @@ async fn set(
     if arguments.no_wait {
         return Ok(now);
     }
+    await_first_backup(endpoints, now).await
+}
+
+/// Polls the schedule until its first backup has been verified or has failed.
+async fn await_first_backup(
+    endpoints: &Endpoints,
+    mut now: BackupScheduleStatus,
+) -> Result<BackupScheduleStatus, CommandError> {
     eprintln!(
         "clusterctl: the schedule is set; waiting for its first backup, which continues if you interrupt this"
     );
@@ -142,7 +153,7 @@ async fn set(
             None => return Err(CommandError::Refused("the schedule was removed".to_owned())),
             Some(progress) if !progress.error.is_empty() => {
                 return Err(CommandError::Refused(format!(
-                    "the leader keeps trying: {}",
+                    "the scheduled backup failed, and the leader keeps trying: {}",
                     progress.error
                 )));
             }
@@ -171,24 +182,26 @@ fn print(format: Format, status: BackupScheduleStatus) {
         return println!("no backups are scheduled");
     };
     println!(
-        "to {} every {}, keeping {}",
+        "backing up to {} every {}, keeping {}",
         schedule.store,
         output::duration(schedule.interval_ms),
         schedule.keep
     );
     let Some(progress) = status.progress else {
-        return println!("PAUSED since a restore; `backup schedule set` resumes it");
+        return println!(
+            "PAUSED since a restore; run `backup schedule set` to resume scheduled backups"
+        );
     };
     if !progress.last_id.is_empty() {
         println!(
-            "last backup: {}; the next at {}",
+            "last backup: {}; the next is due at {}",
             progress.last_id,
             output::moment(progress.last_unix_ms.saturating_add(schedule.interval_ms))
         );
     }
     if progress.missing_blobs > 0 {
         println!(
-            "INCOMPLETE: it lacks {}, such as {}",
+            "INCOMPLETE: the last backup lacks {}, such as {}",
             counted(progress.missing_blobs, "blob"),
             progress.missing_example
         );

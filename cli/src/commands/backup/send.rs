@@ -18,9 +18,9 @@ use super::place::{ByteStream, Place};
 use crate::client::CommandError;
 use crate::progress::Progress;
 
-/// The largest message.
+/// The maximum number of data bytes in one gRPC message.
 const MESSAGE_BYTES: usize = 256 << 10;
-/// How often a blob is sent to a node that is busy or elects itself.
+/// The maximum number of attempts to send a blob while the node is busy or an election is in progress.
 const TRIES: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -89,7 +89,7 @@ impl Sender {
             Err(status) if status.code() == Code::DataLoss => Err(Refusal::Damaged(format!(
                 "blob {digest} does not match its digest"
             ))),
-            // Its placement rule excludes this node; other blobs may still succeed.
+            // A placement rule forbids storing this blob on this node. Report the blob and continue with the others.
             Err(status) if status.code() == Code::FailedPrecondition => Err(Refusal::Damaged(
                 format!("blob {digest}: {}", status.message()),
             )),
@@ -98,7 +98,8 @@ impl Sender {
     }
 }
 
-/// The requests that carry a backup's state.
+/// Returns the stream of requests that uploads a backup's metadata to a node, and a handle that reports any error from
+/// reading the store.
 pub(super) async fn state(
     place: &Place,
     id: &str,
@@ -140,7 +141,8 @@ enum Refusal {
     Node(Status),
 }
 
-/// Why a stream ended before its end: a message to the node has no place for it.
+/// Holds the read error that ended a request stream early. The error is kept here because a gRPC request stream cannot
+/// carry errors.
 #[derive(Clone, Default)]
 pub(super) struct Failure(Arc<Mutex<Option<CommandError>>>);
 
@@ -155,7 +157,8 @@ impl Failure {
     }
 }
 
-/// The bytes in pieces that fit into messages, until one cannot be read.
+/// Splits a byte stream into chunks that fit in a gRPC message. A read error ends the stream, and is recorded in the
+/// returned [`Failure`].
 fn pieces(bytes: ByteStream) -> (impl Stream<Item = Bytes> + Send, Failure) {
     let failure = Failure::default();
     let noted = failure.clone();

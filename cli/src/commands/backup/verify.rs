@@ -277,7 +277,7 @@ impl Reader<'_> {
             .unwrap_or_default();
         if !located.is_known {
             return Ok(Checked::Damaged(format!(
-                "{problem}, and the cluster has deleted it"
+                "{problem}, and cannot be repaired because the cluster has deleted it"
             )));
         }
         let mut copy = BlobCopy {
@@ -291,7 +291,9 @@ impl Reader<'_> {
                     let again = source::blob_problem(place, entry, progress).await?;
                     again.map_or(Checked::Repaired, Checked::Damaged)
                 }
-                Ok(_) => Checked::Damaged(format!("{problem}, and no node supplies it")),
+                Ok(_) => Checked::Damaged(format!(
+                    "{problem}, and no node could supply a copy to repair it"
+                )),
                 Err(error) => {
                     Checked::Damaged(format!("{problem}, and its repair failed: {error}"))
                 }
@@ -373,7 +375,9 @@ fn report(format: Format, chosen: &[Summary], read: &Read, findings: &Findings) 
                 println!("{problem}");
             }
             for digest in &read.repaired {
-                println!("blob {digest} was damaged, and is replaced");
+                println!(
+                    "blob {digest} was damaged, and has been replaced with the cluster's copy"
+                );
             }
             for id in &findings.incomplete {
                 println!("{id} is incomplete and can be deleted");

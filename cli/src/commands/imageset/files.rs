@@ -1,4 +1,4 @@
-//! The files of `imageset apply`, and what it says of the images that it leaves out.
+//! Reads the input files of `imageset apply`, and warns about the images that are left out of the set.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -10,15 +10,15 @@ use crate::client::CommandError;
 use crate::image_list::ImageList;
 use crate::output::{self, printable};
 
-/// Lines that one warning names.
+/// The maximum number of line numbers listed in one warning.
 const LINES_SHOWN: usize = 10;
 
 #[derive(Debug, Args)]
 pub(super) struct Input {
-    /// An image on each line, Kubernetes or Compose YAML, or both; - for standard input. Repeatable.
+    /// A file with one image on each line, Kubernetes or Compose YAML, or both; - for standard input. Repeatable.
     #[arg(short, long, value_name = "FILE", required = true)]
     file: Vec<PathBuf>,
-    /// Also take what looks like an image in arguments, variables and ConfigMaps.
+    /// Also include strings that look like image names in container arguments, environment variables and ConfigMaps.
     #[arg(long)]
     include_likely: bool,
     /// Leave out the images that match, with * for any characters. Repeatable.
@@ -29,7 +29,7 @@ pub(super) struct Input {
 #[derive(Default)]
 pub(super) struct Images {
     pub(super) all: BTreeSet<String>,
-    /// Those that only a pod's `imageID` names.
+    /// The images that appear only as the `imageID` in a pod's status. They may not exist in any registry.
     pub(super) optional: BTreeSet<String>,
     pub(super) warnings: Vec<String>,
 }
@@ -56,8 +56,9 @@ impl Input {
         for path in &self.file {
             let (source, mut list) = read_file(path)?;
             if list.is_empty() {
-                let problem = printable(&format!("{source}: it names no image"));
-                // A chart has many such files. An empty pipe is a command that has failed.
+                let problem = printable(&format!("{source}: the input names no image"));
+                // If one of several files has no images, only warn, because a Helm chart has many such files. A pipe
+                // without images is an error, because the command that feeds it has probably failed.
                 if self.file.len() == 1 || !path.is_file() {
                     return Err(CommandError::Usage(problem));
                 }
@@ -85,9 +86,10 @@ impl Input {
         }
         for (pattern, excluded) in self.exclude.iter().zip(excluded) {
             if excluded.is_empty() {
-                images
-                    .warnings
-                    .push(format!("--exclude {pattern} matches no further image"));
+                images.warnings.push(format!(
+                    "--exclude {pattern} matches no image, or only images that an earlier \
+                     --exclude already removed"
+                ));
             } else {
                 output::remark(
                     "note",
@@ -110,7 +112,7 @@ impl Input {
             for (image, place) in likely {
                 output::remark(
                     "note",
-                    &format!("took {image}, which looks like an image ({place})"),
+                    &format!("included {image}, which looks like an image ({place})"),
                 );
                 images.all.insert(image);
             }
@@ -120,7 +122,8 @@ impl Input {
             });
             images.warnings.extend(lines);
             images.warnings.push(
-                "--include-likely takes what looks like an image, and --exclude leaves it out"
+                "pass --include-likely to add the names that look like images to the set, or \
+                 --exclude PATTERN to leave them out without a warning"
                     .to_owned(),
             );
         }

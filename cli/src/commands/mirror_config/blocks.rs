@@ -1,4 +1,5 @@
-//! The registries that a machine must not contact. An entry for a registry replaces the machine's own, and so must repeat its block.
+//! Finds the registries that a machine's existing configuration blocks. A generated entry overrides the machine's entry
+//! for the same registry, so it has to repeat the block.
 
 use std::path::Path;
 
@@ -7,13 +8,14 @@ use oci::glob_matches;
 use super::files::{Client, PODMAN_FILE};
 
 pub(super) enum Blocks {
-    /// Patterns of hosts.
+    /// Glob patterns for the hosts of the blocked registries.
     Known(Vec<String>),
-    /// The files are for a machine whose configuration is not at hand, and podman has no way to inherit a block.
+    /// The machine's podman configuration could not be read. Every registry is then treated as blocked, because a
+    /// generated entry would otherwise lift an existing block.
     Unknown,
 }
 
-/// `None` if the file cannot be understood.
+/// Returns the registries that a podman `registries.conf` file blocks, or `None` if the file cannot be read or parsed.
 fn blocked_in(path: &Path) -> Option<Vec<String>> {
     let text = std::fs::read_to_string(path).ok()?;
     let settings: toml::Table = text.trim_start_matches('\u{feff}').parse().ok()?;
@@ -32,7 +34,7 @@ fn blocked_in(path: &Path) -> Option<Vec<String>> {
             .or_else(|| entry.get("location"))
             .cloned()
     });
-    // The first version of the format has a list of its own.
+    // Version 1 of the `registries.conf` format lists blocked registries under `[registries.block]` instead.
     let listed = list(
         settings
             .get("registries")
@@ -68,7 +70,8 @@ impl Blocks {
             Client::Containerd => "_default/hosts.toml",
             Client::Docker => "certs.d/_default/hosts.toml",
         };
-        // A `server` there keeps containerd from every registry without a file of its own.
+        // If `_default/hosts.toml` sets `server`, containerd contacts that server instead of any registry that has no
+        // `hosts.toml`. Treat this as a block on all registries.
         let text = std::fs::read_to_string(directory.join(default)).unwrap_or_default();
         let has_server = text
             .lines()

@@ -1,4 +1,5 @@
-//! The files of each client. Hosts and prefixes need no escaping.
+//! Generates the mirror configuration files for each kind of client. Hosts and repository prefixes are inserted as they
+//! are, because they contain no characters that need escaping.
 
 use clap::ValueEnum;
 use oci::DOCKER_HUB;
@@ -10,12 +11,12 @@ const CA_FILE: &str = "argosy-ca.crt";
 pub(super) enum Client {
     Containerd,
     Docker,
-    /// Also Buildah, Skopeo and CRI-O.
+    /// Podman, and also Buildah, Skopeo and CRI-O, which read the same files.
     Podman,
     K3s,
 }
 
-/// This cluster as a client reaches it.
+/// The scheme, host and CA certificate with which clients connect to this cluster.
 pub(super) struct Target {
     pub(super) is_https: bool,
     pub(super) host: String,
@@ -53,19 +54,20 @@ impl Target {
     }
 }
 
-/// A table of a TOML or YAML file, which an edited file keeps as it is.
+/// A table to generate in a TOML or YAML file. If a hand-edited file already has the table, only its missing settings
+/// are added.
 #[derive(Default)]
 pub(super) struct Entry {
-    /// The top-level line of YAML that it stands below.
+    /// The top-level YAML key that contains this entry, such as `mirrors:`. Empty for TOML.
     pub(super) section: &'static str,
-    /// The line that identifies it. Empty for the keys at the top of a TOML file.
+    /// The line by which this entry is recognised in an existing file. Empty for the top-level settings of a TOML file.
     pub(super) key: String,
-    /// Lines that are added after the key if the file's own entry lacks their setting.
+    /// The `name = value` lines that follow the key. Each is added only if the existing entry does not set that name.
     pub(super) settings: Vec<String>,
-    /// Its lines before the key, and after the settings.
+    /// The text that precedes the key line. `after` is the text that follows the settings.
     pub(super) before: &'static str,
     pub(super) after: String,
-    /// The tables below it, which are added where the file's own entry lacks them.
+    /// The nested tables. Each is added only if the existing entry does not have it.
     pub(super) children: Vec<Entry>,
 }
 
@@ -77,7 +79,7 @@ pub(super) enum Content {
 }
 
 pub(super) struct File {
-    /// Within [`Client::directory`].
+    /// The file's path, relative to [`Client::directory`].
     pub(super) path: String,
     pub(super) content: Content,
 }
@@ -92,7 +94,8 @@ impl Client {
         }
     }
 
-    /// `is_blocked` says of a registry whether the machine must not contact it.
+    /// Returns the configuration files for this client. `is_blocked` returns true for a registry host that the machine
+    /// must not contact directly.
     pub(super) fn files(
         self,
         target: &Target,
@@ -171,7 +174,8 @@ fn k3s_files(target: &Target, mirrors: &[Mirror]) -> Vec<File> {
     Vec::from_iter([file].into_iter().chain(target.ca(CA_FILE.to_owned())))
 }
 
-/// Docker reads them too, with its containerd image store and for builds.
+/// Returns containerd's `hosts.toml` and CA file for each registry. Docker also reads these files, for builds and with
+/// its containerd image store.
 fn hosts_files(
     folder: &str,
     target: &Target,
@@ -186,7 +190,8 @@ fn hosts_files(
         .filter(|host| *host != own);
     let mut files = Vec::new();
     for host in others.chain([own]) {
-        // Without `server`, containerd tries the registry itself last.
+        // Set `server` to the cluster for a blocked registry. Otherwise containerd would fall back to the original
+        // registry.
         let server = (host == own || is_blocked(host)).then(|| Entry {
             settings: [format!("server = \"{url}\"")]
                 .into_iter()

@@ -1,13 +1,15 @@
-//! The text of a file, with what a person has added to an earlier one.
+//! Merges generated configuration into an existing file, preserving manual edits.
 
 use oci::{Algorithm, Digest};
 use serde_json::{Value, json};
 
 use super::files::{Content, Entry, Target};
 
-/// The first line of every file but JSON. Only such a file is changed. PEM allows it too.
+/// The first line of every generated TOML, YAML and PEM file. An existing file of these types is overwritten only if it
+/// starts with this line.
 const MARK: &str = "# Written by clusterctl mirror-config.";
-/// The second line names the cluster's URL and a hash of the rest, which shows whether somebody has edited that.
+/// The start of a generated file's second line. That line records the cluster's URL and a hash of the generated
+/// content, which is used to detect manual edits.
 const STAMP: &str = "# For ";
 
 fn stamped(target: &Target, body: &str, hashed: &str) -> String {
@@ -15,7 +17,7 @@ fn stamped(target: &Target, body: &str, hashed: &str) -> String {
     format!("{MARK}\n{STAMP}{} {:.12}\n{body}", target.url(), hash.hex())
 }
 
-/// Of a line of TOML or YAML, without its quotes and spaces.
+/// Normalises a line of TOML or YAML for comparison, by removing its comment, quotes and spaces.
 fn bare(line: &str) -> String {
     line.split('#')
         .next()
@@ -33,7 +35,8 @@ impl Entry {
         lines.map(str::to_owned).chain(children).collect()
     }
 
-    /// Adds the entry, or the settings that the file's own lacks.
+    /// Adds this entry to the file's `lines`. If the file already has the entry, adds only the missing settings and
+    /// nested tables.
     fn add_to(&self, lines: &mut Vec<String>) {
         let mut range = 0..lines.len();
         if !self.section.is_empty() {
@@ -57,7 +60,7 @@ impl Entry {
                 .map(|at| at + 1),
         };
         let Some(start) = found else {
-            // YAML needs the indentation of the entries beside it.
+            // In YAML, the new entry must have the same indentation as its siblings.
             let indent = |line: &str| line.len() - line.trim_start().len();
             let first = lines[range.clone()]
                 .iter()
@@ -87,7 +90,8 @@ impl Entry {
         self.add_children(lines, start);
     }
 
-    /// They go before the entry's others, one of which may be an earlier place of this cluster.
+    /// Adds the nested mirror tables that the entry lacks. They are inserted before the existing mirrors, because one
+    /// of those may be an outdated location of this cluster.
     fn add_children(&self, lines: &mut Vec<String>, start: usize) {
         for child in self.children.iter().rev() {
             let own = lines[start..].iter().map(|line| bare(line));
@@ -117,7 +121,8 @@ fn with_entries(existing: &str, entries: &[Entry]) -> String {
     lines.into_iter().map(|line| line + "\n").collect()
 }
 
-/// The cluster's host in a file of version 0.4.0, where it comes before any other URL or mirror.
+/// Returns the host of the first URL or mirror in `body`. In a file written by version 0.4.0, that is the cluster's
+/// host.
 fn first_host(body: &str) -> Option<&str> {
     let (_, rest) = body
         .split_once("://")
@@ -156,13 +161,14 @@ fn merge(existing: &str, entries: &[Entry], target: &Target) -> String {
     stamped(target, &with_entries(&body, entries), &fresh)
 }
 
-/// Docker tries its mirrors in order, so the cluster comes first.
+/// Returns Docker's `daemon.json` with the cluster added as a mirror. The cluster is inserted first, because Docker
+/// tries mirrors in order.
 fn daemon(existing: Option<&str>, target: &Target) -> Result<String, String> {
     let existing = existing
         .filter(|text| !text.trim().is_empty())
         .unwrap_or("{}");
     let mut settings: Value =
-        serde_json::from_str(existing).map_err(|error| format!("is no JSON: {error}"))?;
+        serde_json::from_str(existing).map_err(|error| format!("is not valid JSON: {error}"))?;
     let insecure = (!target.is_https).then(|| ("insecure-registries", target.host.clone()));
     for (key, wanted) in [("registry-mirrors", target.url())]
         .into_iter()
@@ -171,7 +177,9 @@ fn daemon(existing: Option<&str>, target: &Target) -> Result<String, String> {
         let list = settings
             .as_object_mut()
             .and_then(|all| all.entry(key).or_insert(json!([])).as_array_mut());
-        let list = list.ok_or_else(|| format!("has no room for a list {key}"))?;
+        let list = list.ok_or_else(|| {
+            format!("cannot be updated: it is not a JSON object, or its `{key}` is not a list")
+        })?;
         if !list.iter().any(|one| {
             one.as_str()
                 .is_some_and(|one| one.trim_end_matches('/') == wanted)
@@ -189,7 +197,8 @@ fn is_flow_yaml(text: &str, entries: &[Entry]) -> bool {
     entries.iter().any(|entry| !entry.section.is_empty()) && text.lines().any(is_flow)
 }
 
-/// The error follows the file's name.
+/// Returns a file's new text, merged with its `existing` text. An error is a sentence fragment that the caller appends
+/// to the file's name.
 pub(super) fn text(
     existing: Option<&str>,
     content: &Content,
@@ -199,10 +208,14 @@ pub(super) fn text(
     match (content, existing.as_deref()) {
         (Content::Daemon, existing) => daemon(existing, target),
         (_, Some(text)) if !text.starts_with(MARK) => Err(
-            "was not written by this command; choose another --to, and merge the two".to_owned(),
+            "was not written by this command; write to another directory with --to, and merge the \
+             files by hand"
+                .to_owned(),
         ),
         (Content::Entries(entries), Some(text)) if is_flow_yaml(text, entries) => Err(
-            "has mappings in braces, to which this command cannot add; choose another --to, and merge the two".to_owned(),
+            "uses YAML mappings in braces, which this command cannot edit; write to another \
+             directory with --to, and merge the files by hand"
+                .to_owned(),
         ),
         (Content::Certificate(pem), _) => Ok(format!("{MARK}\n{pem}")),
         (Content::Entries(entries), existing) => {

@@ -1,4 +1,4 @@
-//! `clusterctl snapshot export`.
+//! Implements `clusterctl snapshot export`, which writes a signed archive of images for another cluster.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,24 +32,28 @@ pub(crate) struct Arguments {
     /// Only repositories that match, such as 'prod/*'. Repeatable.
     #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
     repos: Vec<String>,
-    /// Only tags that match, such as 'v*'. Repeatable. Signatures and other attachments come along.
+    /// Only tags that match, such as 'v*'. Repeatable. Their signatures and other attachments are included.
     #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
     tags: Vec<String>,
     #[command(flatten)]
     only: PlatformFlag,
-    /// Exactly the images of this image set. The far side serves them under their original names, and needs version 0.4.
+    /// Export exactly the images of this image set. The importing cluster serves them under their original names, and
+    /// needs version 0.4 or later.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["repos", "tags", "platforms"])]
     imageset: Option<String>,
-    /// Export only what changed since a receipt from the far side, or since an earlier snapshot.
+    /// Export only the changes since an earlier snapshot. Give that snapshot's ID, or the receipt file that its import
+    /// wrote.
     #[arg(long, value_name = "RECEIPT|ID")]
     since: Option<String>,
-    /// Use the --repos, --tags, --platform or --imageset of the base. Otherwise a delta inherits none of them.
+    /// Reuse the --repos, --tags, --platform or --imageset of the snapshot that --since names. By default they are not
+    /// inherited.
     #[arg(long, requires = "since", conflicts_with_all = ["repos", "tags", "platforms", "imageset"])]
     same_selection: bool,
-    /// Send changed layers as patches although no receipt says that the far side reads them. It needs version 0.3.
+    /// Send changed layers as patches, even without a receipt that shows that the importing cluster supports them. That
+    /// cluster needs version 0.3 or later.
     #[arg(long, conflicts_with = "no_layer_deltas")]
     layer_deltas: bool,
-    /// Send whole layers, in the format that version 0.2 reads.
+    /// Send whole layers instead of patches, in the format that version 0.2 reads.
     #[arg(long)]
     no_layer_deltas: bool,
     /// Split the tar into PATH.001, PATH.002, ... of at most this size, such as 4GB.
@@ -69,7 +73,8 @@ pub(crate) struct Arguments {
 fn receipt(since: Option<&str>) -> Result<Receipt, CommandError> {
     match since {
         None => Ok(Receipt::new(None, Vec::new())),
-        // A directory named after its snapshot is no receipt.
+        // Treat the argument as a snapshot ID unless a regular file has that name. A directory with that name may be
+        // the snapshot itself, and is not a receipt.
         Some(id) if Inventory::is_id(id) && id != "-" && !Path::new(id).is_file() => {
             Ok(Receipt::new(Some(id.to_owned()), Vec::new()))
         }
@@ -102,8 +107,10 @@ async fn request(
             .exported
             .into_iter()
             .find(|record| record.id == request.base);
-        let base = base.ok_or_else(|| refused("--since names no snapshot that was exported here, so there is no selection to repeat; export a full snapshot"))?;
-        // A receipt is unsigned, and here it decides what leaves.
+        let base = base.ok_or_else(|| refused("--same-selection cannot be used, because --since names no snapshot that was exported \
+             from this cluster; export a full snapshot"))?;
+        // Print the selection for the operator to check, because it may come from an unsigned receipt and it decides
+        // which images leave the cluster.
         let [repositories, tags, platforms] = [&base.repositories, &base.tags, &base.platforms]
             .map(|list| super::list::patterns(list));
         if base.imageset.is_empty() {
@@ -118,13 +125,13 @@ async fn request(
         (request.repositories, request.tags, request.platforms) =
             (base.repositories, base.tags, base.platforms);
     }
-    // An older node would export everything instead.
+    // An older node would ignore `--imageset` and export all images.
     if !request.imageset.is_empty() && client::status(endpoints).await?.feature_level < 5 {
         return Err(refused(
             "--imageset needs feature level 5; upgrade every node",
         ));
     }
-    // A node of version 0.2.0 would ignore them.
+    // A node of version 0.2.0 would silently ignore `--platform` and `--layer-deltas`.
     if (arguments.layer_deltas || !request.platforms.is_empty())
         && client::status(endpoints).await?.feature_level < 4
     {
@@ -141,7 +148,8 @@ fn warn(warnings: &[String]) {
     }
 }
 
-/// Warns before anything is written, so that the operator can interrupt.
+/// Starts the export on a node and prints its warnings. This happens before anything is written, so that the operator
+/// can still interrupt.
 async fn cut(endpoints: &Endpoints, request: ExportRequest) -> Result<Cut, CommandError> {
     let has_all_platforms = request.platforms.is_empty();
     let cut = Cut::take(endpoints, request).await?;
@@ -201,7 +209,8 @@ pub(super) async fn run(
         );
         if format == Format::Table && !cut.notes.layers.is_empty() {
             println!(
-                "that is the most: {} may travel as patches, which a dry run does not make",
+                "this size is an upper bound: {} may be exported as smaller patches, which a dry \
+                 run does not compute",
                 counted(cut.notes.layers.len(), "layer")
             );
         }
@@ -211,7 +220,7 @@ pub(super) async fn run(
     let exported = holding(endpoints, async |_| {
         tokio::select! {
             exported = write(endpoints, request, &to, &key) => exported,
-            // Dropping the writer removes what it wrote.
+            // An interrupt drops the writer, which deletes the partial output.
             error = interrupted() => Err(error),
         }
     });
@@ -246,7 +255,8 @@ async fn record(
         .await
         .map_err(|error| {
             refused(format!(
-                "{} is complete, but the cluster may not keep it as a base for deltas: {error}",
+                "{} is complete, but recording the export in the cluster failed, so it may not be \
+                 usable with --since: {error}",
                 path.display()
             ))
         })
@@ -265,7 +275,7 @@ async fn write(
     Ok((cut.inventory, writer.finish()?))
 }
 
-/// A dry run has no paths.
+/// Prints the result of an export. An empty `written.paths` means that it was a dry run.
 fn print(format: Format, inventory: &Inventory, written: &Written, parts: u64) {
     let paths: Vec<_> = written
         .paths

@@ -1,4 +1,4 @@
-//! `clusterctl import`.
+//! Implements `clusterctl import`, which imports images from archives that other tools wrote.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ use crate::transfer;
 pub(crate) struct Arguments {
     /// A directory, or a tar file that may be compressed with gzip, zstd, xz or bzip2; - for standard input.
     path: PathBuf,
-    /// The repository for an OCI layout or a docker save archive, instead of the names in it.
+    /// Import an OCI layout or a docker save archive into this repository, instead of the repositories that it names.
     #[arg(long, value_name = "NAME")]
     repository: Option<RepositoryName>,
     /// Only repositories that match, such as 'prod/*'. Repeatable.
@@ -43,7 +43,8 @@ pub(crate) async fn run(
     };
     let catalog = Catalog::open(&arguments.path, arguments.repository.as_ref(), &selection)?;
     let (mut damaged, mut sent) = (BTreeSet::new(), (0, 0));
-    // A damaged blob shows only when it is sent. The next round leaves out the images that need it.
+    // A corrupt blob is detected only when it is uploaded. In that case, repeat the import without the images that need
+    // the blob.
     let (outcome, skipped) = loop {
         let selected = catalog.select(&damaged)?;
         let mut outcome =

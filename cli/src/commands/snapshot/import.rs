@@ -1,4 +1,4 @@
-//! `clusterctl snapshot import`.
+//! Implements `clusterctl snapshot import`, which imports a signed snapshot from another cluster.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,8 @@ use crate::transfer;
 pub(crate) struct Arguments {
     #[command(flatten)]
     source: Source,
-    /// Write a receipt, for the next `export --since` at the source. An earlier receipt in this file is replaced.
+    /// Write a receipt, which tells the next `export --since` on the source cluster what was imported. An earlier
+    /// receipt in this file is replaced.
     #[arg(long, value_name = "FILE")]
     receipt: Option<PathBuf>,
     #[command(flatten)]
@@ -28,7 +29,8 @@ pub(crate) struct Arguments {
     /// Delete the tags, images and referrers that the source deleted. They stay restorable.
     #[arg(long)]
     prune: bool,
-    /// Import a snapshot again, or after a newer one: rolls its tags back.
+    /// Allow a snapshot that was already imported, or is older than an imported one. This rolls tags back to their
+    /// state in the snapshot.
     #[arg(long)]
     allow_older: bool,
 }
@@ -44,7 +46,7 @@ pub(super) async fn run(
         ..arguments.options.to_wire()?
     };
     let dry_run = arguments.options.dry_run;
-    // Before the import, so that a wrong path does not cost its receipt.
+    // Check the receipt's path first, so that a bad path is not discovered only after the import has succeeded.
     arguments
         .receipt
         .as_deref()
@@ -80,23 +82,14 @@ pub(super) async fn run(
         }
     };
     let remedy = if dry_run {
-        "without --dry-run, a receipt is written that asks the source for it".to_owned()
+        "repeat without --dry-run to write a receipt, which tells the source cluster what is \
+         missing"
+            .to_owned()
     } else {
         let path = arguments
             .receipt
             .unwrap_or_else(|| format!("{}.receipt.json", inventory.id).into());
-        match write_receipt(&path, reply) {
-            Ok(()) => format!(
-                "take the receipt to the source and run `clusterctl snapshot export --since {}{}` there",
-                path.display(),
-                if reply.receipt_snapshot.is_empty() {
-                    " --repos ..."
-                } else {
-                    " --same-selection"
-                }
-            ),
-            Err(error) => format!("repeat with --receipt FILE to ask the source for it ({error})"),
-        }
+        request_missing(&path, reply)
     };
     Err(refused(format!(
         "snapshot {} was not imported: {problem}; {remedy}",
@@ -104,7 +97,27 @@ pub(super) async fn run(
     )))
 }
 
-/// A temporary file beside `path`, which must be free or hold a receipt.
+/// Writes a receipt that asks the source cluster for the missing content. Returns the operator's next step.
+fn request_missing(path: &Path, reply: &ImportReport) -> String {
+    match write_receipt(path, reply) {
+        Ok(()) => format!(
+            "take the receipt to the source and run `clusterctl snapshot export --since {}{}` there",
+            path.display(),
+            if reply.receipt_snapshot.is_empty() {
+                " --repos ..."
+            } else {
+                " --same-selection"
+            }
+        ),
+        Err(error) => format!(
+            "repeat with --receipt FILE to write a receipt, which tells the source cluster \
+             what is missing ({error})"
+        ),
+    }
+}
+
+/// Creates a temporary file in the directory of `path`. Fails if `path` exists and is neither a receipt nor an empty
+/// file.
 fn prepare(path: &Path) -> Result<tempfile::NamedTempFile, CommandError> {
     let is_receipt = |bytes: Vec<u8>| bytes.is_empty() || Receipt::parse(&bytes).is_ok();
     if path.exists()

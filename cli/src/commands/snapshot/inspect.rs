@@ -1,4 +1,4 @@
-//! `clusterctl snapshot inspect` and `verify`.
+//! Implements `clusterctl snapshot inspect` and `clusterctl snapshot verify`, which work without a cluster.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -21,12 +21,13 @@ use crate::progress::Progress;
 pub(crate) struct Verify {
     #[command(flatten)]
     source: Source,
-    /// Require that this public key signed it.
+    /// Require that the snapshot was signed by the public key in this file.
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
 }
 
-/// The keys that every command reports about a snapshot.
+/// Returns the JSON fields that `export`, `inspect` and `verify` all print for a snapshot, merged with the fields of
+/// `more`.
 pub(super) fn summary(inventory: &Inventory, more: Value) -> Value {
     let mut summary = json!({
         "id": inventory.id, "base": inventory.base, "created_at_unix_ms": inventory.created_unix_ms,
@@ -42,7 +43,8 @@ pub(super) fn summary(inventory: &Inventory, more: Value) -> Value {
     summary
 }
 
-/// Names the indexes of which some platforms cannot be pulled on the far side.
+/// Prints a warning for each index that lacks some of its platforms, because those cannot be pulled from the importing
+/// cluster.
 pub(super) fn warn_of_sparse_indexes(inventory: &Inventory) {
     for repository in &inventory.repositories {
         for index in repository.manifests.iter().filter(|entry| entry.sparse) {
@@ -102,7 +104,8 @@ pub(super) fn savings(inventory: &Inventory) -> Option<String> {
     let [layers, patches, saved] = [layers, layers - saved, saved].map(output::size);
     (!inventory.patches.is_empty()).then(|| {
         format!(
-            "patches stand in for {} of {layers}; they take {patches}, which saves {saved}",
+            "patches stand in for {} with a full size of {layers}; the patches take {patches}, \
+             which saves {saved}",
             counted(inventory.patches.len(), "layer")
         )
     })
@@ -111,7 +114,8 @@ pub(super) fn savings(inventory: &Inventory) -> Option<String> {
 fn print_unchecked(inventory: &Inventory) {
     for patch in &inventory.patches {
         println!(
-            "not checked: layer {}, which the import rebuilds from {} and checks",
+            "not checked: layer {} is stored as a patch against {}, and is verified when the \
+             import rebuilds it",
             patch.layer.digest, patch.base
         );
     }
@@ -212,7 +216,7 @@ pub(super) fn verify(format: Format, arguments: &Verify) -> Result<(), CommandEr
         .map_err(refused)?;
     let check_key = |key: &PublicKey| match wanted {
         Some(wanted) if wanted != *key => Err(refused(format!(
-            "it is signed by the unknown key {}, not by {}",
+            "the snapshot is signed by the unknown key {}, not by {}",
             key.fingerprint(),
             wanted.fingerprint()
         ))),

@@ -1,4 +1,5 @@
-//! `clusterctl snapshot keygen` and `trust`.
+//! Implements `clusterctl snapshot keygen` and `clusterctl snapshot trust`, which create keys and manage the trusted
+//! signing keys.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -31,9 +32,9 @@ pub(crate) enum Trust {
     Add {
         /// A name for the key, shown in the audit log and in tag histories.
         name: String,
-        /// Its .pub file.
+        /// The public key file (.pub).
         file: PathBuf,
-        /// Repositories that it may write to, such as 'prod/*'. Default: all.
+        /// Repositories that snapshots signed by this key may write to, such as 'prod/*'. Default: all.
         #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
         repos: Vec<String>,
         /// Replace the key or the patterns of an existing name.

@@ -1,4 +1,4 @@
-//! `clusterctl snapshot list`.
+//! Implements `clusterctl snapshot list`, which lists past exports and imports.
 
 use proto::admin::{ListSnapshotsReply, ListSnapshotsRequest};
 use proto::resource::SnapshotRecord;

@@ -1,4 +1,4 @@
-//! `clusterctl snapshot` and `clusterctl import`.
+//! Defines the subcommands of `clusterctl snapshot`, and `clusterctl import`.
 
 mod export;
 pub(crate) mod foreign;
@@ -26,7 +26,7 @@ pub(crate) enum Command {
     Import(import::Arguments),
     /// Show what a snapshot contains. Needs no cluster.
     Inspect(Source),
-    /// Check a snapshot's signature and every digest, or a single part. Needs no cluster.
+    /// Check a snapshot's signature and every digest, or check one part of a split snapshot. Needs no cluster.
     Verify(inspect::Verify),
     /// List the snapshots that this cluster exported and imported.
     List,
@@ -37,7 +37,7 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct Source {
-    /// The snapshot's tar file or directory. For parts, their name without the number.
+    /// The snapshot's tar file or directory. For a split snapshot, the name of its parts without the number.
     snapshot: PathBuf,
     /// File with the age private key, if the snapshot is encrypted.
     #[arg(long, value_name = "FILE")]

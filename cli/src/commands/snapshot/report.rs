@@ -1,4 +1,4 @@
-//! What both kinds of import take and print.
+//! The options and the output that `clusterctl import` and `clusterctl snapshot import` share.
 
 use archive::foreign::Skipped;
 use clap::{Args, ValueEnum};
@@ -11,16 +11,16 @@ use crate::client::CommandError;
 use crate::output::{self, Format};
 use crate::transfer::import::Outcome;
 
-/// Conflicts that an error names.
+/// The maximum number of conflicting tags listed in an error message.
 const CONFLICTS_SHOWN: usize = 10;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum OnConflict {
     /// Import nothing.
     Fail,
-    /// Keep the tag as it is here.
+    /// Keep the tag as it is in this cluster.
     Skip,
-    /// Take the archive's. The tag's history keeps the old image.
+    /// Set the tag as it is in the archive. The tag's history keeps the old image.
     Overwrite,
 }
 
@@ -142,7 +142,8 @@ struct Report<'a> {
     warnings: &'a [String],
 }
 
-/// `id` is that of a snapshot. Conflicts in the way are an error; the caller explains other refusals.
+/// Prints the result of an import. `id` is the snapshot's ID, or `None` for another tool's archive. Returns an error if
+/// tag conflicts prevented the import. The caller must report all other refusals.
 pub(super) fn print(
     format: Format,
     outcome: &Outcome,
