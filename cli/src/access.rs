@@ -68,8 +68,8 @@ pub(crate) struct Access {
     )]
     socket: Option<PathBuf>,
 
-    /// Registry URL, instead of an operator's credentials: act with the token in CLUSTERCTL_TOKEN, or with the stored login.
-    /// If no other credentials are found, the latest login is used.
+    /// Registry URL, to connect as a user instead of an operator. Uses the token in CLUSTERCTL_TOKEN, or else the
+    /// stored login. If no other credentials are found, the latest login is used.
     #[arg(
         long,
         global = true,
@@ -126,7 +126,8 @@ impl Access {
             }
             Some(Source::Server(url)) if invocation::is_typed(matches, "endpoints") => {
                 return Err(CommandError::Usage(format!(
-                    "--endpoints and the server {url} may be different clusters; name only one, or pass an operator's credentials too"
+                    "--endpoints and the server {url} may be different clusters; give only one of \
+                     them, or add --identity or --secret-file to use --endpoints"
                 )));
             }
             None | Some(Source::Server(_))
@@ -201,7 +202,8 @@ fn with_login(
 fn issue(file: &Path, invocation: &mut Invocation) -> Result<Credentials, CommandError> {
     if file == Path::new(installed::OWN_SECRET) && installed::is_installed() {
         note(&format!(
-            "using {}, of a node that runs without configuration, and not the node of {}",
+            "using {}, the secret of a node started without a configuration file, instead of the \
+             credentials of the node configured in {}",
             file.display(),
             installed::CONFIG
         ));
@@ -220,7 +222,7 @@ fn without_service(
     const STOPPED: &str = "the service is not running here (see `systemctl status argosy`)";
     let Some(secret) = installed::secret() else {
         let hint = if installed::is_installed() {
-            format!("; either this is not root, or {STOPPED}")
+            format!("; either you are not root, or {STOPPED}")
         } else {
             String::new()
         };
@@ -235,7 +237,7 @@ fn without_service(
         addresses = peers;
     }
     note(&format!(
-        "{STOPPED}; asking {} with {}",
+        "{STOPPED}; connecting to {} with the secret in {}",
         addresses.join(", "),
         secret.display()
     ));

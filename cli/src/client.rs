@@ -76,7 +76,10 @@ pub(crate) enum CommandError {
     #[error("dry run: nothing was changed")]
     DryRun,
     /// The node is older than 0.4.0.
-    #[error("this node is too old for plans, and has changed nothing; upgrade it")]
+    #[error(
+        "this node is too old for plans and dry runs, so nothing was changed; upgrade it to 0.4.0 \
+         or later"
+    )]
     NoPlans,
 }
 
@@ -263,7 +266,7 @@ pub(crate) async fn expected_members(endpoints: &Endpoints) -> Result<Vec<Member
         .partition(|member| member.is_silent_edge && status.tolerates_absence(member));
     if !absent.is_empty() {
         let ids = crate::output::node_ids(absent.iter().map(|member| member.id));
-        eprintln!("clusterctl: absent edges are left out: {ids}");
+        eprintln!("clusterctl: skipping edge nodes that are unreachable: {ids}");
     }
     expected.sort_by_key(|member| member.id);
     Ok(expected)

@@ -1,10 +1,10 @@
-//! Confirmation of what cannot be undone.
+//! Asks the user to confirm an action that cannot be undone.
 
 use std::io::Write as _;
 
 use crate::client::CommandError;
 
-/// Fails with `refusal` unless standard input says yes.
+/// Asks `question` and reads the answer from standard input. Returns `refusal` as an error unless the answer is yes.
 pub(crate) fn confirm(question: &str, refusal: &str) -> Result<(), CommandError> {
     eprint!("{question} [y/N] ");
     let mut answer = String::new();

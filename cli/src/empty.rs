@@ -1,4 +1,5 @@
-//! Empty values on the command line. A shell makes one of an unset variable, so it must not pass for an omitted value.
+//! Rejects empty command-line values. An unset shell variable expands to an empty string, which must not be mistaken
+//! for an omitted argument.
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
@@ -6,10 +7,10 @@ use clap::{ArgMatches, Command};
 use crate::client::CommandError;
 use crate::review::Review;
 
-/// Commands and the IDs of their arguments.
+/// A list of commands, each with the clap IDs of some of its arguments.
 type Arguments = &'static [(&'static str, &'static [&'static str])];
 
-/// Free text, and what the help gives an empty value a meaning for.
+/// The arguments that may be empty: free text, and options whose help defines what an empty value means.
 const ACCEPTED: Arguments = &[
     ("autopilot enable", &["leader_region"]),
     ("backup restore", &["check_for"]),
@@ -20,7 +21,8 @@ const ACCEPTED: Arguments = &[
     ("token create", &["description"]),
 ];
 
-/// Filters of listings, and optional settings that select nothing. Scripts may pass them empty on purpose.
+/// The arguments for which an empty value only causes a warning. These are list filters and optional settings, which
+/// scripts may leave empty on purpose.
 const WARNED: Arguments = &[
     ("", &["endpoints"]),
     ("audit list", &["principal", "action", "target"]),
@@ -44,7 +46,8 @@ fn lists(arguments: Arguments, path: &str, id: &str) -> bool {
         .any(|(command, ids)| *command == path && ids.contains(&id))
 }
 
-/// Refuses every typed value or list item that is empty or blank, except those listed above. Returns the warnings.
+/// Fails if a command-line value or list item is empty or blank, unless the argument is in `ACCEPTED` or `WARNED`.
+/// Returns the warnings for the latter.
 pub(crate) fn check(program: &Command, matches: &ArgMatches) -> Result<Vec<String>, CommandError> {
     let is_strict = Review::of(matches).strict;
     let mut warnings = Vec::new();

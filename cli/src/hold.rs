@@ -1,4 +1,5 @@
-//! A hold on garbage collection, for commands that move blobs.
+//! Keeps garbage collection from deleting blobs while a command transfers them. The lease that does this is called a
+//! hold.
 
 use std::time::Duration;
 
@@ -7,10 +8,10 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::{self, CommandError, Endpoints};
 
-/// How often a hold is renewed in its lifetime.
+/// The number of times that a hold is renewed within one TTL.
 const RENEWALS: u32 = 10;
 
-/// Runs `work`, given the hold's ID, while no blob is deleted.
+/// Runs `work` under a hold, which keeps garbage collection from deleting blobs. `work` receives the hold's ID.
 pub(crate) async fn holding<T>(
     endpoints: &Endpoints,
     work: impl AsyncFnOnce(u64) -> Result<T, CommandError>,
@@ -25,7 +26,7 @@ pub(crate) async fn holding<T>(
         outcome = work(hold) => outcome,
         lost = renew(endpoints, hold, Duration::from_millis(opened.ttl_ms)) => Err(lost),
     };
-    // One that is not closed expires.
+    // Errors can be ignored here, because a hold that is not closed expires by itself.
     if let Ok(mut client) = client::backup(endpoints).await {
         let _ = client
             .close_hold(client::request(CloseHoldRequest { hold }))
@@ -34,7 +35,8 @@ pub(crate) async fn holding<T>(
     outcome
 }
 
-/// Returns at SIGINT or SIGTERM, which then no longer end the process: work that selects on it gets its hold closed.
+/// Waits for SIGINT or SIGTERM and returns an error. The signals no longer kill the process, so a caller that selects
+/// on this future can close its hold before exiting.
 pub(crate) async fn interrupted() -> CommandError {
     let received = async |kind| match signal(kind) {
         Ok(mut signal) => signal.recv().await,
@@ -47,11 +49,11 @@ pub(crate) async fn interrupted() -> CommandError {
     CommandError::Refused("interrupted".to_owned())
 }
 
-/// Returns when the hold is lost.
+/// Renews the hold periodically. Returns only when the cluster reports that the hold has expired.
 async fn renew(endpoints: &Endpoints, hold: u64, ttl: Duration) -> CommandError {
     loop {
         tokio::time::sleep(ttl / RENEWALS).await;
-        // Without an answer it lasts for a while yet.
+        // Ignore a failed request: the hold stays valid until its TTL runs out, and a later renewal may succeed.
         if let Ok(mut client) = client::backup(endpoints).await
             && let Ok(reply) = client
                 .renew_hold(client::request(RenewHoldRequest { hold }))

@@ -1,4 +1,4 @@
-//! Getting blobs from the nodes that hold them.
+//! Downloads blobs from the nodes that store them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,35 +17,36 @@ use tonic::transport::Channel;
 
 use crate::client::{self, CommandError, Endpoints};
 
-/// How long a node may send nothing.
+/// How long a download may receive no data before it fails.
 const STALL_TIME: Duration = Duration::from_secs(30);
-/// How often all holders of a blob are asked: some may restart.
+/// The maximum number of times to try all nodes that store a blob. Retrying gives restarting nodes time to come back.
 const ROUNDS: u64 = 5;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
-/// A node that has been unreachable for as long as the rounds of one blob take is not waited for again.
+/// How long a node must be unreachable before downloads stop waiting for it. This equals the total retry delay for one
+/// blob.
 const OUTAGE_TIME: Duration = Duration::from_secs(15);
-/// Between two attempts to reach such a node.
+/// The delay between attempts to reconnect to a node that has been unreachable for `OUTAGE_TIME`.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(60);
 
-/// Where a blob is now.
+/// The nodes that currently store a blob.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Located {
-    /// False when the cluster does not know it (any more).
+    /// False if the cluster has no record of the blob, for example because it was deleted.
     pub(crate) is_known: bool,
-    /// Addresses; the most promising first.
+    /// The gRPC addresses of the nodes that store the blob, in the order in which to try them.
     pub(crate) addresses: Vec<String>,
 }
 
-/// The nodes of a cluster.
+/// A client that locates blobs and downloads them from the nodes that store them.
 pub(crate) struct Holders {
     endpoints: Endpoints,
     client: BackupClient<Channel>,
-    /// The node ID at each address that was located.
+    /// The node ID for each address that `locate` has returned.
     ids: Mutex<BTreeMap<String, u64>>,
     links: Mutex<BTreeMap<String, Arc<Mutex<Link>>>>,
 }
 
-/// One connection to a node, however many blobs come from it.
+/// The connection to one node, shared by all downloads from that node.
 #[derive(Default)]
 struct Link {
     client: Option<BlobServiceClient<Channel>>,
@@ -74,7 +75,7 @@ impl Link {
         outage.is_some_and(|outage| outage.last_attempt - outage.since >= OUTAGE_TIME)
     }
 
-    /// Why the last attempt failed, while it is too early for another.
+    /// Returns the error of the last connection attempt if it is too early to retry, and `None` otherwise.
     fn recent_failure(&self) -> Option<String> {
         let pause = if self.is_lost() {
             OUTAGE_PAUSE
@@ -86,22 +87,22 @@ impl Link {
     }
 }
 
-/// What came of fetching a blob.
+/// The outcome of downloading a blob.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Fetched {
-    /// It has arrived.
+    /// The blob was downloaded.
     Copied,
     /// No node has a copy.
     Lost,
-    /// Nodes should have one, and none of them delivers it; why.
+    /// Some nodes should have a copy, but the download failed from all of them. Contains their errors.
     Withheld(String),
 }
 
-/// Why one holder did not help.
+/// The reason why downloading a blob from one node failed.
 pub(crate) enum Failure {
-    /// Another one may.
+    /// The source node failed. The download may succeed from another node.
     Node(String),
-    /// The destination failed.
+    /// Writing the blob to its destination failed, so trying another node would not help.
     Place(CommandError),
 }
 
@@ -112,7 +113,7 @@ impl From<CommandError> for Failure {
 }
 
 impl Holders {
-    /// Those that the asked node knows.
+    /// Creates a downloader that uses `client` to find out which nodes store each blob.
     pub(crate) fn new(endpoints: &Endpoints, client: BackupClient<Channel>) -> Holders {
         Holders {
             endpoints: endpoints.clone(),
@@ -122,7 +123,7 @@ impl Holders {
         }
     }
 
-    /// Where the blobs are, in their order.
+    /// Returns the location of each blob, in the order of `digests`.
     pub(crate) async fn locate(&self, digests: &[Digest]) -> Result<Vec<Located>, CommandError> {
         let digests = digests
             .iter()
@@ -153,7 +154,7 @@ impl Holders {
         Ok(located.collect())
     }
 
-    /// Has `receiver` take a blob from whichever node has it.
+    /// Downloads a blob into `receiver`, trying each node that stores it and retrying after failures.
     pub(crate) async fn copy(
         &self,
         digest: &Digest,
@@ -189,7 +190,7 @@ impl Holders {
                 break;
             }
             tokio::time::sleep(ROUND_PAUSE * u32::try_from(round).unwrap_or(u32::MAX)).await;
-            // It may have been repaired, or moved.
+            // Look the blob up again, because it may have been repaired or moved in the meantime.
             located = match self.locate(&[*digest]).await {
                 Ok(mut now) => now.pop().unwrap_or_default(),
                 Err(error) if error.may_pass() => located,
@@ -217,7 +218,8 @@ impl Holders {
         let mut link = link.lock().await;
         match asked {
             Err(_) => Err(link.note_failure(began, "no response".to_owned())),
-            // The status of a broken connection has its cause, and that of a busy node has none.
+            // A status with a source error means that the connection broke. An error sent by the node itself, for
+            // example because it is busy, has no source.
             Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
                 Err(link.note_failure(began, status.message().to_owned()))
             }
@@ -254,16 +256,16 @@ impl Holders {
     }
 }
 
-/// Where a blob goes.
+/// The destination of a downloaded blob.
 pub(crate) trait Receiver {
-    /// Where the next attempt starts.
+    /// Returns the byte offset at which the next download attempt should start.
     fn offset(&self) -> u64;
 
-    /// One attempt, which checks the digest.
+    /// Stores the data of one download attempt and verifies the blob's digest.
     fn receive(&mut self, download: Download) -> impl Future<Output = Result<(), Failure>>;
 }
 
-/// A blob as one node sends it.
+/// The stream of a blob's bytes from one node.
 pub(crate) struct Download(tonic::Streaming<proto::blob::FetchBlobReply>);
 
 impl Download {

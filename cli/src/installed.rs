@@ -1,17 +1,18 @@
-//! The nodes of this machine: the service, and one that was started without configuration.
+//! Finds the credentials of a node on this machine: either the systemd service, or a node started without a
+//! configuration file.
 
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-/// What `argosy init` and `argosy join` write for the service.
+/// The service's configuration file, written by `argosy init` and `argosy join`.
 pub(crate) const CONFIG: &str = "/etc/argosy.toml";
 const SECRET: &str = "/etc/argosy.secret";
 const PEERS: &str = "/etc/argosy.peers";
-/// Of a node that `deploy/argosy.service` runs.
+/// The admin socket of the node that `deploy/argosy.service` runs.
 pub(crate) const SOCKET: &str = "/run/argosy/admin.sock";
-/// In the data directory of a node that was started without configuration, below where it was started.
+/// The secret file of a node started without a configuration file, relative to the node's working directory.
 pub(crate) const OWN_SECRET: &str = "argosy-data/secret";
 const OWN_LOCK: &str = "argosy-data/lock";
 
@@ -19,13 +20,16 @@ pub(crate) fn is_installed() -> bool {
     Path::new(CONFIG).exists() || Path::new(SOCKET).exists()
 }
 
-/// On an installed machine it counts only while its node runs: a forgotten trial must not hide the service.
+/// Returns the secret file of a node started in this directory without a configuration file.
+///
+/// If the service is installed too, the file is only used while that node is running. Otherwise the leftovers of a
+/// trial run would take precedence over the service.
 pub(crate) fn own_secret() -> Option<&'static Path> {
     let is_running = || File::open(OWN_LOCK).is_ok_and(|lock| lock.try_lock_shared().is_err());
     Some(Path::new(OWN_SECRET)).filter(|path| path.exists() && (!is_installed() || is_running()))
 }
 
-/// Unless a killed node has left it behind.
+/// Returns the service's admin socket. Returns `None` if it does not exist, or if it was left behind by a killed node.
 pub(crate) fn socket() -> Option<&'static Path> {
     let is_stale = || {
         UnixStream::connect(SOCKET).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
@@ -33,12 +37,12 @@ pub(crate) fn socket() -> Option<&'static Path> {
     Some(Path::new(SOCKET)).filter(|path| path.exists() && !is_stale())
 }
 
-/// The service's secret, if this user may read it.
+/// Returns the path of the service's secret file, if the current user can read it.
 pub(crate) fn secret() -> Option<&'static Path> {
     File::open(SECRET).ok().map(|_| Path::new(SECRET))
 }
 
-/// The members that the service knew last.
+/// Returns the member addresses that the service last saved to its peers file.
 pub(crate) fn peers() -> Vec<String> {
     input::peers::parse(&input::peers::load(Path::new(PEERS)).unwrap_or_default())
 }

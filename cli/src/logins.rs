@@ -16,14 +16,14 @@ use crate::client::server::Server;
 pub(crate) struct Logins {
     /// The server of the latest login.
     pub(crate) current: String,
-    /// By origin.
+    /// The stored logins, keyed by the server's origin (scheme, host and port).
     pub(crate) servers: BTreeMap<String, Login>,
 }
 
 #[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct Login {
-    /// Empty for a registry without authentication.
+    /// The access token. It is empty if the registry has authentication turned off.
     pub(crate) token: String,
     pub(crate) ca_pem: String,
 }
@@ -49,7 +49,7 @@ fn directory() -> Option<PathBuf> {
 }
 
 impl Logins {
-    /// Empty if there is no file.
+    /// Reads the stored logins. Returns an empty set if the file does not exist.
     pub(crate) fn load() -> Result<Logins, CommandError> {
         let Some(path) = directory()
             .map(|directory| directory.join("logins.json"))
@@ -69,7 +69,8 @@ impl Logins {
             .map_err(|error| failed(error.to_string()))
     }
 
-    /// Changes the file under a lock, so that commands that run at once lose nothing. Only its owner can read it.
+    /// Applies `change` to the stored logins under a lock, so that concurrent commands do not overwrite each other's
+    /// changes. The file is readable only by its owner.
     pub(crate) fn update<T>(change: impl FnOnce(&mut Logins) -> T) -> Result<T, CommandError> {
         let directory = directory().ok_or_else(|| {
             CommandError::Usage("neither HOME nor XDG_CONFIG_HOME is set".to_owned())
@@ -96,7 +97,7 @@ impl Logins {
     }
 }
 
-/// A file of its own, because `logins.json` is replaced.
+/// Takes the lock that protects `logins.json`. The lock is a separate file, because every save replaces `logins.json`.
 fn lock(directory: &Path) -> io::Result<File> {
     let mut builder = std::fs::DirBuilder::new();
     builder.recursive(true).mode(0o700).create(directory)?;

@@ -1,4 +1,4 @@
-//! The images that need a blob which no node can serve.
+//! Lists the images that are broken because no node can serve one of their blobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,17 +10,17 @@ use tonic::{Code, Status};
 
 use crate::client;
 
-/// What nodes reported, merged.
+/// The broken images, merged from the reports of several nodes.
 #[derive(Debug, Default)]
 pub(crate) struct BrokenImages {
-    /// Repository, tag and manifest, with the states of the blobs that the image lacks.
+    /// Maps each image (repository, tag and manifest digest) to the states of its missing blobs, such as "lost".
     images: BTreeMap<(String, String, String), BTreeSet<String>>,
-    /// There may be more.
+    /// True if the list of images may be incomplete.
     is_partial: bool,
 }
 
 impl BrokenImages {
-    /// Adds what one node knows, from at most `pages` requests.
+    /// Fetches up to `pages` pages of broken images from one node, and adds them to the list.
     pub(crate) async fn add(
         &mut self,
         client: &mut HealClient<Channel>,
@@ -34,7 +34,7 @@ impl BrokenImages {
             };
             let page = match client.list_lost(client::request(request)).await {
                 Ok(page) => page.into_inner(),
-                // Version 0.1.0.
+                // Version 0.1.0 does not implement this call.
                 Err(status) if status.code() == Code::Unimplemented => return Ok(()),
                 Err(status) => return Err(status),
             };
@@ -59,7 +59,7 @@ impl BrokenImages {
         Ok(())
     }
 
-    /// Notes that a node which knows of some could not be asked.
+    /// Marks the list as incomplete, because a node that knows of broken images could not be queried.
     pub(crate) fn note_gap(&mut self) {
         self.is_partial = true;
     }
@@ -72,7 +72,7 @@ impl BrokenImages {
         json!({ "images": Value::from_iter(images), "complete": !self.is_partial })
     }
 
-    /// A line for each of the first `limit` images, and whether any are left out.
+    /// Returns a line of text for each of the first `limit` images, and true if there may be more images.
     pub(crate) fn lines(&self, limit: usize) -> (Vec<String>, bool) {
         let lines = self
             .images

@@ -1,4 +1,5 @@
-//! Keeps stored passwords through a restore with a new cluster secret.
+//! Recovers stored secrets, such as passwords, when a backup is restored into a cluster with a different cluster
+//! secret.
 
 use std::path::PathBuf;
 
@@ -10,10 +11,11 @@ use crate::client::{self, CommandError, Endpoints};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct OldSecret {
-    /// The old cluster's secret or encryption key, to keep the CA that clients trust, and the passwords of upstreams, sync rules and webhooks.
+    /// The old cluster's secret or encryption key. It is needed to decrypt the CA that clients trust, and the passwords
+    /// of upstreams, sync rules and webhooks.
     #[arg(long, value_name = "FILE")]
     old_secret_file: Option<PathBuf>,
-    /// For `argosy init --restore`, which takes over the secrets itself.
+    /// Do not recover the stored secrets. Used by `argosy init --restore`, which recovers them itself.
     #[arg(long, hide = true)]
     skip_secrets: bool,
 }
@@ -23,7 +25,7 @@ impl OldSecret {
         self.skip_secrets
     }
 
-    /// `None` unless a file is given.
+    /// Loads the secret from `--old-secret-file`. Returns `None` if the flag was not given.
     pub(crate) fn load(&self) -> Result<Option<ClusterSecret>, CommandError> {
         let secret = self.old_secret_file.as_deref().map(ClusterSecret::load);
         secret
@@ -31,7 +33,8 @@ impl OldSecret {
             .map_err(|error| CommandError::Usage(error.to_string()))
     }
 
-    /// The files that `certs rotate` has kept beside the given one, with their key IDs.
+    /// Returns the earlier secret files that `certs rotate` saved in the directory of `--old-secret-file`, each with
+    /// its key IDs.
     pub(crate) fn earlier(&self) -> Vec<(PathBuf, Vec<String>)> {
         let file = self.old_secret_file.as_ref();
         let file = file.and_then(|file| std::path::absolute(file).ok());
@@ -52,7 +55,8 @@ impl OldSecret {
         paths.filter(is_kept).filter_map(with_ids).collect()
     }
 
-    /// Before anything is restored.
+    /// Builds the request that recovers the stored secrets, or returns `None` with `--skip-secrets`. Call this before
+    /// restoring anything, so that a bad file fails early.
     pub(crate) fn read(&self) -> Result<Option<AdoptSecretsRequest>, CommandError> {
         let secret = self.load()?;
         Ok((!self.skip_secrets).then(|| AdoptSecretsRequest {
@@ -61,7 +65,8 @@ impl OldSecret {
     }
 }
 
-/// Names the secrets that stay unreadable, and fails if the old secret should have opened them.
+/// Asks the cluster to recover the stored secrets with the old cluster secret. Secrets that cannot be decrypted cause
+/// an error if an old secret was given, and a warning otherwise.
 pub(crate) async fn adopt(
     endpoints: &Endpoints,
     request: Option<AdoptSecretsRequest>,
@@ -94,11 +99,13 @@ pub(crate) async fn adopt(
     Ok(())
 }
 
-/// A node that issues its own certificate serves nobody without a CA. The old one stays stored.
+/// Warns that the restored CA cannot be decrypted. If nodes issue their own TLS certificates, also creates a new CA,
+/// because they cannot serve clients without one. The old CA remains stored.
 async fn replace_authority(endpoints: &Endpoints) -> Result<(), CommandError> {
     eprintln!(
-        "clusterctl: warning: the CA that clients trust cannot be decrypted; repeat this command with the \
-         --old-secret-file of that time to get it back"
+        "clusterctl: warning: the CA that clients trust cannot be decrypted; to get it back, \
+         repeat this command with --old-secret-file and the secret that the cluster had when the \
+         backup was made"
     );
     if !client::status(endpoints).await?.tls_hosts().is_empty() {
         let request = client::request(AuthorityRequest {
@@ -109,7 +116,7 @@ async fn replace_authority(endpoints: &Endpoints) -> Result<(), CommandError> {
             .authority(request)
             .await?;
         eprintln!(
-            "clusterctl: until then a new CA is used, which `{}` prints",
+            "clusterctl: until the old CA is recovered, a new CA is used, which `{}` prints",
             endpoints.command("certs ca")
         );
     }

@@ -1,4 +1,5 @@
-//! Makes a change under the command line's review, and prints its plan.
+//! Submits a change with the options `--dry-run`, `--strict` and `--plan`, and prints its plan (the list of its
+//! effects).
 
 use prost::Message;
 use proto::admin::plans_client::PlansClient;
@@ -13,12 +14,13 @@ use crate::review::Review;
 
 const REPLY_MAX_BYTES: usize = 256 << 20;
 
-/// A message of the API.
+/// A protobuf request or response of the admin API.
 pub(crate) trait Wire: Message + Default + 'static {}
 
 impl<M: Message + Default + 'static> Wire for M {}
 
-/// Makes the call, such as `Content/DeleteTag`. A dry run prints its plan, and ends the command.
+/// Sends the gRPC call named by `call`, such as `Content/DeleteTag`. In a dry run, prints the plan and returns
+/// `CommandError::DryRun`, which ends the command.
 pub(crate) async fn submit<R: Wire>(
     endpoints: &Endpoints,
     format: Format,
@@ -35,7 +37,8 @@ pub(crate) async fn submit<R: Wire>(
     ))
 }
 
-/// [`submit`] for a call whose request has `dry_run`, and which replies to a dry run too. The plan is that of a dry run.
+/// Like [`submit`], but for calls that have their own `dry_run` field and return a response in a dry run too. Returns
+/// the response and, in a dry run, the plan.
 pub(crate) async fn submit_or_try<R: Wire>(
     endpoints: &Endpoints,
     format: Format,
@@ -51,16 +54,17 @@ pub(crate) async fn submit_or_try<R: Wire>(
     Ok((reply, plan.filter(|_| change.review.dry_run)))
 }
 
-/// One call under a review.
+/// A gRPC call that changes the cluster, with the user's `--dry-run`, `--strict` and `--plan` options.
 pub(crate) struct Change<'c> {
     pub(crate) call: &'c str,
     pub(crate) review: &'c Review,
-    /// Whether a node older than 0.4.0 does the right thing with the bare request.
+    /// True if the request can safely be sent directly to a node older than 0.4.0, which does not support plans.
     pub(crate) works_without_plan: bool,
 }
 
 impl Change<'_> {
-    /// The reply, and the plan unless the node is too old for one.
+    /// Sends the change and returns the response and the plan, which is `None` if the node is too old. If the node only
+    /// planned the change, prints the plan and returns an error.
     pub(crate) async fn make<R: Wire>(
         &self,
         endpoints: &Endpoints,
@@ -85,7 +89,8 @@ impl Change<'_> {
         })
     }
 
-    /// The reply unless the call has stopped at its plan, the plan, and the refusal or else nothing.
+    /// Sends the change and returns the response, the plan and the reason for a refusal. The response is `None` if the
+    /// node only planned the change. The reason is empty if the change was not refused.
     pub(crate) async fn send<R: Wire>(
         &self,
         endpoints: &Endpoints,
@@ -169,7 +174,7 @@ pub(crate) fn remark(plan: &Plan) {
         .for_each(|text| output::remark("note", text));
 }
 
-/// All of it.
+/// Prints the whole plan: the changed resources, the effects and the plan's ID.
 pub(crate) fn print(plan: &Plan, is_dry_run: bool) {
     print_changes(plan);
     plan.effects.iter().for_each(print_effect);
@@ -182,7 +187,7 @@ pub(crate) fn print(plan: &Plan, is_dry_run: bool) {
     }
 }
 
-/// For a command that has listed the tags itself.
+/// Prints only the plan's effects on pulls and its ID, for commands that have already listed the affected tags.
 pub(crate) fn print_rest(plan: Option<&Plan>) {
     let pulls = plan
         .iter()
@@ -192,7 +197,7 @@ pub(crate) fn print_rest(plan: Option<&Plan>) {
     plan.into_iter().for_each(print_id);
 }
 
-/// A reply as JSON, with the plan of a dry run.
+/// Prints `reply` as JSON, adding the plan if there is one.
 pub(crate) fn print_json(mut reply: Value, plan: Option<Plan>) {
     if let Some(plan) = plan {
         reply["plan"] = json!(plan);

@@ -5,7 +5,7 @@ use oci::{PlatformError, Platforms};
 
 #[derive(Debug, Args)]
 pub(crate) struct PlatformFlag {
-    /// Of an index, only this platform, such as linux/amd64. Repeatable.
+    /// Include only this platform of a multi-platform image, such as linux/amd64. May be repeated.
     #[arg(long = "platform", value_name = "OS/ARCH", value_delimiter = ',', value_parser = platform)]
     pub(crate) platforms: Vec<String>,
 }

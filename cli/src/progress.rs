@@ -1,10 +1,11 @@
-//! Progress bars on standard error. They draw nothing unless that is a terminal.
+//! Progress bars, which are drawn on standard error if it is a terminal.
 
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-/// The time left at the average rate so far. The first seconds and the first small blobs say nothing about that rate.
+/// Estimates the remaining time from the average rate so far. Returns `None` early in a transfer, when the rate is not
+/// yet reliable.
 pub(crate) fn estimate(done: u64, left: u64, elapsed: Duration) -> Option<String> {
     let has_sample =
         done >= left / 9 || (done >= left / 999 && elapsed >= Duration::from_secs(120));
@@ -14,11 +15,11 @@ pub(crate) fn estimate(done: u64, left: u64, elapsed: Duration) -> Option<String
         .then(|| crate::output::duration(left_ms))
 }
 
-/// Counts blobs and bytes. The bar is cleared when the last clone is dropped.
+/// A progress bar that counts blobs or bytes. It is cleared when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct Progress {
     bar: ProgressBar,
-    /// Counts bytes beside a bar of blobs.
+    /// A separate byte counter, present only if the main bar counts blobs.
     bytes: Option<ProgressBar>,
 }
 
@@ -34,7 +35,7 @@ fn style(template: &str) -> ProgressStyle {
 }
 
 impl Progress {
-    /// A bar of blobs, for work whose bytes are not known ahead.
+    /// Creates a bar that counts blobs, for work whose total size is not known in advance.
     pub(crate) fn new(what: &'static str, blobs: u64) -> Progress {
         let bytes = ProgressBar::hidden();
         let shown = bytes.clone();
@@ -50,7 +51,7 @@ impl Progress {
         }
     }
 
-    /// A bar of bytes.
+    /// Creates a bar that counts bytes.
     pub(crate) fn of_bytes(what: &'static str, bytes: u64) -> Progress {
         let style = style(
             "{prefix} {wide_bar} {binary_bytes} of {binary_total_bytes}, {binary_bytes_per_sec}{left}").with_key("left", |state: &indicatif::ProgressState, out: &mut dyn std::fmt::Write| {
@@ -73,12 +74,12 @@ if let Some(time) = estimate(state.pos(), bytes_left, state.elapsed()) { let _ =
         }
     }
 
-    /// For a bar of bytes.
+    /// Sets the number of bytes transferred. Use this only on a bar that counts bytes.
     pub(crate) fn set_bytes(&self, bytes: u64) {
         self.bar.set_position(bytes);
     }
 
-    /// For a bar of blobs.
+    /// Counts one finished blob. Use this only on a bar that counts blobs.
     pub(crate) fn add_blob(&self) {
         self.bar.inc(1);
     }

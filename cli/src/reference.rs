@@ -1,6 +1,7 @@
-//! Image references on the command line: two arguments, or one as `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+//! Parses image references on the command line, given either as two arguments or as `REPOSITORY:TAG` or
+//! `REPOSITORY@DIGEST`.
 //!
-//! Only splits them; the node validates names, tags and digests.
+//! This module only splits a reference. The node validates the name, tag and digest.
 
 use crate::client::CommandError;
 

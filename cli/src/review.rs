@@ -1,25 +1,26 @@
-//! `--dry-run`, `--strict` and `--plan`, which every command that deletes, moves a tag or changes a rule takes.
+//! The options `--dry-run`, `--strict` and `--plan`. Every command that deletes content, moves a tag or changes a rule
+//! accepts them.
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use proto::operations::Operation;
 
-/// Such a command must make its change through `plan::submit`.
+/// Returns true if the command at `path` supports plans. Such a command must make its change through `plan::submit`.
 fn has_plan(path: &str) -> bool {
     Operation::of_command(path).is_some_and(Operation::has_plan)
 }
 
-/// The values of the flags.
+/// The values of `--dry-run`, `--strict` and `--plan`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Review {
     pub(crate) dry_run: bool,
     pub(crate) strict: bool,
-    /// Empty: any.
+    /// The ID that the change's plan must have. If it is empty, any plan is accepted.
     pub(crate) plan_id: String,
 }
 
 impl Review {
-    /// The default for a command without the flags.
+    /// Reads the options from the command line. Returns the defaults if the command does not support plans.
     pub(crate) fn of(mut matches: &ArgMatches) -> Review {
         let mut path = Vec::new();
         while let Some((name, inner)) = matches.subcommand() {
@@ -37,7 +38,7 @@ impl Review {
     }
 }
 
-/// Adds the flags to the command at `path`, if it has a plan.
+/// Adds `--dry-run`, `--strict` and `--plan` to the command at `path`, if it supports plans.
 pub(crate) fn with_flags(command: Command, path: &str) -> Command {
     if !has_plan(path) {
         return command;
@@ -49,7 +50,12 @@ pub(crate) fn with_flags(command: Command, path: &str) -> Command {
             .help_heading("Plan options")
     };
     command.args([
-        flag("dry_run", "dry-run", "Show the plan, and change nothing").action(ArgAction::SetTrue),
+        flag(
+            "dry_run",
+            "dry-run",
+            "Show what would change (the plan), and change nothing",
+        )
+        .action(ArgAction::SetTrue),
         flag(
             "strict",
             "strict",

@@ -6,9 +6,10 @@ use crate::client::Endpoints;
 pub(crate) fn advice(endpoints: &Endpoints, voters: &[u64]) -> Option<String> {
     let last = voters.iter().max()?;
     match voters.len() {
-        2 => Some("2 voters do not survive the loss of one: add one more".to_owned()),
+        2 => Some("2 voters do not survive the loss of one: add one more voter".to_owned()),
         count if count.is_multiple_of(2) => Some(format!(
-            "{count} voters survive the loss of {}, as {} do: add one more, or make one a learner with `{}`",
+            "{count} voters survive the loss of {}, which is no better than {} voters: add one \
+             more, or make one a learner with `{}`",
             (count - 1) / 2,
             count - 1,
             endpoints.command(&format!("member demote {last}"))

@@ -1,4 +1,4 @@
-//! Connections to nodes: to the first that responds, or to one member, directly or through another.
+//! Connects to the first reachable node, or to a specific member, either directly or relayed through another node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -18,21 +18,24 @@ use super::{CommandError, Connection, STATUS_TIME, request_until, status};
 use crate::invocation::Invocation;
 use crate::review::Review;
 
-/// Time to connect to one node. A busy one may miss the first attempts: the system makes others after one and three seconds.
+/// The timeout for connecting to one node. A busy node may drop the first TCP connection attempts, which the kernel
+/// repeats after one and three seconds.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
-/// How long a member's own address is tried alone.
+/// How long to wait for a direct connection to a member before also trying a relayed one.
 const RELAY_DELAY: Duration = Duration::from_secs(1);
-/// A node that takes longer to say whether it is stalled is used.
+/// The timeout for asking a node whether it is stalled. A node that does not respond in time is used anyway.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often a node that owes an answer has to show that it is there: one that lost its power never says that it went.
+/// The interval between HTTP/2 keep-alive pings during a request. They detect a node that lost power without closing
+/// the connection.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Streams that wait for their turn must leave most of the connection's window to the one that is read.
+/// The HTTP/2 connection window. It is large so that streams that are not being read yet cannot use it up and block the
+/// stream that is being read.
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 
 #[derive(Clone, Debug)]
 enum Identity {
     Operator(Box<(Credentials, Dialer)>),
-    /// It reaches one server, and no node by its own address.
+    /// A user's login, which can only connect to the registry's URL, not to the gRPC address of a node.
     Login(Server),
 }
 
@@ -43,26 +46,28 @@ impl Identity {
     }
 }
 
-/// Where nodes are, and how they are told who asks.
+/// The addresses of the nodes to connect to, and the credentials to authenticate with.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoints {
     pub(super) addresses: Vec<String>,
-    /// Which one is asked first: the one that answered last, or the one behind it when that did not help.
+    /// The index of the address to try first. It points to the node that last accepted a connection, until `pass_over`
+    /// advances it.
     first: Arc<AtomicUsize>,
-    /// Stalled nodes are looked for once, before the command's first request.
+    /// True once the check for stalled nodes has run. The check runs only before the command's first request.
     is_probed: Arc<AtomicBool>,
     identity: Identity,
-    /// The name that their certificates must have.
+    /// The name that a node's TLS certificate must contain.
     name: String,
     invocation: Invocation,
-    /// For one member: its ID, and the nodes that relay to it if its address is out of reach.
+    /// Set when connecting to a specific member: the member's ID, and the nodes that can relay requests if its own
+    /// address is unreachable.
     relay: Option<(u64, Box<Endpoints>)>,
-    /// That member is an edge that the leader has lost.
+    /// True if the target member is an edge node that the leader cannot reach.
     is_silent_edge: bool,
 }
 
 impl Endpoints {
-    /// `addresses` are `host:port`.
+    /// Creates endpoints that connect to `addresses` (each `host:port`) with an operator's credentials.
     pub(crate) fn new(
         addresses: Vec<String>,
         credentials: Credentials,
@@ -71,7 +76,7 @@ impl Endpoints {
         Endpoints::with_identity(addresses, Identity::operator(credentials), invocation)
     }
 
-    /// The registry's port, with a login.
+    /// Creates endpoints that connect to the registry's HTTP port with a user's login.
     pub(crate) fn of_server(server: Server, invocation: Invocation) -> Endpoints {
         Endpoints::with_identity(Vec::new(), Identity::Login(server), invocation)
     }
@@ -93,17 +98,17 @@ impl Endpoints {
         }
     }
 
-    /// As they were given.
+    /// Returns the node addresses in the order in which they were given.
     pub(crate) fn addresses(&self) -> &[String] {
         &self.addresses
     }
 
-    /// A command for the same cluster, to be typed as it is printed.
+    /// Returns a `clusterctl` command line that runs `words` against the same cluster, for the user to copy.
     pub(crate) fn command(&self, words: &str) -> String {
         self.invocation.command(words)
     }
 
-    /// Who asks.
+    /// Returns the operator's credentials. Fails if the command runs with a user's login.
     pub(crate) fn credentials(&self) -> Result<&Credentials, CommandError> {
         Ok(&self.operator()?.0)
     }
@@ -115,7 +120,7 @@ impl Endpoints {
         }
     }
 
-    /// `None` for an operator.
+    /// Returns the server that the user is logged in to, or `None` if the command runs with an operator's credentials.
     pub(crate) fn server(&self) -> Option<&Server> {
         match &self.identity {
             Identity::Operator(_) => None,
@@ -123,12 +128,13 @@ impl Endpoints {
         }
     }
 
-    /// The command line's conditions on a plan.
+    /// Returns the command-line options that control how a change's plan is reviewed, such as `--dry-run`.
     pub(crate) fn review(&self) -> &Review {
         &self.invocation.review
     }
 
-    /// [`Endpoints::channel`], or the server of a login.
+    /// Connects to the server that the user is logged in to or, for an operator, to a node through
+    /// [`Endpoints::channel`].
     pub(crate) async fn connection(&self) -> Result<Connection, CommandError> {
         match self.server() {
             Some(server) => Ok(server.connection()),
@@ -136,7 +142,7 @@ impl Endpoints {
         }
     }
 
-    /// Whichever node of the same cluster is at `address`.
+    /// Returns endpoints that connect only to `address`, with the same credentials.
     pub(crate) fn at(&self, address: &str) -> Endpoints {
         let mut one = self.clone();
         one.addresses = vec![address.to_owned()];
@@ -148,7 +154,8 @@ impl Endpoints {
         one
     }
 
-    /// That member only, not a successor at its address. A silent edge is not waited for.
+    /// Returns endpoints that connect only to `member`, and reject any other node that has taken over its address. The
+    /// timeout is short if the member is an edge node that is known to be unreachable.
     pub(crate) fn of(&self, member: &proto::admin::Member) -> Endpoints {
         Endpoints {
             is_silent_edge: member.is_silent_edge,
@@ -156,7 +163,8 @@ impl Endpoints {
         }
     }
 
-    /// [`Endpoints::of`] by ID and address, with the usual timeouts.
+    /// Returns endpoints that connect only to node `id`. Unlike [`Endpoints::of`], this always uses the normal
+    /// timeouts.
     pub(crate) fn of_node(&self, id: u64, address: &str) -> Endpoints {
         let through = self.relay.as_ref().map_or(self, |(_, through)| through);
         Endpoints {
@@ -166,7 +174,7 @@ impl Endpoints {
         }
     }
 
-    /// These nodes, and after them the other members.
+    /// Returns these endpoints with the addresses of the other members appended, except for unreachable edge nodes.
     pub(crate) async fn with_members(&self) -> Result<Endpoints, CommandError> {
         let mut all = self.clone();
         let members = status(self)
@@ -180,7 +188,7 @@ impl Endpoints {
         Ok(all)
     }
 
-    /// The same nodes, asked by somebody else.
+    /// Returns endpoints for the same nodes with different credentials.
     pub(crate) fn with(&self, credentials: &Credentials) -> Endpoints {
         let mut others = self.clone();
         others.identity = Identity::operator(credentials.clone());
@@ -190,12 +198,13 @@ impl Endpoints {
         others
     }
 
-    /// Another one is asked next: a node that takes connections may be cut off from the others, or hang.
+    /// Makes the next connection start with the following address. This is needed because a node that accepts
+    /// connections may still be partitioned or hung.
     pub(crate) fn pass_over(&self) {
         self.first.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Connects to the first that answers.
+    /// Connects to the first reachable node. A specific member is tried both directly and through a relay.
     pub(crate) async fn channel(&self) -> Result<Channel, CommandError> {
         self.operator()?;
         let mut direct = Box::pin(self.connect_past_stalled());
@@ -227,7 +236,8 @@ impl Endpoints {
                 },
             },
         };
-        // A refusal says what is wrong with the member. Any other failure says less than the direct one.
+        // If the relay refused the request, its error explains what is wrong with the member. Otherwise the error of
+        // the direct connection is more useful.
         relayed.map_err(|error| {
             if matches!(error, CommandError::Refused(_)) {
                 error
@@ -237,7 +247,8 @@ impl Endpoints {
         })
     }
 
-    /// A stalled node takes connections, and then times out on whatever needs a current state.
+    /// Connects to a node, skipping nodes that lag behind. Such a node accepts connections, but times out on every
+    /// request that needs up-to-date state.
     async fn connect_past_stalled(&self) -> Result<Channel, CommandError> {
         let mut channel = self.connect(None).await?;
         if self.is_probed.swap(true, Ordering::Relaxed) {
@@ -260,7 +271,7 @@ impl Endpoints {
     async fn relayed(&self, id: u64) -> Result<Channel, CommandError> {
         let channel = self.connect(Some(id)).await?;
         let request = request_until(StatusRequest {}, Instant::now() + STATUS_TIME);
-        // A node older than 0.4.0 relays nothing, and responds itself.
+        // A node older than 0.4.0 cannot relay and handles the request itself, so check which node responded.
         if AdminClient::new(channel.clone())
             .status(request)
             .await?
@@ -269,7 +280,7 @@ impl Endpoints {
             != id
         {
             return Err(CommandError::Unreachable(
-                "the node is too old to relay".to_owned(),
+                "the contacted node is too old to relay requests to other members".to_owned(),
             ));
         }
         Ok(channel)

@@ -1,4 +1,5 @@
-//! The registry's port, through any load balancer, with a login. Calls travel as gRPC-Web over HTTP/1.1.
+//! Connects to the registry's HTTP port with a user's login. Calls use gRPC-Web over HTTP/1.1, so that they pass
+//! through any load balancer.
 
 use std::time::Duration;
 
@@ -18,20 +19,21 @@ use super::{CommandError, Connection};
 /// The error code of a request that was never sent.
 pub(super) const UNREACHABLE: &str = "UNREACHABLE";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// For requests with a deadline. Those without one are deletes and runs of any length.
+/// The response timeout for requests that have a gRPC deadline. Requests without a deadline, such as bulk deletes, may
+/// run for any length of time.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const REPLY_MAX_BYTES: usize = 256 << 20;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Server {
-    /// Scheme, host and port.
+    /// The scheme, host and port of the registry's URL.
     pub(crate) origin: String,
     http: reqwest::Client,
     authorization: Option<HeaderValue>,
     has_ca: bool,
 }
 
-/// The origin of a URL as people type it. The default scheme is HTTPS.
+/// Parses a URL typed by the user and returns its origin. The default scheme is HTTPS.
 pub(crate) fn origin(text: &str) -> Result<String, CommandError> {
     let text = text.trim();
     let url = Url::parse(&if text.contains("://") {
@@ -50,13 +52,14 @@ pub(crate) fn origin(text: &str) -> Result<String, CommandError> {
     url.map(|url| url.origin().ascii_serialization())
         .ok_or_else(|| {
             CommandError::Usage(
-                "expected a server such as https://registry.example.com, without a path or a login"
+                "expected a server such as https://registry.example.com, without a path, user \
+                 name or password"
                     .to_owned(),
             )
         })
 }
 
-/// Whether what is sent to an [`origin`] leaves this machine unencrypted.
+/// Returns true if requests to this [`origin`] would leave the machine unencrypted.
 pub(crate) fn is_exposed(origin: &str) -> bool {
     Url::parse(origin).is_ok_and(|url| {
         let host = url.host_str().unwrap_or_default();
@@ -67,7 +70,8 @@ pub(crate) fn is_exposed(origin: &str) -> bool {
 }
 
 impl Server {
-    /// `authorization` is the header's value, and `ca_pem` may be empty.
+    /// Creates a client for `origin`. `authorization` is the value of the `Authorization` header. `ca_pem` contains CA
+    /// certificates to trust, and may be empty.
     pub(crate) fn new(
         origin: String,
         authorization: Option<String>,
@@ -79,7 +83,7 @@ impl Server {
             .map(|pem| trust::pem::certificates(pem.as_bytes()));
         let authorities = authorities
             .transpose()
-            .map_err(|error| usage(format!("the CA file: {error}")))?;
+            .map_err(|error| usage(format!("the CA file is invalid: {error}")))?;
         let http = trust::web::client(&authorities.unwrap_or_default())
             .connect_timeout(CONNECT_TIMEOUT)
             .http1_only()
@@ -163,9 +167,10 @@ impl Server {
             return Status::unknown(format!("{}: {cause}; the outcome is unknown", self.origin));
         }
         let for_trust = if self.has_ca {
-            "the --ca-file of this login does not hold its CA, and a load balancer may have a certificate of its own"
+            "the --ca-file of this login does not hold the server's CA; check whether a load \
+             balancer presents a different certificate"
         } else {
-            "pass its CA to `login --ca-file`, or set SSL_CERT_FILE"
+            "pass the server's CA certificate to `login --ca-file`, or set SSL_CERT_FILE"
         };
         let reason = match trust::Cause::behind(error) {
             Some(known) => known.explain(for_trust),
@@ -179,7 +184,8 @@ impl Server {
         status
     }
 
-    /// The node has refused the request before its call, or something else has responded.
+    /// Converts an HTTP response that is not gRPC into an error status. Such a response comes from a node that rejected
+    /// the request early, or from another server, such as a proxy.
     fn refusal(&self, response: &reqwest::Response, body: &[u8]) -> Status {
         let (origin, status) = (&self.origin, response.status());
         let errors: serde_json::Value = input::Limits::SMALL.json(body).unwrap_or_default();

@@ -15,16 +15,16 @@ pub(crate) enum Command {
     List(Filter),
     /// Verify the hash chain on every node. Exits with 1 if it is broken or a node is unreachable.
     Verify {
-        /// The head that an earlier run printed. It exposes a log that was rewritten as a whole.
+        /// The HEAD value that an earlier run printed. Checking against it detects a log that was rewritten entirely.
         #[arg(long, value_name = "SEQUENCE:HASH", value_parser = anchor)]
         anchor: Option<VerifyEventsRequest>,
     },
     /// Show or set how many events are kept, and for how long.
     Retention {
-        /// Keep at most this many.
+        /// Keep at most this many events.
         #[arg(long, value_name = "COUNT")]
         max_events: Option<u64>,
-        /// Keep them at most this long, such as 400d.
+        /// Keep events for at most this long, such as 400d.
         #[arg(long, value_name = "DURATION", value_parser = period_ms)]
         max_age: Option<u64>,
     },
@@ -177,7 +177,7 @@ fn as_json(event: &Event) -> Value {
     })
 }
 
-/// What one node reports.
+/// The result of verifying the audit log on one node.
 struct Verdict {
     node: u64,
     events: u64,
@@ -208,7 +208,8 @@ async fn verify(
             head: format!("{}:{}", chain.last, hex::encode(&chain.last_hash)),
             fault: Some(reply.fault.clone()).filter(|fault| !fault.is_empty()),
         });
-        // Each node must have the head of the one before: a chain rewritten on one node is intact by itself.
+        // Require the next node's chain to contain this node's head. A chain that was rewritten on a single node would
+        // pass if it were only checked by itself.
         if !has_anchor && reply.fault.is_empty() {
             (anchor.anchor_sequence, anchor.anchor_hash) = (chain.last, chain.last_hash);
         }
@@ -229,7 +230,7 @@ async fn verify(
     );
     if verdicts.is_empty() || verdicts.iter().any(|one| one.fault.is_some()) {
         return Err(CommandError::Refused(
-            "the audit log is not verified on every node".to_owned(),
+            "the audit log could not be verified on at least one node".to_owned(),
         ));
     }
     Ok(())

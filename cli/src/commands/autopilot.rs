@@ -20,10 +20,10 @@ pub(crate) enum Command {
         /// Replace a node that has been unreachable for this long; initially 10m.
         #[arg(long, value_name = "DURATION", value_parser = values::period_ms)]
         replace_after: Option<u64>,
-        /// An odd number; further nodes are spares. Initially 5.
+        /// The maximum number of voters, which must be odd. Additional nodes are kept as spares. Initially 5.
         #[arg(long, value_name = "N")]
         max_voters: Option<u32>,
-        /// Keep the leader in this region; '' for any.
+        /// Keep the leader in this region. Pass '' to allow any region.
         #[arg(long, value_name = "REGION")]
         leader_region: Option<String>,
     },
@@ -86,14 +86,15 @@ async fn is_enabled(endpoints: &Endpoints) -> bool {
         .is_ok_and(|status| status.settings.is_some_and(|settings| settings.enabled))
 }
 
-/// Leaves an even number above two to autopilot, which makes it odd.
+/// Warns about an even number of voters. With more than two voters and autopilot on, there is no warning, because
+/// autopilot makes the number odd.
 pub(crate) async fn advise_on_voters(endpoints: &Endpoints, ids: &[u64]) {
     if ids.len() <= 2 || (ids.len().is_multiple_of(2) && !is_enabled(endpoints).await) {
         voters::advise(endpoints, ids);
     }
 }
 
-/// After a manual change of the voters.
+/// Warns that autopilot, if it is on, may undo a manual change of the voters.
 pub(crate) async fn warn_if_enabled(endpoints: &Endpoints) {
     if is_enabled(endpoints).await {
         eprintln!(
@@ -111,7 +112,8 @@ fn print_settings(settings: &AutopilotSettings) {
         .filter(|region| !region.is_empty())
         .unwrap_or("any region");
     println!(
-        "autopilot is on: up to {} voters, leader in {region}, replace after {}",
+        "autopilot is on: up to {} voters, leader in {region}, unreachable nodes are replaced \
+         after {}",
         settings.max_voters,
         output::duration(settings.replace_after_ms)
     );

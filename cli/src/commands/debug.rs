@@ -87,16 +87,17 @@ pub(crate) async fn run(
     } else {
         missing
             .iter()
-            .for_each(|line| eprintln!("clusterctl: left out {}", printable(line)));
+            .for_each(|line| eprintln!("clusterctl: left out of the bundle: {}", printable(line)));
         println!("wrote {}", out.display());
     }
     Ok(())
 }
 
-/// The members and the status, with the endpoints through which they came.
+/// The endpoints that responded, followed by the member list and the JSON status that they returned.
 type Status = (Endpoints, (Vec<Member>, Value));
 
-/// Goes past nodes that respond without a status, as fenced ones do, and returns their addresses too.
+/// Fetches the cluster status from the first node that provides it. Also returns the addresses of the nodes that
+/// responded with an error instead, such as fenced nodes.
 async fn first_status(
     endpoints: &Endpoints,
     missing: &mut Vec<String>,
@@ -132,12 +133,13 @@ async fn report(node: &Endpoints) -> Result<DiagnosticsReport, CommandError> {
         .into_inner())
 }
 
-/// The file appears whole or not at all, and replaces none.
+/// Writes `files` to the archive `out` atomically. Fails if `out` already exists.
 fn write(out: &Path, files: &[(String, String)]) -> io::Result<()> {
     let file = tempfile::NamedTempFile::new_in(std::path::absolute(out)?.parent().unwrap_or(out))?;
     let mut archive = tar::Builder::new(GzEncoder::new(file, flate2::Compression::default()));
     for (name, text) in files {
-        // Here too, for the status and for nodes of older versions.
+        // Redact secrets on the client too, because neither the status nor the reports of older nodes have been
+        // redacted.
         let text = input::scrubbed(text);
         let mut header = tar::Header::new_ustar();
         header.set_size(text.len() as u64);

@@ -26,11 +26,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) enum Command {
     /// Show each edge's lag, cache, hit rate and fetched bytes.
     List,
-    /// Have edges fetch an image with all its platforms and signatures. Exits with 1 if an edge cannot.
+    /// Load an image, with all its platforms and signatures, into the caches of edge nodes. Exits with 1 if an edge
+    /// fails to fetch it.
     Warm(Warm),
     /// Set how long an edge may be absent before `health` fails.
     Set {
-        /// Such as 3d. Initially 0.
+        /// The longest tolerated absence, such as 3d. Initially 0.
         #[arg(long, value_name = "DURATION", value_parser = values::period_or_zero_ms)]
         max_absence: u64,
     },
@@ -41,18 +42,18 @@ pub(crate) struct Warm {
     /// REPOSITORY:TAG or REPOSITORY@DIGEST.
     #[arg(value_parser = image)]
     image: WarmImage,
-    /// Only the edges of these regions.
+    /// Warm only the edges in these regions.
     #[arg(long = "region", value_name = "REGION", value_delimiter = ',')]
     regions: Vec<String>,
     #[command(flatten)]
     only: PlatformFlag,
-    /// Return when every edge has the image.
+    /// Wait until every edge has the image.
     #[arg(long)]
     wait: bool,
-    /// Accept an index of which the cluster has only some platforms.
+    /// Succeed even if the cluster stores only some platforms of a multi-platform image.
     #[arg(long)]
     allow_partial: bool,
-    /// Stop waiting after this long. The edges continue.
+    /// Stop waiting after this long. The edges continue to fetch the image.
     #[arg(long, value_name = "DURATION", default_value = "1h", requires = "wait", value_parser = values::timeout_ms)]
     timeout: u64,
 }
@@ -83,9 +84,9 @@ pub(crate) async fn run(
         Command::Set { max_absence } => {
             let entry = json!({ "max_absence": format!("{max_absence}ms") });
             let done = match max_absence {
-                0 => "health fails as soon as an edge is absent".to_owned(),
+                0 => "clusterctl health fails as soon as an edge node is absent".to_owned(),
                 ms => format!(
-                    "health fails once an edge has been absent for {}",
+                    "clusterctl health fails once an edge node has been absent for {}",
                     output::duration(ms)
                 ),
             };
@@ -155,7 +156,7 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
     Ok(())
 }
 
-/// An edge and its last response.
+/// An edge node and its latest response to the request to cache an image.
 struct Warmed<'a> {
     edge: &'a Member,
     is_reachable: bool,
@@ -239,9 +240,9 @@ async fn edges_in(endpoints: &Endpoints, regions: &[String]) -> Result<Vec<Membe
             "the region {region:?} has no edge; see `{}`",
             endpoints.command("edge list")
         ))),
-        None if edges.is_empty() => {
-            Err(CommandError::Refused("the cluster has no edge".to_owned()))
-        }
+        None if edges.is_empty() => Err(CommandError::Refused(
+            "the cluster has no edge nodes".to_owned(),
+        )),
         None => Ok(edges),
     }
 }
@@ -250,7 +251,7 @@ async fn warm(endpoints: &Endpoints, format: Format, arguments: Warm) -> Result<
     let (started, mut reported) = (Instant::now(), Instant::now());
     let mut edges = edges_in(endpoints, &arguments.regions).await?;
     for edge in &mut edges {
-        // It may return meanwhile.
+        // With --wait, use the normal timeouts for an unreachable edge, because it may come back while we wait.
         edge.is_silent_edge &= !arguments.wait;
     }
     let wanted = WarmImage {
@@ -270,7 +271,7 @@ async fn warm(endpoints: &Endpoints, format: Format, arguments: Warm) -> Result<
 
     let is_fetching = |one: &&Warmed<'_>| one.reply.state() == State::Fetching;
     let mut verified = BTreeSet::new();
-    // Edges that are ready are asked again, so that they still are at the end.
+    // Keep polling the edges that are already ready, to make sure that they still have the image at the end.
     let all = loop {
         let all = join_all(edges.iter().map(|edge| {
             Warmed::ask(
@@ -330,7 +331,8 @@ fn report(
             Warmed::json,
         );
     }
-    // An excluded edge is as it should be, unless its region was asked for or no other edge is left.
+    // An edge that is configured not to cache this image only counts as a failure if the user named its region, or if
+    // all edges exclude the image.
     let may_exclude =
         arguments.regions.is_empty() && all.iter().any(|one| one.reply.state() != State::Excluded);
     let is_failure = |one: &&Warmed<'_>| match one.reply.state() {

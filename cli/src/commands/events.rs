@@ -16,7 +16,8 @@ const RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Start after this sequence number; 0 is the oldest event. The default is 0, and with --follow the newest.
+    /// Start after this sequence number; 0 starts at the oldest event. The default is 0, but --follow by default prints
+    /// only new events.
     #[arg(long, value_name = "SEQUENCE")]
     since: Option<u64>,
     /// Wait for further events, and continue on another node if one fails.
@@ -66,7 +67,8 @@ pub(crate) async fn run(
             Ok(feed) => {
                 if *cluster_id.get_or_insert_with(|| feed.cluster_id.clone()) != feed.cluster_id {
                     return Err(CommandError::Refused(
-                        "the cluster was restored or replaced, so its events do not continue these"
+                        "cannot continue following events: the cluster was restored or replaced, \
+                         and now has a different event history"
                             .to_owned(),
                     ));
                 }
@@ -88,7 +90,7 @@ pub(crate) async fn run(
     }
 }
 
-/// One line each, so that a reader need not wait for the end.
+/// Prints an event on a single line, so that a consumer can process events as they arrive.
 fn print(format: Format, event: &Event) {
     match format {
         Format::Json => println!("{}", json!(event)),

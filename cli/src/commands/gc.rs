@@ -26,7 +26,7 @@ const PAGE: u32 = 1000;
 pub(crate) enum Command {
     /// Show garbage collection state, pending work and totals.
     Status,
-    /// Run one garbage collection round, and print what it freed and what still waits.
+    /// Run one garbage collection round, and print what was freed and what is not due yet.
     Run(round::Arguments),
     /// Show what would be collected, why and when, and the space freed. Changes nothing.
     DryRun {
@@ -171,7 +171,7 @@ fn print_status(status: &GcStatusReply) {
     }
     if let (Some(round), Some(age_ms)) = (&status.last_round, status.last_round_age_ms) {
         println!(
-            "\nlast of {} on this node ({} had work), {} ago:",
+            "\n{} ran on this node ({} had work); the last round, {} ago:",
             counted(status.rounds, "round"),
             status.busy_rounds,
             output::duration(age_ms)
@@ -201,7 +201,7 @@ fn print_waiting(status: &GcStatusReply) {
         if let Some(since_ms) = since_ms {
             let age_ms = status.now_ms.saturating_sub(since_ms);
             println!(
-                "waiting:   {what}, the oldest for {}",
+                "waiting:   {what}; the oldest has waited for {}",
                 output::duration(age_ms)
             );
         }

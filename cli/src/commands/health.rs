@@ -16,7 +16,7 @@ pub(crate) enum JobCommand {
     List,
 }
 
-/// `None` from a node older than 0.3.0.
+/// Asks a node for the cluster's health. Returns `None` if the node is older than 0.3.0, which introduced this call.
 async fn verdict(endpoints: &Endpoints) -> Result<Option<HealthVerdict>, CommandError> {
     match HealthClient::new(endpoints.connection().await?)
         .check(request(HealthRequest {}))
@@ -27,7 +27,8 @@ async fn verdict(endpoints: &Endpoints) -> Result<Option<HealthVerdict>, Command
     }
 }
 
-/// What such a node's status shows, for use during an upgrade.
+/// Derives the cluster's health from the status of its nodes. This is the fallback during an upgrade from a version
+/// before 0.3.0.
 async fn verdict_from_status(endpoints: &Endpoints) -> Result<HealthVerdict, CommandError> {
     let (first, rows) = overview::look(endpoints).await?;
     let has_quorum = overview::with_quorum(&first, &rows).is_some();
@@ -54,7 +55,7 @@ async fn verdict_from_status(endpoints: &Endpoints) -> Result<HealthVerdict, Com
     })
 }
 
-/// From a node of any version.
+/// Returns the cluster's health, using the status as a fallback if the node is too old for the health call.
 pub(super) async fn any_verdict(endpoints: &Endpoints) -> Result<HealthVerdict, CommandError> {
     match verdict(endpoints).await? {
         Some(verdict) => Ok(verdict),
@@ -62,7 +63,7 @@ pub(super) async fn any_verdict(endpoints: &Endpoints) -> Result<HealthVerdict, 
     }
 }
 
-/// Prints what is wrong with the cluster, and fails if anything is.
+/// Prints the cluster's problems and warnings. Returns an error if the cluster is unhealthy.
 pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
     let verdict = any_verdict(endpoints).await?;
     if format == Format::Json {

@@ -19,9 +19,9 @@ use crate::output::{self, Format};
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// The registry, as docker knows it. The default scheme is https.
+    /// The registry's address, as for `docker login`. The default scheme is https.
     url: String,
-    /// User name. A token needs none.
+    /// User name. Not needed when logging in with a token.
     #[arg(long, short, value_name = "NAME")]
     username: Option<String>,
     /// Read the password or token from standard input instead of prompting.
@@ -39,7 +39,7 @@ async fn access(
 }
 
 impl Arguments {
-    /// The user name and the secret; `None` if the registry has no authentication.
+    /// Reads the user name and the password or token. Returns `None` if the registry has authentication turned off.
     async fn credentials(
         &self,
         anonymous: Server,
@@ -90,7 +90,7 @@ pub(crate) async fn login(
     arguments: Arguments,
 ) -> Result<(), CommandError> {
     let origin = server::origin(&arguments.url)?;
-    // It also shows that the file can be written, before a token is made that could not be kept.
+    // Using `update` checks that the logins file is writable, so that we do not create a token that we cannot save.
     let earlier = Logins::update(|logins| logins.servers.get(&origin).cloned())?;
     let ca_pem = match &arguments.ca_file {
         Some(path) => read_text(Some(path))?,
@@ -109,7 +109,7 @@ pub(crate) async fn login(
     {
         Err(status) if status.code() == tonic::Code::Unauthenticated => {
             let hint = if arguments.username.is_none() {
-                "; a password needs --username"
+                "; to log in with a password, also pass --username"
             } else {
                 ""
             };
@@ -131,7 +131,7 @@ pub(crate) async fn login(
         logins.servers.insert(origin.clone(), login.clone())
     })?;
     if let Some(replaced) = replaced.filter(|replaced| replaced.token != login.token) {
-        // It expires anyway.
+        // Ignore a failure to revoke the previous token, because it will expire anyway.
         drop(revoke(&replaced, &origin).await);
     }
     print_login(format, &origin, &reply.principal, reply.expires_unix_ms);
@@ -139,7 +139,8 @@ pub(crate) async fn login(
         output::remark(
             "note",
             &format!(
-                "an operator's credentials were found here, so use this login with --server {origin}"
+                "an operator's credentials were found on this machine and take precedence; to use \
+                 this login instead, pass --server {origin}"
             ),
         );
     }
@@ -163,7 +164,8 @@ fn print_login(format: Format, origin: &str, principal: &str, expires_unix_ms: u
     }
 }
 
-/// Whether the token has ended; `None` if the server refuses it, which may be for a time only.
+/// Asks the server to revoke the login's token, and returns whether it did. Returns `None` if the server rejects the
+/// token, which may be temporary, for example while the account is disabled.
 async fn revoke(login: &Login, origin: &str) -> Result<Option<bool>, CommandError> {
     match access(login.at(origin)?)
         .await?
@@ -198,7 +200,9 @@ pub(crate) async fn logout(flags: &Access, format: Format) -> Result<(), Command
             json!({ "server": origin, "is_revoked": is_revoked == Some(true) })
         ),
         Format::Table if is_revoked.is_none() => println!(
-            "logged out of {origin}, which did not accept the token and so has not revoked it; if the account is only disabled, a copy works again once it is enabled"
+            "logged out of {origin}, but the server did not accept the token and so has not \
+             revoked it. If the account is only disabled, any copy of the token will work again \
+             once the account is enabled"
         ),
         Format::Table if is_revoked == Some(true) => println!("logged out of {origin}"),
         Format::Table => println!("logged out of {origin}; the token that you gave stays valid"),

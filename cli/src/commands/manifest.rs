@@ -20,11 +20,12 @@ pub(crate) enum Command {
     List {
         /// Repository name.
         repository: String,
-        /// Only those that no tag, index or subject needs.
+        /// List only manifests that are not kept by a tag, an index or the subject that they refer to.
         #[arg(long)]
         untagged: bool,
     },
-    /// Delete a manifest with its tags, and an index with the platforms that nothing else needs. It can be restored for gc.undelete_ms.
+    /// Delete a manifest and its tags. For an index, also delete the platform images that nothing else uses. `manifest
+    /// restore` undoes this for a limited time, which `gc status` shows.
     Delete {
         /// Repository name, or REPOSITORY@DIGEST. With --untagged, also a pattern such as 'ci/*'.
         repository: String,
@@ -170,7 +171,8 @@ async fn delete_untagged(
     );
     if done.deleted_manifests > 0 {
         println!(
-            "`manifest restore` undoes it, until `gc run --now` or gc.undelete_ms frees the space"
+            "`manifest restore` can bring them back for a limited time, which `gc status` shows; \
+             `gc run --now` frees the space at once"
         );
     }
     if done.skipped_manifests > 0 {
@@ -180,7 +182,7 @@ async fn delete_untagged(
         );
     }
     if done.has_more {
-        println!("more may remain; run this again");
+        println!("more untagged manifests may remain; run this again");
     }
     Ok(())
 }

@@ -37,9 +37,9 @@ pub(crate) enum Command {
     },
     /// Show missing and misplaced copies per rule, and the blobs stored in only one region or zone.
     Status,
-    /// Show or set the survival goal: whether votes and copies survive the loss of a zone, or of a region.
+    /// Show or set the survival goal: whether the quorum and the blobs must survive the loss of a zone or of a region.
     Goal {
-        /// With region, pushes wait for a second region.
+        /// The goal to set. With `region`, a push waits until its blobs are stored in a second region.
         #[arg(value_parser = ["zone", "region"], ignore_case = true)]
         goal: Option<String>,
     },
@@ -111,7 +111,7 @@ async fn goal(
     match format {
         Format::Json => println!("{:#}", json!({ "goal": goal })),
         Format::Table if goal.is_empty() => {
-            println!("no survival goal is chosen; the cluster behaves as with zone")
+            println!("no survival goal is chosen; the cluster behaves as if the goal were `zone`")
         }
         Format::Table => {
             println!("the survival goal is {goal}; `clusterctl health` says whether it is met")
@@ -379,12 +379,17 @@ fn describe_blob(blob: &BlobPlacement) -> Vec<String> {
     let links = blob.links.iter();
     lines.extend(links.map(|link| format!("linked by {}: rule {}", link.repository, link.rule)));
     if blob.links.is_empty() {
-        lines
-            .push("linked by no repository: it stays where it is until it is collected".to_owned());
+        lines.push(
+            "linked by no repository: the copies stay where they are until garbage collection \
+             deletes the blob"
+                .to_owned(),
+        );
     }
     lines.extend(blob.copies.iter().map(describe_copy));
     lines.push(match &blob.makers[..] {
-        _ if blob.condemned => "condemned: missing copies are not repaired".to_owned(),
+        _ if blob.condemned => {
+            "condemned (scheduled for deletion): missing copies are not repaired".to_owned()
+        }
         [] => "no copy is missing".to_owned(),
         makers => format!("a copy is missing on node {}", numbers(makers)),
     });

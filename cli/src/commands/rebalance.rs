@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
 
-/// What to do with rebalancing.
+/// The subcommands of `clusterctl rebalance`.
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub(crate) enum Command {
     /// Start copying blobs to the reachable nodes that hold less than their share. Returns at once.
     Start,
     /// Show each node's share and progress.
     Status,
-    /// Stop after the copies in progress.
+    /// Stop rebalancing once the transfers in progress have finished.
     Stop,
 }
 
@@ -81,7 +81,7 @@ fn print_table(replies: &[RebalanceReply], surplus_copies: u64) {
     println!("{table}");
     if surplus_copies > 0 {
         println!(
-            "{} dropped after repair.trim_delay_ms",
+            "{} waiting to be deleted after a delay (set by repair.trim_delay_ms)",
             plural(surplus_copies, "surplus copy is", "surplus copies are")
         );
     }

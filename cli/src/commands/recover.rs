@@ -61,12 +61,14 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
     }
     if let Some(blobs) = plan.blobs_on_no_survivor {
         println!(
-            "{} none on any reachable node; an edge's cache, a readable disk or a backup may have them.",
+            "{} no copy on any reachable node; they may still be in an edge's cache, on a \
+             readable disk or in a backup.",
             plural(blobs, "blob has", "blobs have")
         );
     }
     println!(
-        "Stop all nodes, the others permanently. Then run on the host of node {node}, as the user that runs the node:"
+        "Stop all nodes, and never start any but node {node} again. Then run on the host of node \
+         {node}, as the user that runs the node:"
     );
     println!(
         "    argosy recover --config FILE --without {}",
@@ -83,7 +85,10 @@ fn print_salvage(plan: &Plan) {
     let target = if plan.holds_blobs {
         &plan.grpc_address
     } else {
-        println!("It is a witness: add a node with a new data directory to receive the blobs.");
+        println!(
+            "It is a witness and stores no blobs: add a node with a new data directory to receive \
+             the blobs."
+        );
         "NEW_NODE:PORT"
     };
     // Its own directory can hold copies that the log had not counted yet, or had trimmed.
@@ -130,7 +135,7 @@ fn plan(replies: &[StatusReply]) -> Result<Plan, String> {
     if let Some(reply) = replies.iter().find(|reply| reply.reaches_quorum()) {
         let node = reply.node_id;
         return Err(format!(
-            "the quorum is not lost: node {node} is in contact with one"
+            "the quorum is not lost: node {node} is in contact with a majority of the voters"
         ));
     }
     let voters = |reply: &StatusReply| -> Vec<u64> {

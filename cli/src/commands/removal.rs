@@ -65,7 +65,8 @@ pub(super) async fn warn_of_risks(
         .flat_map(|survival| &survival.lost_regions)
     {
         eprintln!(
-            "clusterctl: region {} is lost; drains and removals wait until its holders are back, marked down or all draining",
+            "clusterctl: region {} is lost; drains and removals wait until its storage nodes are \
+             reachable again, are marked down, or are all draining",
             crate::output::printable(region)
         );
     }

@@ -20,7 +20,7 @@ pub(crate) enum Command {
     List {
         /// Only names that contain this text.
         search: Option<String>,
-        /// Also repositories without a manifest, which garbage collection has not removed yet.
+        /// Include empty repositories that garbage collection has not removed yet.
         #[arg(long)]
         all: bool,
     },
@@ -33,10 +33,11 @@ pub(crate) enum Command {
     Describe {
         /// Repository name.
         repository: String,
-        /// One line; '' removes it.
+        /// One line of text. Pass '' to remove the description.
         description: String,
     },
-    /// Delete every tag and manifest of a repository. They can be restored for gc.undelete_ms. Safe to retry.
+    /// Delete every tag and manifest of a repository. They can be restored for a limited time, which `gc status` shows.
+    /// Safe to retry.
     Delete {
         /// Repository name.
         repository: String,
@@ -159,7 +160,8 @@ fn show(format: Format, one: &Repository) {
     }
 }
 
-/// On a terminal it shows the plan, and deletes only what was confirmed.
+/// Deletes a repository. On a terminal, first shows what would be deleted and asks for confirmation, and asks again if
+/// the repository changes in between.
 async fn delete(
     endpoints: &Endpoints,
     format: Format,
@@ -168,7 +170,7 @@ async fn delete(
 ) -> Result<DeleteRepositoryReply, CommandError> {
     let mut review = endpoints.review().clone();
     let call = "Content/DeleteRepository";
-    // No deadline: each manifest is a log entry.
+    // The request has no deadline, because deleting each manifest takes a separate Raft log entry.
     let request = || tonic::Request::new(wanted.clone());
     if yes || review.dry_run || !review.plan_id.is_empty() || !std::io::stdin().is_terminal() {
         return Ok(plan::submit(endpoints, format, call, request())

@@ -17,12 +17,13 @@ const KIND: &str = "route";
 pub(crate) enum Command {
     /// Redirect a network's blob downloads to the nodes of a region. The narrowest network wins.
     Add {
-        /// Such as 10.4.0.0/16.
+        /// The clients' network, such as 10.4.0.0/16.
         network: String,
-        /// The region whose nodes serve it.
+        /// The region whose nodes serve this network.
         #[arg(long)]
         region: String,
-        /// The network's clients trust the CA of these nodes. Needed behind a proxy that terminates TLS.
+        /// Confirm that the network's clients trust the CA of the region's nodes. Needed behind a proxy that terminates
+        /// TLS.
         #[arg(long)]
         clients_trust_ca: bool,
     },
@@ -30,7 +31,7 @@ pub(crate) enum Command {
     List,
     /// Remove a route.
     Remove {
-        /// Its network.
+        /// The network of the route.
         network: String,
     },
     /// Show where a client's downloads go.
@@ -53,7 +54,7 @@ pub(crate) async fn run(
         } => {
             let done = format!("routed {network} to the region {region}");
             let mut entry = json!({ "network": network, "region": region });
-            // Version 0.4.0 refuses the key.
+            // Send this key only if it is set, because version 0.4.0 rejects it.
             if clients_trust_ca {
                 entry["clients_trust_ca"] = true.into();
             }
@@ -96,9 +97,9 @@ pub(crate) async fn run(
 }
 
 fn explain(address: IpAddr, route: &RouteExplanation) {
-    const STAYS: &str = "the node that the client asks serves its downloads";
+    const STAYS: &str = "downloads are served by whichever node the client contacts";
     if route.network.is_empty() {
-        return println!("no route has {address}, so {STAYS}");
+        return println!("no route matches {address}, so {STAYS}");
     }
     println!(
         "{address} is in {}, which is routed to the region {}",
@@ -108,17 +109,20 @@ fn explain(address: IpAddr, route: &RouteExplanation) {
     for node in &route.nodes {
         match &*node.obstacle {
             "" => println!(
-                "node {} gets downloads at {}",
+                "node {} serves redirected downloads at {}",
                 node.node_id,
                 printable(&node.url)
             ),
-            obstacle => println!("node {} gets none: {obstacle}", node.node_id),
+            obstacle => println!(
+                "node {} gets no redirected downloads: {obstacle}",
+                node.node_id
+            ),
         }
         if !node.warning.is_empty() {
             println!("  {}", printable(&node.warning));
         }
     }
     if route.nodes.iter().all(|node| !node.obstacle.is_empty()) {
-        println!("no node of the region can take them, so {STAYS}");
+        println!("no node of the region can accept redirects, so {STAYS}");
     }
 }

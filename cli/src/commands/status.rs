@@ -311,7 +311,8 @@ fn print_totals(first: &StatusReply, totals: &Totals, repairs_running: u64) {
         output::size(totals.blob_bytes)
     );
     println!(
-        "copies {}, {} before a push is acknowledged   missing copies {}, {repairs_running} being repaired",
+        "copies per blob {} ({} before a push is acknowledged)   missing copies {}, \
+         {repairs_running} being repaired",
         first.copies, first.write_copies, totals.missing_copies
     );
     if totals.lost_blobs + totals.unavailable_blobs > 0 {
@@ -324,7 +325,7 @@ fn print_totals(first: &StatusReply, totals: &Totals, repairs_running: u64) {
     if !behind.is_empty() {
         let behind: Vec<String> = behind.iter().map(|id| format!("node {id}")).collect();
         println!(
-            "feature level {}, and {newest} once these are upgraded: {}",
+            "feature level {}; level {newest} becomes available once these are upgraded: {}",
             first.feature_level,
             behind.join(", ")
         );

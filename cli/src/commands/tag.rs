@@ -123,7 +123,7 @@ fn marks(state: &TagState) -> String {
         (state.signature == "untrusted", "untrusted"),
         (!state.immutable_by.is_empty(), "immutable"),
         (state.is_in_image_set, "in an image set"),
-        (state.has_unsupported_os, "system out of support"),
+        (state.has_unsupported_os, "operating system out of support"),
         (found.critical > 0, &format!("{} critical", found.critical)),
         (found.high > 0, &format!("{} high", found.high)),
     ];

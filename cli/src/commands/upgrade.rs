@@ -11,7 +11,8 @@ use crate::output::Format;
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Keep the active feature level, so that all nodes can be rolled back. Run it before the last node is upgraded.
+    /// Keep new features from activating, so that all nodes can still be rolled back. Run this before the last node is
+    /// upgraded.
     Hold,
     /// End the hold and activate the new features. After that, no node can be rolled back.
     Finalize,
@@ -39,7 +40,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// `None` from a node that is older than these commands.
+/// Runs the command on one node. Returns `None` if the node is too old to support it.
 async fn call(node: &Endpoints, command: Command) -> Result<Option<UpgradeStatus>, CommandError> {
     let mut client = UpgradeClient::new(node.channel().await?);
     let request = client::request(UpgradeRequest {});
@@ -67,20 +68,26 @@ async fn call_upgraded_member(
         }
     }
     Err(CommandError::Refused(
-        "no reachable node runs version 0.4.0 or later; upgrade one node, and run this before you upgrade the last".to_owned(),
+        "no reachable node runs version 0.4.0 or later; upgrade one node first, then run this \
+         command before you upgrade the last node"
+            .to_owned(),
     ))
 }
 
 fn print(status: &UpgradeStatus) {
     let (level, newest) = (status.feature_level, status.newest_level);
     let held = if status.is_held { ", held" } else { "" };
-    println!("feature level {level}{held}: a binary that supports less cannot run in this cluster");
+    println!(
+        "feature level {level}{held}: versions that do not support this level cannot run in this \
+         cluster"
+    );
     if !status.older_nodes.is_empty() {
         let nodes = Vec::from_iter(status.older_nodes.iter().map(u64::to_string));
         println!("nodes to upgrade for level {newest}: {}", nodes.join(", "));
         if !status.is_held {
             println!(
-                "it activates when the last of them is upgraded, unless you run `upgrade hold` first"
+                "the new level activates when the last node is upgraded, unless you run `upgrade \
+                 hold` first"
             );
         }
     } else if newest > level && status.is_held {

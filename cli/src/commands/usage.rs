@@ -10,7 +10,8 @@ use crate::output::{self, Format};
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Only these repositories, such as 'shop/*'. The default is all, or for an owner those of their teams.
+    /// Only these repositories, such as 'shop/*'. The default is all repositories or, if you are a team owner, those of
+    /// your teams.
     pattern: Option<String>,
     /// Maximum number of repositories to list. The others are summed up.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
@@ -22,7 +23,7 @@ pub(crate) async fn run(
     format: Format,
     arguments: Arguments,
 ) -> Result<(), CommandError> {
-    // No deadline: it reads every manifest.
+    // The request has no deadline, because the node reads every manifest.
     let wanted = UsageRequest {
         pattern: arguments.pattern.unwrap_or_default(),
         limit: arguments.limit,
@@ -43,7 +44,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// A dash keeps the figures that matter in sight.
+/// Formats a size for a table. Zero is shown as a dash, so that the other figures stand out.
 fn size(bytes: u64) -> String {
     if bytes == 0 {
         "-".to_owned()
@@ -73,12 +74,14 @@ fn print_parts(report: &UsageReport) {
         parts.iter().map(row),
     );
     println!(
-        "\nWhat you delete counts as deleted until it can no longer be restored, or until `gc run --now`."
+        "\nDeleted images still use space until they can no longer be restored. `gc run --now` \
+         frees that space at once."
     );
     if report.shared_bytes > 0 {
         let shared = size(report.shared_bytes);
         println!(
-            "Other repositories also have {shared} of what is untagged, deleted or unfinished here."
+            "{shared} of the untagged, deleted and unfinished data above is shared with other \
+             repositories."
         );
     }
 }

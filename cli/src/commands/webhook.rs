@@ -20,19 +20,19 @@ pub(crate) enum Command {
     Add(Add),
     /// List webhooks with their backlog and last error.
     List,
-    /// Remove a webhook. Events that it has not been sent are dropped.
+    /// Remove a webhook. Its undelivered events are dropped.
     Remove {
         /// Webhook name.
         name: String,
     },
-    /// Let owners use a host for webhooks. `get allowed-host` lists the hosts.
+    /// Allow team owners to send webhooks to a host. `get allowed-host` lists the allowed hosts.
     Allow {
-        /// Such as ci.example.com, '*.example.com' or 10.0.0.5:8080.
+        /// A host or pattern, such as ci.example.com, '*.example.com' or 10.0.0.5:8080.
         host: String,
     },
-    /// Undo `webhook allow`. Owners' webhooks to the host stop.
+    /// Undo `webhook allow`. Webhooks of team owners stop delivering to the host.
     Disallow {
-        /// As it was allowed.
+        /// The host, exactly as given to `webhook allow`.
         host: String,
     },
 }
@@ -43,7 +43,7 @@ pub(crate) struct Add {
     name: String,
     /// An http or https URL.
     url: String,
-    /// The envelope of Docker's registry, or CloudEvents.
+    /// The payload format: Docker registry notifications or CloudEvents.
     #[arg(long, default_value = "docker", value_parser = ["docker", "cloudevents"], ignore_case = true)]
     format: String,
     /// Only these actions, such as manifest.push or '*'. The default is 'manifest.*' and 'tag.*'.
@@ -55,7 +55,7 @@ pub(crate) struct Add {
     /// A header to send, as 'Name: value'. It is stored encrypted.
     #[arg(long = "header", value_name = "HEADER")]
     headers: Vec<String>,
-    /// A file of such headers, one a line, or - for standard input.
+    /// A file with one 'Name: value' header per line, or - for standard input.
     #[arg(long, value_name = "FILE")]
     header_file: Option<PathBuf>,
     /// A PEM file with the endpoint's CA.

@@ -15,7 +15,8 @@ use crate::output::Format;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Require a grant for every request, on every node. Exits with 1 while a node has not confirmed it.
+    /// Turn authentication on, so that every request needs a grant. Exits with 1 if a node has not confirmed the
+    /// change.
     Enable,
     /// Let everybody pull, push and delete again. Accounts and grants are kept.
     Disable,
@@ -62,8 +63,8 @@ pub(crate) async fn run(
             report(format, change, "authentication is on");
             if !is_everywhere {
                 return Err(CommandError::Unavailable(
-                    "an unconfirmed node may serve pulls without a login to whoever reaches it; stop, reconnect or \
-                     remove it, and run this command again"
+                    "a node that has not confirmed the change may still serve pulls without a \
+                     login; stop, reconnect or remove that node, and run this command again"
                         .to_owned(),
                 ));
             }
@@ -131,7 +132,7 @@ fn print_status(format: Format, status: &AuthStatus) {
     let mut sources: Vec<_> = of_cluster
         .map(|one| format!(", {} (on node {})", one.source, ids(&one.nodes)))
         .collect();
-    // A node of version 0.2.0 reports only its own.
+    // A node of version 0.2.0 reports only its own login sources, not those of the whole cluster.
     if sources.is_empty() {
         sources.extend(status.sources.iter().map(|source| format!(", {source}")));
     }
@@ -142,7 +143,7 @@ fn print_status(format: Format, status: &AuthStatus) {
     println!("login sources: local users, robots{}", sources.concat());
     if !status.unreachable_nodes.is_empty() {
         println!(
-            "unreachable, and may have others: node {}",
+            "unreachable, so login sources are unknown: node {}",
             ids(&status.unreachable_nodes)
         );
     }

@@ -13,11 +13,11 @@ use crate::output::{self, Format};
 pub(crate) enum Command {
     /// Give a subject a role on repositories.
     Add(Grants),
-    /// Remove a grant, named as it was added.
+    /// Remove a grant. Give the same subject, role and pattern as for `grant add`.
     Remove(Grants),
     /// List grants.
     List {
-        /// Only those given to this subject.
+        /// List only the grants of this subject.
         subject: Option<String>,
     },
 }
@@ -26,7 +26,7 @@ pub(crate) enum Command {
 pub(crate) struct Grants {
     /// user:NAME, robot:NAME, group:NAME, authenticated or anonymous.
     subject: String,
-    /// pull, create (new tags only), push, maintain (also deletes), owner (also runs the team) or admin.
+    /// pull, create (new tags only), push, maintain (also deletes), owner (also manages the team's access) or admin.
     role: String,
     /// Repository patterns, in quotes; * matches any characters, including /.
     #[arg(required = true, value_name = "PATTERN")]

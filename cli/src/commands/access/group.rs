@@ -13,7 +13,7 @@ use crate::output::{self, Format};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Add members to a group, which exists while it has any.
+    /// Add members to a group, creating the group if necessary.
     Add {
         /// Group name.
         group: String,
@@ -21,7 +21,7 @@ pub(crate) enum Command {
         #[arg(required = true)]
         members: Vec<String>,
     },
-    /// Remove members from a group; without members, remove the group and its grants.
+    /// Remove members from a group. If no members are given, remove the whole group and its grants.
     Remove {
         /// Group name.
         group: String,

@@ -21,10 +21,10 @@ use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
 use crate::plan;
 
-/// An ID token can take several kilobytes.
+/// The maximum size of a password on standard input. It allows for OIDC ID tokens, which can be several kilobytes long.
 const PASSWORD_INPUT_MAX_BYTES: u64 = 16 << 10;
 
-/// Prints `done`, or the change as JSON. Warnings go to standard error.
+/// Prints the result of a change: the message `done`, or the details as JSON. Warnings go to standard error.
 pub(super) fn report(format: Format, change: Response<AccessChange>, done: &str) {
     let change = change.into_inner();
     warn(&change);
@@ -43,7 +43,7 @@ pub(super) fn report(format: Format, change: Response<AccessChange>, done: &str)
     }
 }
 
-/// Makes a change that has a plan, and [`report`]s it.
+/// Submits a change that supports dry runs, and prints the result with [`report`].
 pub(super) async fn change(
     endpoints: &Endpoints,
     format: Format,
@@ -65,14 +65,15 @@ fn warn(change: &AccessChange) {
     }
     if !change.unconfirmed_nodes.is_empty() {
         eprintln!(
-            "clusterctl: warning: {} did not confirm the change; until a node has applied it, it may serve pulls by the old \
-             rules and permissions as far as its read level allows",
+            "clusterctl: warning: {} did not confirm the change. Until a node has applied the \
+             change, it may serve pulls under the old rules and permissions, if its read level \
+             allows stale reads",
             output::node_ids(change.unconfirmed_nodes.iter().copied())
         );
     }
 }
 
-/// Every resource of a kind, with its name.
+/// Fetches all resources of the given kind, as pairs of name and resource.
 pub(super) async fn all<M: prost::Message + Default>(
     endpoints: &Endpoints,
     kind: &str,
@@ -88,7 +89,7 @@ pub(super) async fn all<M: prost::Message + Default>(
                 .unwrap_or_default(),
         });
         let page = match access.list(request).await {
-            // An older node does not know the kind, and so has none.
+            // An older node rejects a resource kind that it does not know. Treat that as an empty list.
             Err(status) if status.code() == tonic::Code::InvalidArgument => Vec::new(),
             reply => reply?.into_inner().resources,
         };
@@ -103,7 +104,7 @@ pub(super) async fn all<M: prost::Message + Default>(
     }
 }
 
-/// The subjects of the disabled accounts.
+/// Returns the disabled accounts, as subjects such as `user:ann`.
 async fn disabled(endpoints: &Endpoints) -> Result<BTreeSet<String>, CommandError> {
     let accounts = all::<DisabledAccount>(endpoints, "disabled").await?;
     Ok(accounts.into_iter().map(|(subject, _)| subject).collect())
@@ -139,7 +140,7 @@ async fn enable(
     .await
 }
 
-/// `kind:name`, whether or not `name` has the prefix already.
+/// Returns `kind:name`, without repeating the prefix if `name` already has it.
 fn subject(kind: &str, name: &str) -> String {
     format!("{kind}:{}", bare(kind, name))
 }
@@ -150,7 +151,7 @@ fn bare<'n>(kind: &str, name: &'n str) -> &'n str {
         .unwrap_or(name)
 }
 
-/// A file, or standard input for `-`.
+/// Reads a file, or standard input if `path` is `-`. Fails if the input exceeds `max_bytes`.
 pub(super) fn read_input(path: &Path, max_bytes: u64) -> Result<Vec<u8>, CommandError> {
     let mut bytes = Vec::new();
     let read = if path == Path::new("-") {
@@ -168,7 +169,7 @@ pub(super) fn read_input(path: &Path, max_bytes: u64) -> Result<Vec<u8>, Command
     }
 }
 
-/// From standard input, or else from a prompt on a terminal.
+/// Reads a password from standard input if `is_piped`, and otherwise prompts for it on the terminal.
 pub(super) fn read_password(is_piped: bool, prompt: &str) -> Result<String, CommandError> {
     let usage = |message: &str| CommandError::Usage(message.to_owned());
     if is_piped {
@@ -187,7 +188,7 @@ pub(super) fn read_password(is_piped: bool, prompt: &str) -> Result<String, Comm
     }
 }
 
-/// A small text file without its BOM; empty without a path.
+/// Reads a small text file and strips its byte order mark. Returns an empty string if `path` is `None`.
 pub(super) fn read_text(path: Option<&Path>) -> Result<String, CommandError> {
     let bytes = path
         .map(|path| read_input(path, 64 << 10))

@@ -16,7 +16,7 @@ const JWKS_MAX_BYTES: u64 = 128 * 1024;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Add a robot and print its token once. With --oidc-issuer it has no token, and logs in with ID tokens.
+    /// Add a robot and print its token once. With --oidc-issuer, the robot logs in with OIDC ID tokens instead.
     Add {
         /// Robot name.
         name: String,
@@ -27,7 +27,7 @@ pub(crate) enum Command {
         /// Replace an existing robot's OIDC settings, and keep its grants.
         #[arg(long, requires = "oidc_issuer")]
         replace: bool,
-        /// Let the owners of this pattern manage it and make its tokens.
+        /// Let the owners of this repository pattern manage the robot and create its tokens.
         #[arg(long, value_name = "PATTERN")]
         team: Option<String>,
     },
@@ -55,10 +55,10 @@ pub(crate) struct Oidc {
     /// Accept ID tokens of this issuer as the robot's password.
     #[arg(long, value_name = "URL", requires_all = ["oidc_audience", "claims"], conflicts_with = "expires")]
     oidc_issuer: Option<String>,
-    /// The audience that they must have, such as the registry's host name.
+    /// The audience that ID tokens must have, such as the registry's host name.
     #[arg(long, value_name = "AUDIENCE", requires = "oidc_issuer")]
     oidc_audience: Option<String>,
-    /// A claim that they must have; * matches any characters. May be repeated.
+    /// A claim that ID tokens must have; * matches any characters. May be repeated.
     #[arg(long = "claim", value_name = "NAME=PATTERN", value_parser = claim, requires = "oidc_issuer")]
     claims: Vec<Claim>,
     /// The issuer's public keys, if nodes cannot fetch them; - for standard input.
@@ -152,7 +152,8 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Version 0.2.0 would drop the team and report success. It also lacks the kind `disabled`, and says so.
+/// Fails if the node is too old to support teams. Version 0.2.0 would silently ignore the robot's team. That version is
+/// detected by listing the resource kind `disabled`, which it rejects.
 async fn require_teams(endpoints: &Endpoints) -> Result<(), CommandError> {
     let probe = request(ListAccessRequest {
         kind: "disabled".to_owned(),

@@ -26,7 +26,7 @@ pub(crate) enum Command {
     List,
     /// Revoke a token.
     Revoke {
-        /// Its ID, or the token itself.
+        /// The token's ID, or the token itself.
         id: String,
     },
 }
@@ -36,7 +36,7 @@ pub(crate) struct Options {
     /// Lifetime of the token, such as 12h or 30d, or never.
     #[arg(long, default_value = "90d", value_parser = lifetime_ms, value_name = "DURATION")]
     expires: u64,
-    /// What it is for.
+    /// A description of the token's purpose.
     #[arg(
         long,
         default_value = "",
@@ -48,10 +48,11 @@ pub(crate) struct Options {
 
 #[derive(Debug, Default, Args)]
 pub(crate) struct Limit {
-    /// The highest role that it has, such as pull. With --repos the default is maintain. It never has more than its owner.
+    /// Limit the token to this role, such as pull. With --repos the default is maintain. A token never has more rights
+    /// than its owner.
     #[arg(long)]
     role: Option<String>,
-    /// Only these repositories, such as 'team/*'.
+    /// Limit the token to these repositories, such as 'team/*'.
     #[arg(long = "repos", value_name = "PATTERN", value_delimiter = ',')]
     repositories: Vec<String>,
 }
@@ -132,7 +133,7 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
     Ok(())
 }
 
-/// Standard output gets the token alone, so that a script can capture it.
+/// Creates a token and prints it. Only the token goes to standard output, so that a script can capture it.
 pub(super) async fn create(
     endpoints: &Endpoints,
     format: Format,
@@ -156,7 +157,8 @@ pub(super) async fn create(
             .revoke_token(request(RevokeTokenRequest { id: created.id }))
             .await?;
         return Err(CommandError::Refused(
-            "this node cannot limit tokens; upgrade every node first".to_owned(),
+            "this node cannot limit tokens with --role or --repos; upgrade every node first"
+                .to_owned(),
         ));
     }
     match format {

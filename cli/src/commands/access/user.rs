@@ -35,9 +35,10 @@ pub(crate) enum Command {
         /// User name.
         name: String,
     },
-    /// Give a single sign-on name, with its grants, to whoever next signs on under it. `get sso-identity` lists the names.
+    /// Detach a user name from its single sign-on account. `get sso-identity` lists the names.
     ///
-    /// The sessions and tokens of its present account end.
+    /// The next person who signs on under the name gets the name and its grants. The sessions and tokens of the current
+    /// account are revoked.
     Unbind {
         /// User name.
         name: String,
@@ -54,7 +55,8 @@ pub(crate) enum Command {
     },
     /// List local users.
     List,
-    /// Add the users of an htpasswd file with bcrypt hashes. Existing users keep their passwords, and removed ones stay out.
+    /// Add the users of an htpasswd file with bcrypt hashes. Existing users keep their passwords, and removed users are
+    /// skipped.
     Import {
         /// The file, or - for standard input.
         file: PathBuf,
@@ -81,7 +83,7 @@ impl WithPassword {
 
     fn password(&self) -> Result<String, CommandError> {
         let password = read_password(self.password_stdin, "Password: ")?;
-        if !self.password_stdin && read_password(false, "Repeat it: ")? != password {
+        if !self.password_stdin && read_password(false, "Repeat the password: ")? != password {
             return Err(CommandError::Usage("the passwords differ".to_owned()));
         }
         Ok(password)
@@ -146,7 +148,8 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Removes the resource of this kind that holds a name.
+/// Frees a user name by deleting the resource that reserves it: a lock or a single sign-on identity, depending on
+/// `kind`.
 async fn release(
     endpoints: &Endpoints,
     format: Format,

@@ -33,23 +33,23 @@ pub(crate) enum Command {
         /// Output file for the certificate and its key, readable only by its owner.
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
-        /// Its holder, whom the audit log then shows as clusterctl:NAME. Needs the cluster secret.
+        /// The name of the certificate's holder, shown in the audit log as clusterctl:NAME. Needs the cluster secret.
         #[arg(long)]
         name: Option<String>,
     },
     /// Rotate the cluster secret on all nodes and in the local secret file, without downtime. Safe to retry if
     /// interrupted.
     Rotate {
-        /// Remove the edges that are absent, which could not get the new secret.
+        /// Remove unreachable edge nodes from the cluster, since they cannot receive the new secret.
         #[arg(long)]
         remove_absent_edges: bool,
     },
     /// Print the CA certificate that clients must trust, if the cluster is its own CA (`tls.hosts`).
     Ca {
-        /// Replace the CA first.
+        /// Replace the CA, and print the new certificate.
         #[arg(long)]
         rotate: bool,
-        /// How long clients may trust either CA. After a leak, use 0.
+        /// How long clients that trust only the old CA keep working. Use 0 if the old key has leaked.
         #[arg(long, value_name = "DURATION", default_value = "30d", requires = "rotate", value_parser = crate::values::period_or_zero_ms)]
         overlap: u64,
     },
@@ -134,7 +134,9 @@ async fn authority(
             "clusterctl: clients may trust this CA or the previous one until {}",
             output::moment(end)
         ),
-        None if request.rotate => eprintln!("clusterctl: clients fail until they trust this CA"),
+        None if request.rotate => {
+            eprintln!("clusterctl: clients fail to connect until they trust this new CA")
+        }
         None => {}
     }
     match format {

@@ -123,8 +123,9 @@ impl Rotation {
             eprintln!("node {edge} is removed");
         }
         eprintln!(
-            "clusterctl: warning: {} may serve the old images, and accept the old logins, until stopped; to bring an edge \
-             back, give it the new secret, empty its data directory and start it",
+            "clusterctl: warning: {} may serve the old images and accept the old logins until \
+             stopped. To bring a removed edge back, give it the new secret, empty its data \
+             directory and start it",
             node_ids(edges.iter().copied())
         );
         let attempt = async || self.members(endpoints, &[]).await;
@@ -163,11 +164,16 @@ impl Rotation {
             let reply = asked.map_err(|error| away(error.to_string()))?;
             if reply.node_id != member.id {
                 let other = reply.node_id;
-                return Err(away(format!("{} is node {other}", member.grpc_address)));
+                return Err(away(format!(
+                    "the address {} belongs to node {other}",
+                    member.grpc_address
+                )));
             }
             // A node that was added with the old secret alone, and does not know the leader's any more, knows nobody.
             if !reply.members.is_empty() && ids(&reply) != ids(&first) {
-                return Err(away("its member list differs".into()));
+                return Err(away(
+                    "its member list differs from that of the first node contacted".into(),
+                ));
             }
             nodes.push(Node {
                 id: member.id,
@@ -257,7 +263,8 @@ async fn advise_on_tokens(endpoints: &Endpoints) {
     if status.is_ok_and(|status| status.get_ref().enabled) {
         let revoke = endpoints.command("auth rotate-key --revoke");
         eprintln!(
-            "clusterctl: if the old secret leaked, so may have the token keys in backups; then run: {revoke}"
+            "clusterctl: if the old secret leaked, the token signing keys in backups may be \
+             exposed too. In that case, run: {revoke}"
         );
     }
 }
@@ -303,8 +310,8 @@ pub(super) async fn run(
         CommandError::Refused(format!("{}: {error}", rotation.unfinished.display()))
     })?;
     eprintln!(
-        "clusterctl: keep the old secret, now in {}: restoring an older backup needs it as --old-secret-file. Copy the \
-         new one off this machine",
+        "clusterctl: keep the old secret, now in {}: you need it as --old-secret-file to restore \
+         older backups. Store a copy of the new secret on another machine",
         kept.display()
     );
     advise_on_tokens(&endpoints.with(&rotation.steps[3])).await;

@@ -1,4 +1,4 @@
-//! What a round of garbage collection leaves in the bucket.
+//! Reports and deletes the objects that remain in the bucket after a round of garbage collection.
 
 use input::counted;
 use proto::admin::{BucketSweep, GcRound};
@@ -8,21 +8,22 @@ use crate::commands::bucket;
 use crate::output;
 
 pub(super) enum InBucket {
-    /// There is no bucket, or a login may not ask.
+    /// There is nothing to report: the cluster has no bucket, or the caller could not read the bucket's status.
     Nothing,
-    /// The objects wait out their trash period.
+    /// The objects of deleted blobs stay in the bucket until `storage.trash_ttl_ms` has passed.
     Waiting,
     Swept(BucketSweep),
     Failed(CommandError),
 }
 
 impl InBucket {
-    /// With `now`, the leader deletes the objects first.
+    /// Returns the state of the bucket's garbage after a round. If `now` is set, first asks the leader to delete the
+    /// garbage objects.
     pub(super) async fn after(endpoints: &Endpoints, now: bool) -> InBucket {
         match insist_through_election(endpoints, async || bucket::status(endpoints).await).await {
             Ok(status) if status.is_in_use && now => {}
             Ok(status) if status.is_in_use => return InBucket::Waiting,
-            // `Refused` is a node from before buckets.
+            // `Refused` means that the node is too old to support buckets.
             Ok(_) | Err(CommandError::Denied(_) | CommandError::Refused(_)) => {
                 return InBucket::Nothing;
             }
@@ -38,7 +39,10 @@ impl InBucket {
     pub(super) fn print(&self, round: &GcRound) {
         match self {
             InBucket::Waiting if round.deleted_blobs > 0 => {
-                println!("their objects stay in the bucket until storage.trash_ttl_ms is over");
+                println!(
+                    "the deleted blobs stay in the bucket until their time in the trash is over; \
+                     `gc run --now` frees the space at once"
+                );
             }
             InBucket::Swept(sweep) => println!(
                 "{} deleted from the bucket, {}",
@@ -56,11 +60,14 @@ impl InBucket {
             ))),
             InBucket::Swept(sweep) if !sweep.error.is_empty() => {
                 for url in &sweep.left {
-                    eprintln!("clusterctl: still there: {}", output::printable(url));
+                    eprintln!(
+                        "clusterctl: still in the bucket: {}",
+                        output::printable(url)
+                    );
                 }
                 let left = format!(
-                    "the bucket still has {} of garbage, {}: {}; nothing needs those listed above, so you can remove them by \
-                     hand, and then repeat this command",
+                    "the bucket still has {} of garbage, {}: {}. The objects listed above are \
+                     unused, so you can remove them by hand and then repeat this command",
                     counted(sweep.left_objects, "object"),
                     output::size(sweep.left_bytes),
                     sweep.error
@@ -68,13 +75,14 @@ impl InBucket {
                 if sweep.refuses_pushes {
                     return Err(CommandError::Refused(left));
                 }
-                // A legal hold may last for years, and the leader keeps trying.
+                // Only warn, because an object under a legal hold may be undeletable for years. The leader keeps
+                // retrying the deletion.
                 output::remark("warning", &left);
                 Ok(())
             }
             InBucket::Swept(sweep) if sweep.refuses_pushes => Err(CommandError::Refused(
-                "the bucket has no garbage left, but it is still full; enlarge it or delete more, unless the store frees \
-                 space only minutes later, as MinIO does"
+                "the bucket has no garbage left, but it is still full; enlarge it or delete more \
+                 images. Some stores, such as MinIO, take a few minutes to free the space"
                     .to_owned(),
             )),
             _ => Ok(()),

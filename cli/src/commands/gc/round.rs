@@ -13,7 +13,7 @@ use crate::client::{self, CommandError, Endpoints};
 use crate::confirm::confirm;
 use crate::output::{self, Format};
 
-/// A round scans every manifest before it deletes.
+/// The timeout for one round. It is long because a round scans every manifest before it deletes blobs.
 const ROUND_TIME: Duration = Duration::from_secs(3600);
 const REPOSITORIES_SHOWN: usize = 10;
 
@@ -33,7 +33,7 @@ pub(crate) struct Arguments {
 fn ask(deleted_manifests: u64, abandons_pushes: bool) -> Result<(), CommandError> {
     let deleted = counted(deleted_manifests, "deleted manifest");
     let pushes = if abandons_pushes {
-        ", and pushes in progress fail"
+        ", and pushes in progress will fail"
     } else {
         ""
     };
@@ -114,19 +114,20 @@ pub(super) async fn run(
 fn print_waiting(waiting: &[(&str, u64)]) {
     for (what, ms) in waiting {
         println!(
-            "waiting: {what}; the first are freed in {}",
+            "waiting: {what}; the oldest will be freed in {}",
             output::duration(*ms)
         );
     }
     if !waiting.is_empty() {
-        println!("`gc dry-run` lists them, and `gc run --now` frees them at once");
+        println!("`gc dry-run` lists the waiting items, and `gc run --now` frees them at once");
     }
 }
 
 fn print_unfinished(done: &GcRunNowReply) {
     if !done.skipped_edges.is_empty() {
         println!(
-            "absent edges were left out, so a push that was in progress there has to be repeated: {}",
+            "unreachable edge nodes were skipped, so any push that was in progress on them has to \
+             be repeated: {}",
             output::node_ids(done.skipped_edges.iter().copied())
         );
     }
@@ -141,22 +142,24 @@ fn print_unfinished(done: &GcRunNowReply) {
     let named = named.map(|one| (one.bytes, one.repository.clone(), one.kept_for_ms));
     for (bytes, place, ms) in named.chain(others) {
         println!(
-            "{} in {place} stays for unfinished pushes until {} UTC (in {})",
+            "{} in {place} is kept for unfinished pushes until {} UTC (in {})",
             output::size(bytes),
             output::moment(now_ms + ms),
             output::duration(ms)
         );
     }
     if shown > 0 {
-        println!("run this again then, or add --abandon-pushes to free it now");
+        println!(
+            "run this command again after that time, or add --abandon-pushes to free the space now"
+        );
     } else if done.kept_for_pushes > 0 {
-        // Images need them too, or the node is older than 0.5.0.
+        // No repositories are listed if images also use the kept blobs, or if the node is older than 0.5.0.
         let kept = plural(done.kept_for_pushes, "blob is", "blobs are");
         println!("{kept} kept for unfinished pushes of the last hour");
     }
 }
 
-/// A hint, which a node older than 0.5.0 cannot give.
+/// Prints how much space untagged images use, and how to free it. Prints nothing if the node is older than 0.5.0.
 async fn print_untagged(endpoints: &Endpoints) {
     let Ok(mut content) = client::content(endpoints).await else {
         return;
@@ -168,14 +171,15 @@ async fn print_untagged(endpoints: &Endpoints) {
         if part.name == "untagged" && part.bytes > 0 {
             let size = output::size(part.bytes);
             println!(
-                "{size} stays in untagged images, which `{}` deletes",
+                "{size} is still used by untagged images; delete them with `{}`",
                 part.freed_by
             );
         }
     }
 }
 
-/// Each stage that holds something, with the milliseconds until its oldest blobs are deleted.
+/// Returns each non-empty stage of garbage collection, with the time in milliseconds until its oldest blobs are
+/// deleted.
 fn waiting(status: &GcStatusReply) -> Vec<(&'static str, u64)> {
     let (since, limits) = (
         status.waiting.unwrap_or_default(),

@@ -21,29 +21,37 @@ const APPLY: &str = "Policies/Apply";
 
 #[derive(Debug, Args)]
 pub(crate) struct Files {
-    /// A file, - for standard input, or a directory, whose .toml and .json files count as one.
+    /// A file, - for standard input, or a directory. The .toml and .json files of a directory are treated as one
+    /// document.
     #[arg(short, long, value_name = "PATH")]
     file: PathBuf,
-    /// Also delete the rules, grants, memberships and trusted keys that the file leaves out, of the kinds that it names.
+    /// Also delete rules, grants, memberships and trusted keys that are not in the file. Only resource kinds that
+    /// appear in the file are pruned.
     #[arg(long)]
     prune: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Get {
-    /// Kinds, such as quota or grant. The default is all; those that are made with a secret are printed as comments.
+    /// Resource kinds to print, such as quota or grant. The default is all. Resources that cannot be created without a
+    /// secret are printed as comments.
     kinds: Vec<String>,
-    /// Only what your side has made: the administrators' resources, or those of your teams.
+    /// For an administrator, print only resources created by administrators. For a team owner, print only those of your
+    /// teams.
     #[arg(long)]
     mine: bool,
 }
 
 pub(super) fn read(path: &Path) -> Result<String, CommandError> {
-    String::from_utf8(read_input(path, FILE_MAX_BYTES)?)
-        .map_err(|_| CommandError::Usage(format!("{}: not UTF-8; save it as such", path.display())))
+    String::from_utf8(read_input(path, FILE_MAX_BYTES)?).map_err(|_| {
+        CommandError::Usage(format!(
+            "{}: not UTF-8; save the file with UTF-8 encoding",
+            path.display()
+        ))
+    })
 }
 
-/// Adds the documents below `directory`, in the order of their names. Hidden entries, such as `.git`, are left out.
+/// Reads the TOML and JSON files below `directory` into `files`, sorted by name. Skips hidden entries such as `.git`.
 fn read_directory(directory: &Path, depth: usize, files: &mut Vec<NamedDocument>) -> Outcome {
     let failed = |reason: String| CommandError::Usage(format!("{}: {reason}", directory.display()));
     let entries = std::fs::read_dir(directory)
@@ -75,7 +83,7 @@ fn read_directory(directory: &Path, depth: usize, files: &mut Vec<NamedDocument>
                 text: read(&path)?,
             });
         } else if matches!(extension.as_str(), "yaml" | "yml") {
-            // Skipping it would let `--prune` delete what it lists.
+            // Fail instead of skipping the file, because `--prune` would otherwise delete the resources that it lists.
             return Err(CommandError::Usage(format!(
                 "{}: YAML is not read; write it as TOML or JSON",
                 path.display()
@@ -96,7 +104,8 @@ fn read_directory(directory: &Path, depth: usize, files: &mut Vec<NamedDocument>
 }
 
 impl Files {
-    /// No deadline: a new quota counts what exists.
+    /// Reads the files and builds the request. The request has no deadline, because applying a new quota has to measure
+    /// all the content that it covers.
     fn request(&self, dry_run: bool) -> Result<Request<ApplyRequest>, CommandError> {
         let mut wanted = ApplyRequest {
             dry_run,
@@ -164,7 +173,7 @@ pub(super) async fn diff(endpoints: &Endpoints, format: Format, files: Files) ->
         review: &review,
         works_without_plan: false,
     };
-    // As with diff(1), 1 means a difference and nothing else.
+    // As in diff(1), exit code 1 is reserved for a difference, so errors must use another code.
     let failed = |error: CommandError| {
         if error.exit_code() == 1 {
             CommandError::Usage(error.to_string())
@@ -199,7 +208,8 @@ pub(super) async fn diff(endpoints: &Endpoints, format: Format, files: Files) ->
     Ok(())
 }
 
-/// The kinds that the documents name, if the request prunes. The node reports a malformed document.
+/// Returns the resource kinds that appear in the documents, or an empty set without `--prune`. Malformed documents are
+/// skipped here, because the node reports them.
 fn pruned_kinds(wanted: &ApplyRequest) -> BTreeSet<String> {
     let mut kinds = BTreeSet::new();
     if !wanted.prune {
@@ -218,7 +228,8 @@ fn pruned_kinds(wanted: &ApplyRequest) -> BTreeSet<String> {
     kinds
 }
 
-/// What the documents lack and `apply --prune` leaves, such as robots.
+/// Returns the existing resources that are not in the documents but that `apply --prune` would not delete, such as
+/// robots.
 async fn extra(
     endpoints: &Endpoints,
     kinds: BTreeSet<String>,
@@ -254,7 +265,8 @@ pub(super) async fn get(endpoints: &Endpoints, format: Format, get: Get) -> Outc
     for one in reply.resources {
         let entry: Value = serde_json::from_str(&one.json).unwrap_or_default();
         if format == Format::Json {
-            // JSON has no comments, and what is printed should apply.
+            // The output must be valid input for `apply`, and JSON has no comments. So omit resources that cannot be
+            // applied, unless the user asked for their kind.
             all.entry(one.kind)
                 .or_default()
                 .extend((one.is_applicable || !is_all).then_some(entry));

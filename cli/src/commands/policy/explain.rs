@@ -13,7 +13,8 @@ use crate::output::{self, Format};
 pub(crate) struct Arguments {
     /// REPOSITORY:TAG or REPOSITORY@DIGEST.
     image: String,
-    /// Check the pull and push of another principal, such as robot:shop.ci or anonymous. Owners may name their robots.
+    /// Check whether another account, such as robot:shop.ci or anonymous, may pull and push. Team owners may name their
+    /// own robots.
     #[arg(long = "as", value_name = "PRINCIPAL")]
     principal: Option<String>,
 }
@@ -37,7 +38,8 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, arguments: Argume
     Ok(())
 }
 
-/// One labelled line for each fact. No value can start a line of its own.
+/// Formats the explanation with one labelled line for each fact. Control characters are escaped, so that a value cannot
+/// forge a line.
 fn text(reply: &ImageExplanation) -> String {
     let mut facts = vec![
         ("state:", reply.state.clone()),
@@ -55,12 +57,15 @@ fn text(reply: &ImageExplanation) -> String {
         let stops = if reason.stops.is_empty() {
             String::new()
         } else {
-            format!(" (stops {})", reason.deleters())
+            format!(" (protects it from {})", reason.deleters())
         };
         facts.push(("kept:", format!("{}{stops}", reason.text)));
     }
     if reply.reasons.is_empty() && reply.storage.is_some() {
-        facts.push(("kept:", "by nothing".to_owned()));
+        facts.push((
+            "kept:",
+            "nothing protects this image from deletion".to_owned(),
+        ));
     }
     facts.extend(reply.deletions.iter().map(|one| ("due:", one.clone())));
     facts.push(("as:", reply.principal.clone()));
@@ -90,8 +95,8 @@ fn storage(storage: &ImageStorage) -> Vec<String> {
     let mut lines = Vec::new();
     if storage.blobs > 0 {
         let blobs = counted(storage.blobs, "blob");
-        let fewest = storage.fewest_copies;
-        lines.push(format!("{blobs}; fewest readable copies: {fewest}"));
+        let fewest = counted(storage.fewest_copies, "readable copy");
+        lines.push(format!("{blobs}; the least replicated has {fewest}"));
     }
     if storage.absent_platforms > 0 {
         let platforms = counted(storage.absent_platforms, "platform");

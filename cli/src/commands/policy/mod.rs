@@ -1,4 +1,5 @@
-//! Commands for policies, releases and documents. A command that adds a rule applies a document of one entry.
+//! Commands for policies, releases and resource files. Commands that add a rule do so by applying a generated document
+//! with a single entry.
 
 pub(crate) mod documents;
 pub(crate) mod explain;
@@ -26,10 +27,10 @@ pub(crate) enum Command {
     /// Keep tags from being moved or deleted.
     #[command(subcommand)]
     Immutable(rules::Immutable),
-    /// Limit what repositories may store.
+    /// Limit the storage that repositories may use.
     #[command(subcommand)]
     Quota(rules::Quota),
-    /// Delete old tags by rules.
+    /// Delete old tags automatically, according to rules.
     #[command(subcommand)]
     Retention(retention::Command),
     /// Scan images for vulnerabilities, and block pulls by severity.
@@ -38,16 +39,16 @@ pub(crate) enum Command {
     /// Verify cosign and notation signatures, and refuse unsigned images.
     #[command(subcommand)]
     Signature(rules::Signature),
-    /// Move many tags at once, and move them back.
+    /// Move many tags atomically, or roll such a move back.
     #[command(subcommand)]
     Release(release::Command),
-    /// Make resources what TOML or JSON files say: all of them, or none.
+    /// Create or update resources from TOML or JSON files, atomically.
     Apply(documents::Files),
     /// Show how the resources differ from files. Exits with 1 if they do, and with 2 or 3 on an error.
     Diff(documents::Files),
     /// Print resources as a file for `apply`.
     Get(documents::Get),
-    /// Show what keeps an image, where it is stored, and whether it can be pulled and pushed.
+    /// Show why an image is kept, where it is stored, and whether it can be pulled and pushed.
     Explain(explain::Arguments),
 }
 
@@ -80,7 +81,7 @@ async fn apply_entry(
         document: json!({ kind: [entry] }).to_string(),
         ..ApplyRequest::default()
     };
-    // No deadline: a new quota counts what exists.
+    // The request has no deadline, because applying a new quota has to measure all the content that it covers.
     match plan::submit(endpoints, format, "Policies/Apply", Request::new(wanted)).await {
         Ok(reply) => Ok(reply.into_inner()),
         Err(CommandError::Refused(text)) => {
@@ -95,11 +96,12 @@ async fn apply_entry(
     }
 }
 
-/// The node names the entry and the key of a document that the user has never seen.
+/// Rewrites a node's error message to name the flag that the user typed. The node's message refers to a key of the
+/// generated document, which the user never saw.
 fn by_flag(text: &str, kind: &str, typed: &[String]) -> String {
     let text = text.strip_prefix(&format!("{kind} 1: ")).unwrap_or(text);
     let renamed = text.split_once(": ").and_then(|(key, reason)| {
-        // A flag that is repeated has the singular.
+        // A repeatable flag is singular (`--key`) where the document's key is plural (`keys`).
         let wanted = format!("--{}", key.replace('_', "-"));
         let mut flags = typed.iter().filter_map(|word| word.split('=').next());
         let flag = flags.find(|flag| *flag == wanted || Some(*flag) == wanted.strip_suffix('s'))?;
@@ -119,7 +121,7 @@ async fn save(endpoints: &Endpoints, format: Format, kind: &str, entry: Value) -
     Ok(())
 }
 
-/// Applies one entry, for the commands of other topics.
+/// Creates or updates one resource of the given kind, and prints `done`.
 pub(super) async fn set(
     endpoints: &Endpoints,
     format: Format,
@@ -136,7 +138,7 @@ pub(super) async fn set(
     Ok(())
 }
 
-/// The inverse of [`set`].
+/// Removes one resource of the given kind, and prints `done`.
 pub(super) async fn unset(
     endpoints: &Endpoints,
     format: Format,
@@ -151,7 +153,7 @@ pub(super) async fn unset(
     change(endpoints, format, "Policies/Remove", request(wanted), done).await
 }
 
-/// A node of version 0.2.0 refuses the key even if it is empty.
+/// Adds the `exempt` list to `entry` unless the list is empty. Version 0.2.0 rejects this key even with an empty list.
 fn with_exempt(mut entry: Value, exempt: Vec<String>) -> Value {
     if !exempt.is_empty() {
         entry["exempt"] = exempt.into();
@@ -161,7 +163,7 @@ fn with_exempt(mut entry: Value, exempt: Vec<String>) -> Value {
 
 async fn remove(endpoints: &Endpoints, format: Format, kind: &str, name: String) -> Outcome {
     let done = format!("removed the {kind} rule {name}");
-    // No deadline: its plan reads every tag under the rule.
+    // The request has no deadline, because planning the removal reads every tag that the rule covers.
     change(
         endpoints,
         format,
@@ -175,7 +177,7 @@ async fn remove(endpoints: &Endpoints, format: Format, kind: &str, name: String)
     .await
 }
 
-/// `keys` are those of an entry, or `status`.
+/// Prints the resources of one kind. `keys` selects the table's columns: each is a field of the resource, or `status`.
 pub(super) async fn list<const N: usize>(
     endpoints: &Endpoints,
     format: Format,
@@ -229,7 +231,8 @@ fn image(text: &str) -> Result<proto::admin::ImageRequest, CommandError> {
     } else {
         crate::reference::with_tag
     };
-    // These commands do not take the two as separate arguments.
+    // Replace the parser's error, which suggests passing the repository and tag as two arguments. These commands accept
+    // only one.
     let invalid = |_| {
         CommandError::Usage(format!(
             "invalid reference {text:?}: expected REPOSITORY:TAG or REPOSITORY@DIGEST"

@@ -18,20 +18,24 @@ use crate::plan;
 pub(crate) enum Command {
     /// Move the tags of a release file in one step. Promoting between repositories copies no blob.
     Apply {
-        /// TOML with a name and [[tag]] entries of source, target and optionally expect; - for standard input.
+        /// A TOML file, or - for standard input. It has a `name`, and [[tag]] entries with `source`, `target` and
+        /// optionally `expect`.
         file: PathBuf,
     },
-    /// Point every tag of a release to what it was before, in one step.
+    /// Move every tag of a release back to its previous image, in one step.
     Rollback {
         /// Release name.
         name: String,
-        /// Its team's pattern, if several teams have the name; '*' for the release of no team.
+        /// The repository pattern of the release's team, if several teams have a release of this name. Use '*' for a
+        /// release that belongs to no team.
         #[arg(long, value_name = "PATTERN")]
         team: Option<String>,
     },
-    /// Point all matching tags to where they were at a time, in one step that can be rolled back. Exits with 1 if any cannot go back.
+    /// Move all matching tags back to the images that they had at a given time. Exits with 1 if a tag cannot be moved
+    /// back.
     ///
-    /// Images that were deleted since are restored, and tags that were created since are deleted.
+    /// Images that were deleted since are restored, and tags that were created since are deleted. The tags move in one
+    /// step, which `release rollback` can undo.
     Rewind(Rewind),
     /// List the newest releases.
     List,
@@ -41,7 +45,7 @@ pub(crate) enum Command {
 pub(crate) struct Rewind {
     /// Repository pattern, such as 'prod/*'.
     repositories: String,
-    /// Such as '2026-12-27 14:05' (UTC), 2026-12-27T15:05:00+01:00 or '2h ago'.
+    /// The time to rewind to, such as '2026-12-27 14:05' (UTC), 2026-12-27T15:05:00+01:00 or '2h ago'.
     #[arg(long, value_name = "TIME")]
     to: String,
 }
@@ -98,14 +102,17 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
         .rewind
         .is_some_and(|rewind| rewind.restored_manifests > 0)
     {
-        println!("the images that it restored stay; `manifest list` shows those without a tag");
+        println!(
+            "the images that the rewind restored are kept; `manifest list` shows those without a \
+             tag"
+        );
     }
     Ok(())
 }
 
 async fn rewind(endpoints: &Endpoints, format: Format, wanted: Rewind) -> Outcome {
     let (Rewind { repositories, to }, dry_run) = (wanted, endpoints.review().dry_run);
-    // No deadline: it reads every tag under the pattern.
+    // The request has no deadline, because the node reads every tag of the matching repositories.
     let wanted = tonic::Request::new(RewindRequest {
         repositories,
         to,

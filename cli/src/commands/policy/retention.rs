@@ -22,26 +22,27 @@ const COLUMNS: [&str; 8] = [
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Add or replace a rule. A tag that it covers is deleted unless some rule keeps it.
+    /// Add or replace a rule. Tags that match the rule are deleted unless this or another rule keeps them.
     Add {
         /// Repository pattern, such as 'ci/*'.
         repositories: String,
-        /// The tags that it covers, such as 'pr-*'.
+        /// The tags that the rule applies to, such as 'pr-*'.
         #[arg(default_value = "*")]
         tags: String,
-        /// Keep this many of the newest, in each repository.
+        /// Keep this many of the newest tags in each repository.
         #[arg(long, value_name = "COUNT")]
         keep_last: Option<u64>,
-        /// Keep those pushed within this time, such as 30d.
+        /// Keep tags pushed within this time, such as 30d.
         #[arg(long, value_name = "DURATION")]
         pushed_within: Option<String>,
-        /// Keep those pulled or pushed within this time.
+        /// Keep tags pulled or pushed within this time.
         #[arg(long, value_name = "DURATION")]
         pulled_within: Option<String>,
-        /// Keep those that match.
+        /// Keep tags that match this pattern.
         #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
         keep_tags: Vec<String>,
-        /// Add a rule about images instead: delete those without a tag or a pull for this long, such as 7d.
+        /// Add a rule for untagged images instead: delete images that have had no tag and no pull for this long, such
+        /// as 7d.
         #[arg(long, value_name = "DURATION", conflicts_with_all = ["tags", "keep_last", "pushed_within", "pulled_within", "keep_tags"])]
         untagged: Option<String>,
     },
@@ -51,16 +52,16 @@ pub(crate) enum Command {
     Remove {
         /// Repository pattern of the rule.
         repositories: String,
-        /// Its tag pattern.
+        /// Tag pattern of the rule.
         #[arg(default_value = "*")]
         tags: String,
-        /// The rule about untagged images.
+        /// Remove the rule for untagged images.
         #[arg(long, conflicts_with = "tags")]
         untagged: bool,
     },
-    /// Apply the rules now, and give the reason for each tag. The leader also does so by itself.
+    /// Apply the rules now, and show why each tag is kept or deleted. The leader also applies them periodically.
     Run {
-        /// Only these repositories. The default is all, or for an owner those of their teams.
+        /// Only these repositories. The default is all repositories or, if you are a team owner, those of your teams.
         repositories: Option<String>,
     },
     /// Let the leader apply the rules again, after `argosy init --restore` paused them.
@@ -95,7 +96,9 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
                 .await?;
             match format {
                 Format::Json => println!("{:#}", json!({ "is_paused": false })),
-                Format::Table => println!("the leader applies the retention rules"),
+                Format::Table => println!(
+                    "retention is resumed: the leader applies the retention rules periodically"
+                ),
             }
             Ok(())
         }
@@ -179,7 +182,8 @@ fn show(done: &RetainReply, dry_run: bool) {
     }
     if done.shared_bytes > 0 {
         println!(
-            "{} of their layers stay, because other images use them; for untagged ones, such as old build caches, see `clusterctl usage`",
+            "{} of their layers stay, because other images use them. `clusterctl usage` shows the \
+             space held by untagged images, such as old build caches",
             output::size(done.shared_bytes)
         );
     }

@@ -12,7 +12,8 @@ use crate::output::Format;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Immutable {
-    /// Refuse to move or delete these tags, or what they need. Pushing the same image again still succeeds.
+    /// Prevent these tags from being moved or deleted, and their images from being deleted. Pushing the same image
+    /// again still succeeds.
     Add {
         /// Repository pattern, such as 'rel/*'.
         repositories: String,
@@ -26,7 +27,7 @@ pub(crate) enum Immutable {
     Remove {
         /// Repository pattern of the rule.
         repositories: String,
-        /// Its tag pattern.
+        /// Tag pattern of the rule.
         #[arg(default_value = "*")]
         tags: String,
     },
@@ -34,14 +35,14 @@ pub(crate) enum Immutable {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Quota {
-    /// Limit the blobs that the images of these repositories need, together and each counted once.
+    /// Limit the total size of the images in these repositories. A blob that several images share counts once.
     Set {
         /// Repository pattern, such as 'team/*'.
         repositories: String,
         /// Size, such as 500GiB.
         limit: String,
     },
-    /// List the quotas with their use.
+    /// List the quotas and how much of each is used.
     List,
     /// Remove a quota.
     Remove {
@@ -56,13 +57,14 @@ pub(crate) enum Signature {
     Set {
         /// Repository pattern, such as 'prod/*'.
         repositories: String,
-        /// A PEM file with cosign's public key, or with notation's certificate or its CA. Repeat it for more.
+        /// A PEM file with a cosign public key, or with a notation certificate or its CA. May be repeated.
         #[arg(long = "key", value_name = "FILE", required = true)]
         keys: Vec<PathBuf>,
-        /// Refuse pulls of images that none of them has signed.
+        /// Refuse pulls of images that are not signed by one of these keys.
         #[arg(long)]
         require: bool,
-        /// Who may read refused images, such as robot:signer. Without it, any pusher may who claims to be cosign or notation.
+        /// Accounts that may pull images which the rule blocks, such as robot:signer. By default, anyone with push
+        /// access may do so if their client identifies itself as cosign or notation.
         #[arg(long, value_name = "SUBJECT", value_delimiter = ',')]
         exempt: Vec<String>,
     },

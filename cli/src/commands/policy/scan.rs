@@ -16,26 +16,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Scan the images of these repositories, now and when they are pushed. Replaces their rule.
+    /// Scan the images of these repositories, now and when they are pushed. Replaces any rule with the same pattern.
     Set {
         /// Repository pattern, such as 'prod/*'.
         repositories: String,
         /// Scan each image again after this time, such as 24h.
         #[arg(long, value_name = "DURATION")]
         every: Option<String>,
-        /// Refuse pulls of images with a finding of this severity or worse, and of those without a result.
+        /// Refuse pulls of images that have a finding of this severity or worse, or that have no scan result yet.
         #[arg(long, value_name = "SEVERITY", value_parser = ["unknown", "low", "medium", "high", "critical"], ignore_case = true)]
         block: Option<String>,
-        /// A finding that does not block until a date, such as CVE-2026-1234=2027-03-01.
+        /// Allow pulls despite this finding until the given date, such as CVE-2026-1234=2027-03-01.
         #[arg(long, value_name = "ID=DATE", value_delimiter = ',')]
         allow: Vec<String>,
-        /// Who may read refused images, such as robot:signer. Without it, any pusher may who claims to be cosign or notation.
+        /// Accounts that may pull images which the rule blocks, such as robot:signer. By default, anyone with push
+        /// access may do so if their client identifies itself as cosign or notation.
         #[arg(long, value_name = "SUBJECT", value_delimiter = ',')]
         exempt: Vec<String>,
     },
     /// List the rules.
     List,
-    /// Remove a rule. Results stay.
+    /// Remove a rule. Existing scan results are kept.
     Remove {
         /// Repository pattern of the rule.
         repositories: String,
@@ -58,9 +59,9 @@ pub(crate) enum Command {
         /// REPOSITORY:TAG or REPOSITORY@DIGEST.
         image: String,
     },
-    /// List the images that have a vulnerability, or any in a package.
+    /// List the images affected by a given vulnerability, or by any vulnerability in a given package.
     Find {
-        /// Such as CVE-2026-1234, or openssl.
+        /// A vulnerability ID such as CVE-2026-1234, or a package name such as openssl.
         id: String,
     },
 }
@@ -127,7 +128,7 @@ async fn wait(endpoints: &Endpoints, format: Format, text: &str, timeout: Durati
         image(text)?,
         Instant::now() + timeout,
     );
-    // By digest from now on: the next build may move the tag.
+    // After this first request, poll by digest, because another build may move the tag while we wait.
     let mut verdict = client
         .ensure_scan(request(wanted.clone()))
         .await?
@@ -156,7 +157,7 @@ async fn wait(endpoints: &Endpoints, format: Format, text: &str, timeout: Durati
     } else if verdict.scans.iter().any(|scan| !scan.error.is_empty()) {
         output::remark(
             "warning",
-            "the scan failed, and no rule refuses the image for that",
+            "the scan failed, but no rule blocks pulls of the image because of that",
         );
     }
     Ok(())
@@ -179,7 +180,7 @@ fn show(format: Format, verdict: &ImageVerdict) {
         if scan.database_unix_ms > 0 {
             let age = output::duration(scan.scanned_unix_ms.saturating_sub(scan.database_unix_ms));
             println!(
-                "the database was built {}, {age} before the scan",
+                "the vulnerability database was built {}, {age} before the scan",
                 output::moment(scan.database_unix_ms)
             );
         }
@@ -256,7 +257,7 @@ async fn find(endpoints: &Endpoints, format: Format, id: String) -> Outcome {
             one.repository.clone(),
             one.tags.join(","),
             one.digest.clone(),
-            package.unwrap_or_else(|| "too many findings to tell".to_owned()),
+            package.unwrap_or_else(|| "unknown (too many findings)".to_owned()),
             one.finding
                 .as_ref()
                 .map(|finding| finding.id.clone())

@@ -1,4 +1,4 @@
-//! What a removal gave up, and what else the cluster has lost.
+//! Prints the result of removing a node: the blobs that lost a needed copy, and any other lost blobs in the cluster.
 
 use input::counted;
 use proto::admin::{RemoveMemberReply, Totals};
@@ -17,7 +17,8 @@ pub(super) async fn print(
     let ask_totals = async || totals_of_leader(endpoints).await;
     let totals = match is_forced {
         true => Some(client::insist_through_election(endpoints, ask_totals).await),
-        // This loses nothing, but it may finish a forced removal.
+        // A removal without --force loses no blobs. Check anyway, because it may have completed an interrupted forced
+        // removal.
         false => ask_totals().await.ok().map(Ok),
     };
     let forced_totals = totals.as_ref().filter(|_| is_forced);
@@ -42,14 +43,16 @@ pub(super) async fn print(
     }
 }
 
-/// A follower may not have applied the removal yet.
+/// Fetches the blob totals from the leader, because a follower may not have applied the removal yet.
 async fn totals_of_leader(endpoints: &Endpoints) -> Result<Totals, CommandError> {
     let status = client::status(&client::leader(endpoints).await?).await?;
-    let missing = || CommandError::Unavailable("the leader reports no totals".to_owned());
+    let missing =
+        || CommandError::Unavailable("the leader's status contains no blob counts".to_owned());
     status.totals.ok_or_else(missing)
 }
 
-/// The reply lists only what its own attempt gave up, and an interrupted attempt may have given up more.
+/// Returns a warning if more blobs are lost or unavailable than `reply` lists. The reply covers only this attempt, and
+/// an earlier, interrupted attempt may have lost others.
 fn unlisted_loss(
     reply: &RemoveMemberReply,
     totals: &Result<Totals, CommandError>,
