@@ -1,10 +1,10 @@
-// Comfort only: every page and form works without this script.
+// Optional enhancements for the UI. Every page and form works without this script.
 "use strict";
 
 const root = document.documentElement;
 root.classList.add("js");
 
-// Storage throws where the browser blocks it.
+// Accessing localStorage throws if the browser blocks storage.
 try {
   if (localStorage.theme) root.dataset.theme = localStorage.theme;
 } catch {}
@@ -33,7 +33,7 @@ async function copy(button) {
   try {
     await navigator.clipboard.writeText(text);
   } catch {
-    // Plain HTTP has no clipboard API.
+    // The clipboard API is unavailable over plain HTTP, so copy from a hidden text field.
     const field = Object.assign(document.createElement("textarea"), { value: text, className: "hidden" });
     button.after(field);
     field.select();
@@ -49,7 +49,7 @@ async function copy(button) {
 const SIZE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const COLLATOR = new Intl.Collator("en", { numeric: true });
 
-// A time or a size as a number, or else the text.
+// Returns the value to sort a cell by: a number for a time or a size, and otherwise the cell's text.
 function sortKey(cell) {
   const text = (cell.querySelector("select")?.value ?? cell.textContent).trim();
   const [, amount, unit] = text.match(/^([\d.]+) (\w+)/) ?? [];
@@ -74,7 +74,7 @@ function sortBy(heading) {
   body.append(...rows.map(([, row]) => row));
 }
 
-// Sorting one page of a longer list would mislead.
+// Makes tables sortable by column, unless the list has several pages: sorting only one page would mislead.
 function offerSorting() {
   if (document.querySelector("a[rel=next]") || /[?&](after|before|skip)=/.test(location.search)) return;
   for (const table of document.querySelectorAll("table:not(#live table)")) {

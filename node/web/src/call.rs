@@ -1,4 +1,4 @@
-//! What every handler gets: the services, and who calls.
+//! The context that every handler receives: the services and the caller's identity.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use super::draft::Draft;
 
 pub(super) const SESSION_COOKIE: &str = "argosy_session";
 
-/// What identifying a caller needs of the HTTP server, which does the same for `/v2/`.
+/// The functions that the HTTP server provides for authenticating a caller. The server uses the same logic for `/v2/`.
 #[async_trait]
 pub trait Server: Send + Sync {
-    /// Waits until this node's state is fresh enough for the request; only briefly without `needs_quorum`.
+    /// Waits until this node's state is fresh enough for the request. If `needs_quorum` is false, waits only briefly.
     async fn refresh(&self, parts: &Parts, needs_quorum: bool) -> Result<(), HttpError>;
-    /// Whether the cluster has no logins.
+    /// Returns true if authentication is turned off.
     fn is_open(&self) -> Result<bool, HttpError>;
-    /// From the `Authorization` header or the client certificate.
+    /// Returns the credentials from the `Authorization` header or the client certificate.
     fn credentials(&self, parts: &Parts) -> Result<Credentials, AccessError>;
 }
 
@@ -35,44 +35,45 @@ pub trait Server: Send + Sync {
 pub struct WebServices {
     /// Whether `/ui/` is served.
     pub has_ui: bool,
-    /// Stops the HTTP server, and so ends long polls.
+    /// Cancelled when the HTTP server shuts down, which ends long-polling requests.
     pub stop: CancellationToken,
-    /// Accounts, events and webhooks.
+    /// Manages accounts, events and webhooks.
     pub admin: Admin,
-    /// Logins.
+    /// Authenticates callers and starts their sessions.
     pub access: Arc<Access>,
-    /// Repositories, tags and images.
+    /// Lists and changes repositories, tags and images.
     pub catalog: Catalog,
-    /// The cluster map.
+    /// Reports the cluster's nodes and health.
     pub cluster: Cluster,
-    /// Garbage collection.
+    /// Reports on and controls garbage collection.
     pub gc: GarbageCollection,
-    /// Air-gap snapshots.
+    /// Manages air-gap snapshots.
     pub snapshots: Snapshots,
-    /// Documents, policies and releases.
+    /// Manages resource documents, policies and releases.
     pub governance: admin::Governance,
-    /// Upstreams and sync rules.
+    /// Manages upstream registries and sync rules.
     pub remotes: admin::Remotes,
 }
 
-/// One request's services and caller.
+/// The context of one request: the services and the caller's identity.
 #[derive(Clone)]
 pub struct Call {
     server: Arc<dyn Server>,
     pub(super) services: Arc<WebServices>,
     pub(super) who: Principal,
-    /// False until the caller is identified; `who` means nothing then.
+    /// True once the caller has been identified. Until then, `who` is only a placeholder.
     pub(super) is_identified: bool,
-    /// Scheme and host as the client knows them.
+    /// The scheme and host under which the client reaches the registry.
     pub(super) origin: String,
-    /// By the page that sent a form: it may have come from a node's own address instead of `http.external_url`.
+    /// True if the client uses HTTPS. The `Origin` header takes precedence, because the browser may have loaded the
+    /// page from a node's own address instead of `http.external_url`.
     pub(super) is_https: bool,
     pub(super) client: IpAddr,
     /// The path that a form was posted to.
     pub(super) posted_to: Option<String>,
-    /// Empty unless a page is rendered again after an error.
+    /// The submitted form values, used to refill the form after an error. Empty otherwise.
     pub(super) draft: Draft,
-    /// Every change that `services` make passes through it.
+    /// The request's dry-run and plan options. Every change made through `services` is checked against them.
     pub(super) review: Review,
 }
 
@@ -89,7 +90,8 @@ pub(super) fn cookie(parts: &Parts, name: &str) -> Option<String> {
 }
 
 impl Call {
-    /// Nobody is identified yet. `origin` is the scheme and host that the client used, if known.
+    /// Creates the context for a request whose caller has not been identified yet. `origin` is the scheme and host that
+    /// the client used, if known.
     pub fn anonymous(
         server: Arc<dyn Server>,
         services: &Arc<WebServices>,
@@ -113,7 +115,8 @@ impl Call {
         }
     }
 
-    /// Only the UI takes cookies. Without `needs_quorum`, the login is checked against whatever state this node has.
+    /// Authenticates the caller. A session cookie is accepted only if `takes_cookie` is set, which is the case for the
+    /// UI. If `needs_quorum` is false, the credentials may be checked against stale state.
     pub async fn identify(
         &mut self,
         parts: &Parts,
@@ -124,7 +127,7 @@ impl Call {
         if !self.server.is_open()? {
             self.who = Principal::Client(self.session(parts, takes_cookie).await?);
         }
-        // Also without a quorum, so that the error page shows the visitor's menu.
+        // Mark the caller as identified even if the refresh failed, so that the error page can show their menu.
         self.is_identified = true;
         if needs_quorum { refreshed } else { Ok(()) }
     }
@@ -146,12 +149,12 @@ impl Call {
         self.review = review;
     }
 
-    /// The caller, once identified.
+    /// Returns the caller's identity. It is only meaningful after `identify` has run.
     pub fn who(&self) -> &Principal {
         &self.who
     }
 
-    /// Scheme and host as the client knows them.
+    /// Returns the scheme and host under which the client reaches the registry.
     pub fn origin(&self) -> &str {
         &self.origin
     }
@@ -159,7 +162,7 @@ impl Call {
     async fn session(&self, parts: &Parts, takes_cookie: bool) -> Result<Session, AccessError> {
         if let Some(token) = cookie(parts, SESSION_COOKIE).filter(|_| takes_cookie) {
             match self.authenticate(&Credentials::Session(token)).await {
-                // An expired session is no session.
+                // Ignore an expired or invalid session cookie, and try the request's other credentials.
                 Err(AccessError::BadCredentials(_)) => {}
                 outcome => return outcome,
             }
@@ -193,7 +196,7 @@ impl Call {
         Ok(session)
     }
 
-    /// As clients name the registry in an image reference.
+    /// Returns the registry's host, as clients write it in an image reference.
     pub(super) fn host(&self) -> &str {
         self.origin.split_once("://").map_or("", |(_, host)| host)
     }

@@ -1,13 +1,14 @@
-//! The input of a form, which a page shows again after an error.
+//! Keeps the values of a submitted form, so that the page can show them again after an error.
 
 use http::StatusCode;
 
-/// Fields by name.
+/// The fields of a submitted form, as pairs of name and value.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Draft(pub(super) Vec<(String, String)>);
 
 impl Draft {
-    /// Empty for the buttons of a row: their fields are not the form's.
+    /// Parses a submitted form. Returns an empty draft for the remove and change buttons of a table row, whose fields
+    /// must not end up in the page's main form.
     pub(super) fn of_body(body: &[u8]) -> Draft {
         let draft = Draft(form_urlencoded::parse(body).into_owned().collect());
         if draft.is("action", "remove") || draft.is("action", "change") {
@@ -29,7 +30,8 @@ impl Draft {
     }
 }
 
-/// The extension of a response to a form that failed. Its page is rendered again, with this on top.
+/// A response extension that marks a failed form submission. The router then renders the form's page again, with this
+/// message at the top.
 #[derive(Clone)]
 pub(super) struct Refused {
     pub(super) status: StatusCode,

@@ -1,4 +1,4 @@
-//! Errors on their way out of the router.
+//! Converts between errors and the HTTP responses of the router.
 
 use axum::response::Response;
 use http::StatusCode;
@@ -8,7 +8,8 @@ use responses::{headers, request_id};
 
 pub(super) type Result<T> = std::result::Result<T, HttpError>;
 
-/// A handler's error, or the router's own refusal of a path, method, query or body.
+/// Converts a failed response into an error. The failure may come from a handler, or from the router rejecting the
+/// path, method, query or body.
 pub(super) async fn of_response(mut response: Response) -> Result<Response> {
     if let Some(error) = response.extensions_mut().remove::<HttpError>() {
         return Err(error);
@@ -50,15 +51,15 @@ pub(super) async fn of_response(mut response: Response) -> Result<Response> {
     }
 }
 
-/// The extension of a page that a handler has rendered, whatever its status.
+/// A response extension that marks a rendered page, even if the response has an error status.
 #[derive(Clone)]
 pub(super) struct Rendered {
     pub(super) title: String,
-    /// The menu entry that it belongs to.
+    /// The menu entry to highlight for this page.
     pub(super) section: &'static str,
 }
 
-/// The response of the REST API.
+/// Converts an error into a JSON response of the REST API.
 pub fn for_api(mut error: HttpError) -> Response {
     if error.status() == StatusCode::UNAUTHORIZED {
         error = error.header(WWW_AUTHENTICATE, "Basic realm=\"argosy\"");

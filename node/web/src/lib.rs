@@ -1,8 +1,10 @@
-//! The REST API and the web UI. Both translate to the same services of `admin`, which authorize and decide.
+//! The REST API and the web UI. Both call the same services in the `admin` crate, which check permissions and implement
+//! the operations.
 //!
-//! The server checks a request's origin and limits first, and identifies the [`Call`] before it is routed.
+//! Before a request is routed here, the HTTP server checks its origin and limits, and identifies the caller (see
+//! [`Call`]).
 //!
-//! This crate must not know listeners, `/v2/`, gRPC or Raft.
+//! This crate must not depend on listeners, `/v2/`, gRPC or Raft.
 
 mod api;
 mod call;

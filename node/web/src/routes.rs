@@ -1,4 +1,4 @@
-//! From a request to its handler, and from the handler's outcome to a response.
+//! Routes each request to its handler, and turns the handler's result into a response.
 
 use admin::Review;
 use axum::Router;
@@ -55,7 +55,8 @@ impl Routes {
         }
     }
 
-    /// A form whose change needs a confirmation gets its plan, and one that fails gets its page again.
+    /// Handles a form submission. Shows a confirmation page if the change needs one, and shows the form again if the
+    /// change fails.
     async fn submit(
         &self,
         mut parts: Parts,
@@ -93,7 +94,8 @@ async fn dispatch(
     error::of_response(response).await
 }
 
-/// Puts a page, or an error under `/ui`, into the layout. Other errors become JSON.
+/// Builds the final response. Under `/ui`, pages and errors are wrapped in the HTML layout. Elsewhere, errors are
+/// returned as JSON.
 pub async fn render(call: &Call, parts: &Parts, outcome: Result<Response, HttpError>) -> Response {
     if parts.uri.path().starts_with("/ui") {
         ui::frame(call, parts, outcome).await
@@ -102,7 +104,8 @@ pub async fn render(call: &Call, parts: &Parts, outcome: Result<Response, HttpEr
     }
 }
 
-/// Makes the name in `…/repositories/team/app/-/tags` one segment. `-` is no valid component, so it ends the name.
+/// Percent-encodes the slashes of the repository name in a path such as `…/repositories/team/app/-/tags`, so that the
+/// router sees one segment. The name ends at `/-/`, which cannot occur in a valid name.
 fn encode_repository(uri: &mut Uri) {
     let mut prefixes = ["/api/v1/repositories/", "/ui/repositories/"].into_iter();
     let Some((prefix, rest)) =

@@ -1,4 +1,4 @@
-//! Users, robots, groups, grants and tokens.
+//! REST handlers for users, robots, groups, grants and tokens.
 
 use std::slice::from_ref;
 
@@ -32,20 +32,20 @@ pub(super) fn routes() -> OpenApiRouter {
         .routes(routes!(revoke_token))
 }
 
-/// Up to 500 items.
+/// One page of a list, with up to 500 items.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Page<T> {
     pub(super) items: Vec<T>,
-    /// `after` for the next page; absent at the end.
+    /// The value to pass as `after` to get the next page. Absent on the last page.
     pub(super) next: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]
 struct Caller {
-    /// Such as `user:ann`, or `anonymous`; absent while authentication is off.
+    /// The caller's identity, such as `user:ann` or `anonymous`. Absent while authentication is off.
     principal: Option<String>,
     is_admin: bool,
-    /// The patterns that they own, unless they are an administrator.
+    /// The repository patterns on which the caller has the `owner` role. Omitted for administrators.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     owns: Vec<String>,
 }
@@ -69,12 +69,13 @@ struct NewPassword {
 #[derive(Serialize, Deserialize, ToSchema)]
 struct Robot {
     name: String,
-    /// The pattern whose owners manage it. For an owner, by default the one that its name starts with.
+    /// The repository pattern whose owners manage this robot. If a team owner creates the robot, the default is the
+    /// team that the robot's name starts with.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     team: String,
     #[serde(default)]
     description: String,
-    /// Present if an administrator has disabled it.
+    /// True if an administrator has disabled the robot, and omitted otherwise.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(read_only)]
     is_disabled: bool,
@@ -83,11 +84,11 @@ struct Robot {
 #[derive(Deserialize, ToSchema, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct GrantFields {
-    /// `user:NAME`, `robot:NAME`, `group:NAME`, `authenticated` or `anonymous`.
+    /// The holder of the grant: `user:NAME`, `robot:NAME`, `group:NAME`, `authenticated` or `anonymous`.
     subject: String,
     /// `pull`, `create`, `push`, `maintain`, `owner` or `admin`.
     role: String,
-    /// A pattern such as `team/*`.
+    /// The repositories that the grant covers, as a pattern such as `team/*`.
     repositories: String,
 }
 
@@ -102,14 +103,16 @@ struct MembershipFields {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewToken {
-    /// `user:NAME` or `robot:NAME`; the caller by default.
+    /// The account that the token belongs to: `user:NAME` or `robot:NAME`. Defaults to the caller.
     owner: Option<String>,
-    /// 0: it never expires.
+    /// The token's lifetime in milliseconds, or 0 for a token that never expires.
     lifetime_ms: u64,
-    /// The highest role that it has; by default its owner's, or `maintain` with `repositories`.
+    /// The highest role that the token may use. Defaults to `maintain` if `repositories` is given, and otherwise to the
+    /// role of the token's owner.
     #[serde(default)]
     role: String,
-    /// The patterns that it is limited to; its owner's by default.
+    /// The repository patterns that the token is limited to. By default, the token can access the same repositories as
+    /// its owner.
     #[schema(min_items = 1)]
     repositories: Option<Vec<String>>,
     #[serde(default)]
@@ -128,7 +131,7 @@ pub(super) fn changed(outcome: admin::Result<Change>) -> Result<Json<AccessChang
     Ok(Json(outcome?.into()))
 }
 
-/// Get who the caller is.
+/// Get the caller's identity.
 #[utoipa::path(get, path = "/whoami", tag = "accounts", responses((status = OK, body = Caller)))]
 async fn get_caller(call: Extension<Call>) -> Json<Caller> {
     let principal = call
@@ -179,7 +182,8 @@ async fn remove_user(
     )
 }
 
-/// Set a password: anybody's as an administrator, or one's own with the old one.
+/// Set a user's password. Administrators can set any password. Other users can set their own, by authenticating with
+/// the current password.
 #[utoipa::path(put, path = "/users/{name}/password", tag = "accounts", responses((status = OK, body = AccessChange)))]
 async fn set_password(
     call: Extension<Call>,
@@ -217,7 +221,7 @@ async fn list_robots(
     }))
 }
 
-/// Add a robot. It logs in with a token that is created for it.
+/// Add a robot account. Create a token for the robot afterwards, so that it can log in.
 #[utoipa::path(post, path = "/robots", tag = "accounts", responses((status = OK, body = AccessChange)))]
 async fn add_robot(call: Extension<Call>, Json(robot): Json<Robot>) -> Result<Json<AccessChange>> {
     let body = pb::Robot {
@@ -324,7 +328,7 @@ async fn add_grant(
     )
 }
 
-/// Remove a grant, named as it was added.
+/// Remove a grant. The subject, role and pattern must be those with which it was added.
 #[utoipa::path(delete, path = "/grants", tag = "accounts", params(GrantFields), responses((status = OK, body = AccessChange)))]
 async fn remove_grant(
     call: Extension<Call>,
@@ -343,7 +347,7 @@ async fn remove_grant(
     )
 }
 
-/// List tokens: all as an administrator, or else one's own and those of one's teams' robots.
+/// List tokens. Administrators see all tokens. Other users see their own, and those of their teams' robots.
 #[utoipa::path(get, path = "/tokens", tag = "accounts", params(After), responses((status = OK, body = inline(Page<ListedToken>))))]
 async fn list_tokens(
     call: Extension<Call>,
@@ -367,7 +371,8 @@ async fn create_token(
     Json(new): Json<NewToken>,
 ) -> Result<Json<CreateTokenReply>> {
     if new.repositories.as_ref().is_some_and(Vec::is_empty) {
-        let reason = "repositories is empty; leave it out for a token without that limit";
+        let reason = "repositories is empty; list at least one pattern, or omit the key to give the token \
+             all of its owner's repositories";
         return Err(
             admin::AdminError::Invalid(metadata::resource::Invalid(reason.to_owned())).into(),
         );

@@ -1,4 +1,4 @@
-//! Repositories, tags and images.
+//! REST handlers for repositories, tags and images.
 
 use admin::catalog::{self, DeletedPage, History, Image, TagOrder};
 use axum::extract::{Path, Query};
@@ -38,9 +38,9 @@ pub(super) fn routes() -> OpenApiRouter {
 struct Search {
     /// Only names that contain this text.
     q: Option<String>,
-    /// `next` of the previous page.
+    /// The pagination cursor: the `next` value of the previous page.
     after: Option<String>,
-    /// 100 by default, at most 1000.
+    /// The maximum number of items to return: 100 by default, at most 1000.
     limit: Option<usize>,
 }
 
@@ -56,34 +56,34 @@ impl From<Search> for catalog::Query {
 
 #[derive(Deserialize, IntoParams)]
 struct All {
-    /// Also repositories without a manifest.
+    /// If true, also list repositories that have no manifests.
     all: Option<bool>,
 }
 
 #[derive(Deserialize, IntoParams)]
 struct Sort {
-    /// `pushed` lists the newest first, for up to 5000 matching tags.
+    /// The sort order. `pushed` lists the newest tags first, and works only if at most 5000 tags match.
     #[param(inline)]
     sort: Option<TagOrder>,
-    /// `false` leaves out what the rules say about each tag.
+    /// Set to `false` to omit each tag's policy state, such as its scan findings, signature and immutability.
     state: Option<bool>,
 }
 
 #[derive(Deserialize, IntoParams)]
 pub(super) struct After {
-    /// `next` of the previous page.
+    /// The pagination cursor: the `next` value of the previous page.
     pub(super) after: Option<String>,
 }
 
 #[derive(Deserialize, IntoParams)]
 struct Before {
-    /// `next` of the previous page.
+    /// The pagination cursor: the `next` value of the previous page.
     before: Option<u64>,
 }
 
 #[derive(Deserialize, ToSchema)]
 struct Rollback {
-    /// From the tag's history.
+    /// The revision to roll back to, as listed in the tag's history.
     revision: u64,
 }
 
@@ -150,7 +150,7 @@ async fn delete_repository(
 
 #[derive(Deserialize, ToSchema)]
 struct NewDescription {
-    /// One line; empty removes it.
+    /// One line of text. An empty string removes the description.
     description: String,
 }
 
@@ -217,7 +217,7 @@ async fn get_tag_history(
     ))
 }
 
-/// Point a tag to the image that it named at a revision.
+/// Move a tag back to the image that it pointed to at an earlier revision.
 #[utoipa::path(post, path = "/repositories/{name}/-/tags/{tag}/rollback", tag = "content", responses((status = OK, body = RestoreTagReply)))]
 async fn roll_back_tag(
     call: Extension<Call>,
@@ -234,7 +234,7 @@ async fn roll_back_tag(
 
 #[derive(Deserialize, IntoParams)]
 struct Untagged {
-    /// Only those that no tag, index or subject needs.
+    /// If true, list only manifests that are not kept by a tag, an index or the subject that they refer to.
     untagged: Option<bool>,
 }
 
@@ -268,7 +268,8 @@ async fn get_image(
     ))
 }
 
-/// Delete an image by digest, with its tags and the platforms that nothing else needs. Refused while an index lists it.
+/// Delete an image by digest, together with its tags and any of its platform images that nothing else uses. Fails if an
+/// index references the image.
 #[utoipa::path(delete, path = "/repositories/{name}/-/images/{reference}", tag = "content", responses((status = NO_CONTENT)))]
 async fn delete_image(
     call: Extension<Call>,

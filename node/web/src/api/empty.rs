@@ -1,4 +1,5 @@
-//! Empty input. A script makes it of an unset variable, so it must not pass silently for input that was left out.
+//! Warns about empty values in API requests. An unset variable in a script produces an empty value, which must not be
+//! silently treated as omitted.
 
 use admin::{Review, ReviewOptions};
 use axum::response::Response;
@@ -7,7 +8,8 @@ use input::Limits;
 use responses::headers;
 use serde_json::Value;
 
-/// Free text, and what has a documented empty value.
+/// The parameters that may be empty without a warning: free text, and parameters whose empty value has a documented
+/// meaning.
 const ACCEPTED: [&str; 6] = [
     "after",
     "ca_pem",
@@ -16,7 +18,8 @@ const ACCEPTED: [&str; 6] = [
     "password",
     "reason",
 ];
-/// Proxies take as little as 4 KiB of headers.
+/// The maximum number of warnings in a response. They may be sent as headers, and some proxies accept only 4 KiB of
+/// headers.
 const WARNINGS_MAX: usize = 5;
 
 fn is_empty(value: &Value) -> bool {
@@ -27,7 +30,7 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-/// One for each query parameter, and each key of a JSON body, that is empty or has an empty item.
+/// Returns a warning for each query parameter or JSON key whose value is empty or contains an empty item.
 fn warnings(uri: &Uri, body: &[u8]) -> Vec<String> {
     let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
     let query = query.map(|(name, value)| (name.into_owned(), Value::from(value)));
@@ -46,11 +49,12 @@ fn warnings(uri: &Uri, body: &[u8]) -> Vec<String> {
         .collect()
 }
 
-/// For a change: adds the warnings to its plan. `sent_path` is the path as the client sent it.
+/// Returns a copy of `review` with warnings about the empty values of a write request, so that they appear in its plan.
+/// `sent_path` is the path as the client sent it.
 pub(crate) fn review(review: &Review, sent_path: &str, uri: &Uri, body: &[u8]) -> Review {
     let mut options: ReviewOptions = review.options().clone();
     options.warnings.extend(warnings(uri, body));
-    // `repositories/shop/$NAME` would name the repository `shop`.
+    // Warn about a trailing slash: if `$NAME` is unset, `repositories/shop/$NAME` addresses the repository `shop`.
     if sent_path.ends_with('/') {
         let text = "the last segment of the path is empty, and was ignored";
         options.warnings.push(text.to_owned());
@@ -58,7 +62,8 @@ pub(crate) fn review(review: &Review, sent_path: &str, uri: &Uri, body: &[u8]) -
     Review::new(options)
 }
 
-/// For a read, which has no plan: adds the warnings as headers.
+/// Adds warnings about empty query parameters to the response headers. This is for read requests, which have no plan to
+/// carry warnings.
 pub(crate) fn annotate(mut response: Response, uri: &Uri) -> Response {
     for warning in warnings(uri, &[]) {
         let name = HeaderName::from_static("argosy-warning");

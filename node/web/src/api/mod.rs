@@ -18,7 +18,7 @@ pub(super) use self::plans::{Operation, with_plan};
 const DESCRIPTION: &str = "Repositories, accounts, events and operations of an Argosy registry. Every node serves every call. \
     The slashes of a repository name may be percent-encoded or not.";
 
-/// Also the operations that change anything.
+/// Returns the REST API's router, and a description of each of its write operations.
 pub(super) fn router() -> (Router, Vec<Operation>) {
     let routes = content::routes()
         .merge(accounts::routes())
@@ -36,7 +36,7 @@ pub(super) fn router() -> (Router, Vec<Operation>) {
     )
 }
 
-/// Adds what all operations share.
+/// Adds the common parts to the OpenAPI document: general information, authentication schemes and the error response.
 fn complete(mut document: Value) -> Value {
     document["info"] = json!({ "title": "Argosy", "version": env!("CARGO_PKG_VERSION"), "description": DESCRIPTION });
     document["security"] = json!([{}, { "password": [] }, { "token": [] }]);
@@ -66,7 +66,7 @@ fn complete(mut document: Value) -> Value {
             response["description"] = "Success.".into();
         }
         operation["responses"]["default"] = json!({
-            "description": "An error, as under /v2/.",
+            "description": "An error, in the same format as errors of the registry API under /v2/.",
             "content": { "application/json": { "schema": { "$ref": "#/components/schemas/Errors" } } },
         });
     }

@@ -1,4 +1,4 @@
-//! The cluster, garbage collection, events, webhooks and snapshots.
+//! REST handlers for cluster status, garbage collection, events, webhooks and snapshots.
 
 use std::time::Duration;
 
@@ -51,88 +51,91 @@ struct Pause {
 
 #[derive(Serialize, ToSchema)]
 struct Explanation {
-    /// Sentences.
+    /// The explanation, as human-readable sentences.
     lines: Vec<String>,
 }
 
 #[derive(Deserialize, IntoParams)]
 struct Requests {
-    /// A pattern such as `team/*`.
+    /// Filters by repository, with a pattern such as `team/*`.
     repository: Option<String>,
-    /// A pattern such as `robot:*`.
+    /// Filters by the account that made the request, with a pattern such as `robot:*`.
     principal: Option<String>,
-    /// From the header `X-Request-Id`.
+    /// Filters by request ID, as returned in the `X-Request-Id` header.
     id: Option<String>,
-    /// `refused`, `not-found`, `failed` or `slow`.
+    /// Filters by outcome: `refused`, `not-found`, `failed` or `slow`.
     kind: Option<String>,
-    /// 50 by default, at most 1000.
+    /// The maximum number of requests to return: 50 by default, at most 1000.
     limit: Option<u32>,
 }
 
 #[derive(Deserialize, IntoParams)]
 struct Usage {
-    /// A pattern such as `team/*`. The default is everything that the caller administers or owns.
+    /// The repositories to report on, as a pattern such as `team/*`. Defaults to all that the caller administers or
+    /// owns.
     pattern: Option<String>,
-    /// Repositories to list: 100 by default, at most 10,000.
+    /// The maximum number of repositories to list: 100 by default, at most 10,000.
     limit: Option<usize>,
 }
 
 #[derive(Deserialize, IntoParams)]
 struct Feed {
-    /// Events after this sequence: `next` of the previous response. 0, the default, starts at the oldest.
+    /// Return events after this sequence number. Pass the `next` value of the previous response. The default, 0, starts
+    /// at the oldest event.
     since: Option<u64>,
-    /// Seconds to wait if there is no such event yet, at most 30.
+    /// How many seconds to wait if there is no new event yet, at most 30.
     wait: Option<u64>,
-    /// 100 by default, at most 1000.
+    /// The maximum number of events to return: 100 by default, at most 1000.
     limit: Option<usize>,
-    /// A pattern such as `manifest.*`.
+    /// Filters by action, with a pattern such as `manifest.*`.
     action: Option<String>,
-    /// A pattern such as `team/*`.
+    /// Filters by the changed object, with a pattern such as `team/*`.
     target: Option<String>,
 }
 
 #[derive(Deserialize, IntoParams)]
 struct Audit {
-    /// `next` of the previous page.
+    /// The pagination cursor: the `next` value of the previous page.
     before: Option<u64>,
-    /// 100 by default, at most 1000.
+    /// The maximum number of events to return: 100 by default, at most 1000.
     limit: Option<usize>,
-    /// A pattern such as `robot:*`.
+    /// Filters by the account that made the change, with a pattern such as `robot:*`.
     principal: Option<String>,
-    /// A pattern such as `*.delete`.
+    /// Filters by action, with a pattern such as `*.delete`.
     action: Option<String>,
-    /// A pattern such as `team/*`.
+    /// Filters by the changed object, with a pattern such as `team/*`.
     target: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]
 struct AuditPage {
-    /// Newest first. May be empty although more follow.
+    /// The matching events, newest first. A page may be empty even if more pages follow.
     events: Vec<Event>,
-    /// `before` for the next page; absent at the end.
+    /// The value to pass as `before` to get the next page. Absent on the last page.
     next: Option<u64>,
 }
 
-/// The last 1000 of each direction, oldest first.
+/// The last 1000 exported and the last 1000 imported snapshots, oldest first.
 #[derive(Serialize, ToSchema)]
 struct Snapshots {
     exported: Vec<SnapshotRecord>,
     imported: Vec<SnapshotRecord>,
 }
 
-/// Get the cluster map. It needs no quorum.
+/// Get the cluster's nodes and their state. Works without a quorum.
 #[utoipa::path(get, path = "/cluster", tag = "operations", responses((status = OK, body = ClusterMap)))]
 async fn get_cluster(call: Extension<Call>) -> Result<Json<ClusterMap>> {
     Ok(Json(call.services.cluster.map(&call.who).await?))
 }
 
-/// Get the health verdict and the background jobs. It needs no quorum, and is 200 for an unhealthy cluster too.
+/// Get the cluster's health and its background jobs. Works without a quorum, and responds with 200 even if the cluster
+/// is unhealthy.
 #[utoipa::path(get, path = "/health", tag = "operations", responses((status = OK, body = HealthVerdict)))]
 async fn get_health(call: Extension<Call>) -> Result<Json<HealthVerdict>> {
     Ok(Json(call.services.cluster.health(&call.who).await?))
 }
 
-/// List the latest refused, failed and slow requests of all nodes. It needs no quorum.
+/// List the latest refused, failed and slow requests of all nodes. Works without a quorum.
 #[utoipa::path(get, path = "/requests", tag = "operations", params(Requests), responses((status = OK, body = RequestList)))]
 async fn list_requests(
     call: Extension<Call>,
@@ -150,7 +153,7 @@ async fn list_requests(
     ))
 }
 
-/// Get where the space is, by reason, by repository and by node.
+/// Get storage usage by category, by repository and by node.
 #[utoipa::path(get, path = "/usage", tag = "operations", params(Usage), responses((status = OK, body = UsageReport)))]
 async fn get_usage(
     call: Extension<Call>,
@@ -185,7 +188,7 @@ async fn dry_run_gc(call: Extension<Call>, Query(page): Query<After>) -> Result<
     ))
 }
 
-/// Collect what is due now.
+/// Run one round of garbage collection.
 #[utoipa::path(post, path = "/gc/run", tag = "operations", responses((status = OK, body = GcRound)))]
 async fn run_gc(call: Extension<Call>) -> Result<Json<GcRound>> {
     Ok(Json(call.services.gc.run(&call.who).await?))
@@ -216,7 +219,7 @@ async fn explain_gc(
     }))
 }
 
-/// Read events in order. 410 means that retention has removed some after `since`.
+/// Read events in order. Responds with 410 if some events after `since` have already been removed by retention.
 #[utoipa::path(get, path = "/events", tag = "events", params(Feed), responses((status = OK, body = EventFeed)))]
 async fn list_events(
     mut call: Extension<Call>,
@@ -240,12 +243,13 @@ async fn list_events(
     };
     let wait = admin.wait_for_event(feed.next, Duration::from_secs(seconds));
     call.services.stop.run_until_cancelled(wait).await;
-    // The wait must not outlast a revocation.
+    // Authenticate again, because the caller's access may have been revoked during the wait.
     call.identify(&parts, false, true).await?;
     let next = admin
         .feed(&call.who, &filter, Some(feed.next), limit.min(PAGE))
         .await?;
-    // A response covers its events under one scope.
+    // If the caller's permissions changed during the wait, return the earlier, empty result, so that one response does
+    // not mix two sets of permissions.
     Ok(Json(if next.scope == feed.scope { next } else { feed }))
 }
 
@@ -308,7 +312,7 @@ async fn remove_webhook(
     changed(call.services.admin.remove_webhook(&call.who, &name).await)
 }
 
-/// List the air-gap snapshots that went out and came in.
+/// List the air-gap snapshots that were exported and imported.
 #[utoipa::path(get, path = "/snapshots", tag = "operations", responses((status = OK, body = Snapshots)))]
 async fn list_snapshots(call: Extension<Call>) -> Result<Json<Snapshots>> {
     let (exported, imported) = call.services.snapshots.list(&call.who).await?;

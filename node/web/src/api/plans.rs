@@ -1,4 +1,7 @@
-//! Dry runs and plans for every operation alike. [`proto::operations`] says which has a plan, and its OpenAPI declaration what it takes.
+//! Handles the `dry_run`, `strict` and `plan` parameters for all REST operations.
+//!
+//! [`proto::operations`] lists the operations that support plans. The other inputs of an operation are read from its
+//! OpenAPI declaration.
 
 use admin::{AdminError, Held, Review, ReviewOptions};
 use axum::Json;
@@ -18,12 +21,13 @@ use utoipa::{PartialSchema as _, ToSchema as _};
 use super::stray;
 use crate::error::Result;
 
-/// With their type and description.
+/// The parameters that control dry runs and plans, each with its OpenAPI type and description.
 const CONTROLS: [(&str, &str, &str); 3] = [
     (
         "dry_run",
         "boolean",
-        "Respond with the plan, and change nothing. Also a key of a JSON body.",
+        "Respond with the plan (what would change), and change nothing. Can also be given as a \
+         key in a JSON body.",
     ),
     (
         "strict",
@@ -37,10 +41,10 @@ const CONTROLS: [(&str, &str, &str); 3] = [
     ),
 ];
 const WARNING: HeaderName = HeaderName::from_static("argosy-warning");
-/// Proxies take as little as 4 KiB of headers.
+/// The maximum number of warning headers in a response. Some proxies accept only 4 KiB of headers.
 const WARNING_HEADERS_MAX: usize = 5;
 
-/// An operation that changes something.
+/// A write operation of the REST API, with the inputs that it accepts.
 pub(crate) struct Operation {
     planning: Planning,
     method: String,
@@ -51,12 +55,14 @@ pub(crate) struct Operation {
 
 enum Body {
     None,
-    /// A file, whose own parser refuses unknown keys.
+    /// The body is a TOML or JSON document. Its keys are not checked here, because the document's parser rejects
+    /// unknown keys.
     Document,
     Fields(Vec<String>),
 }
 
-/// Adds plans to the operations of the OpenAPI document that have them, and returns all that change something.
+/// Adds the plan parameters and response to each operation in the OpenAPI document that supports plans. Returns all
+/// write operations.
 pub(super) fn describe(document: &mut Value) -> Vec<Operation> {
     let mut schemas = vec![(Plan::name().into_owned(), Plan::schema())];
     Plan::schemas(&mut schemas);
@@ -100,7 +106,7 @@ fn declare_plan(declared: &mut Value) {
     };
 }
 
-/// What a request has besides the operation's own input.
+/// The parsed parameters of a request, split into plan options, known query parameters and unknown names.
 #[derive(Default)]
 struct Reading {
     options: ReviewOptions,
@@ -110,12 +116,16 @@ struct Reading {
 }
 
 impl Reading {
-    /// False if `name` is no control. Of several values, one that is true counts.
+    /// Records the parameter if it is `dry_run`, `strict` or `plan`, and returns false for any other name. A repeated
+    /// flag is set if any of its values is true.
     fn control(&mut self, name: &str, value: &str) -> bool {
         let flag = match name {
             "dry_run" => &mut self.options.dry_run,
             "strict" => &mut self.options.strict,
-            "plan" if value.is_empty() => return self.object("plan is empty".to_owned()),
+            "plan" if value.is_empty() => {
+                return self
+                    .object("plan is empty; pass the plan ID that a dry run returned".to_owned());
+            }
             "plan" => {
                 value.clone_into(&mut self.options.plan_id);
                 return true;
@@ -140,8 +150,9 @@ impl Reading {
             return;
         }
         if name == "repositories" && value.trim().is_empty() {
-            // As from an unset variable. Without the key, a retention run covers everything.
-            self.object("repositories is empty".to_owned());
+            // An empty value probably comes from an unset variable. Ignoring it would make a retention run cover all
+            // repositories.
+            self.object("repositories is empty; pass a pattern such as team/*".to_owned());
         } else if known.contains(&name) {
             self.query.push((name, value));
         } else {
@@ -149,7 +160,8 @@ impl Reading {
         }
     }
 
-    /// A value can ask for a dry run too, as in `mode=dry-run` or a multipart body.
+    /// Records an unknown parameter. Also checks whether its value asks for a dry run, as in `mode=dry-run` or in a
+    /// multipart body.
     fn unknown(&mut self, name: &str, value: &str) {
         self.has_pattern |= [name, value].iter().any(|text| text.contains(['/', '*']));
         let suffix = if stray::asks_for_dry_run(name, value) {
@@ -201,7 +213,8 @@ impl Operation {
         self.planning != Planning::NoPlan
     }
 
-    /// A repository's name must be one segment already.
+    /// Returns true if the request's method and path match this operation. The slashes in a repository name must
+    /// already be percent-encoded.
     pub(crate) fn matches(&self, request: &Parts) -> bool {
         let (own, given) = (self.path.split('/'), request.uri.path().split('/'));
         self.method == request.method.as_str()
@@ -211,7 +224,8 @@ impl Operation {
                 .all(|(own, given)| own == given || own.starts_with('{'))
     }
 
-    /// Takes the controls out of the query and the body, and returns the body that is left.
+    /// Removes `dry_run`, `strict` and `plan` from the query and the body. Returns those options and the remaining
+    /// body.
     pub(crate) fn read(&self, request: &mut Parts, body: Bytes) -> Result<(Review, Bytes)> {
         let mut reading = Reading::default();
         for (name, value) in
@@ -233,11 +247,13 @@ impl Operation {
             let shown = format!("{:?}", format!("{name:.64}"));
             if stray::resembles_dry_run(&name) {
                 reading.object(format!(
-                    "unknown input {shown}; calls that have a plan take dry_run, strict and plan"
+                    "unknown input {shown} looks like a request for a dry run; the supported \
+                     parameters are dry_run, strict and plan"
                 ));
             } else if is_destructive && stray::resembles_selection(&name, self.query.iter()) {
                 reading.object(format!(
-                    "unknown input {shown}, which would select nothing; see /api/v1/openapi.json"
+                    "unknown input {shown} looks like a filter, but would not limit what this \
+                     call deletes; see /api/v1/openapi.json for the supported parameters"
                 ));
             } else if reading.options.warnings.len() < WARNING_HEADERS_MAX {
                 reading
@@ -249,7 +265,7 @@ impl Operation {
         let options = reading.options;
         let wants_plan = options.dry_run || !options.plan_id.is_empty();
         let refusal = wants_plan
-            .then(|| "this call has no dry run and no plan".to_owned())
+            .then(|| "this call has no dry run, so it accepts neither dry_run nor plan".to_owned())
             .or(options.objection.clone());
         if let Some(refusal) = refusal.filter(|_| !self.is_planned()) {
             return Err(AdminError::from(Invalid(refusal)).into());
@@ -272,13 +288,19 @@ impl Operation {
             .is_some_and(|kind| kind.starts_with("multipart/"))
             && matches!(self.body, Body::None)
         {
-            reading.object("a multipart body is not read; use the query or JSON".to_owned());
+            reading.object(
+                "a multipart body is not supported; pass the parameters in the query string or as \
+                 JSON"
+                    .to_owned(),
+            );
         } else if reading.has_pattern
             && self.query.iter().any(|name| name == "repositories")
             && self.method == "POST"
         {
             reading.object(
-                "an unknown input has a pattern; select with repositories=PATTERN".to_owned(),
+                "an unknown input looks like a repository pattern; to select repositories, use \
+                 repositories=PATTERN"
+                    .to_owned(),
             );
         }
     }
@@ -291,9 +313,10 @@ impl Operation {
             .ok()
             .and_then(|()| input::members(text).ok())
         else {
-            // The handler refuses a malformed body, unless it takes none.
+            // A handler that takes a body rejects a malformed one itself. If the operation takes no body, it has to be
+            // checked here.
             if matches!(self.body, Body::None) && text.starts_with(['{', '[']) && text != "[]" {
-                reading.object("the body is no JSON object".to_owned());
+                reading.object("the body is not a valid JSON object".to_owned());
             } else if matches!(self.body, Body::None) && text != "null" {
                 for (name, value) in form_urlencoded::parse(text.as_bytes()) {
                     reading.parameter(&self.query, name.trim().to_owned(), value.trim().to_owned());
@@ -338,7 +361,8 @@ fn ascii(c: char) -> char {
     }
 }
 
-/// Adds the plan and its warnings to a handler's response, or responds in its place if the review stopped the change.
+/// Adds the plan and its warnings to a handler's response. If the change was stopped, by a dry run for example,
+/// replaces the response with the plan or an error.
 pub(crate) async fn with_plan(
     operation: &Operation,
     review: &Review,

@@ -1,4 +1,4 @@
-//! Resources as documents, retention, scans, signatures and releases.
+//! REST handlers for resource documents, retention, scans, signatures and releases.
 
 use axum::extract::{Path, Query};
 use axum::{Extension, Json};
@@ -33,7 +33,8 @@ pub(super) fn routes() -> OpenApiRouter {
 
 #[derive(Deserialize, IntoParams)]
 struct Applying {
-    /// Resources only: also delete those that the document leaves out, of the kinds that it names.
+    /// If true, also delete resources that are not in the document. Only resource kinds that appear in the document are
+    /// pruned. Does not apply to releases.
     prune: Option<bool>,
 }
 
@@ -50,25 +51,26 @@ impl Applying {
 
 #[derive(Deserialize, IntoParams)]
 struct Named {
-    /// As it is listed.
+    /// The resource's name, exactly as the list call returns it.
     name: String,
 }
 
 #[derive(Deserialize, IntoParams)]
 struct Retaining {
-    /// A pattern; all by default.
+    /// The repositories to apply the rules to, as a pattern. Defaults to all.
     repositories: Option<String>,
 }
 
 #[derive(Deserialize, IntoParams)]
 struct Paged {
-    /// `next` of the previous page.
+    /// The pagination cursor: the `next` value of the previous page.
     after: Option<String>,
 }
 
 #[derive(Deserialize, IntoParams)]
 struct OfTeam {
-    /// Its pattern, if several teams have the name; `*` for the release of no team.
+    /// The repository pattern of the release's team, if several teams have a release of this name. Use `*` for a
+    /// release that belongs to no team.
     team: Option<String>,
 }
 
@@ -80,17 +82,17 @@ struct Resources {
 #[derive(Serialize, ToSchema)]
 struct Resource {
     name: String,
-    /// Its entry in a document.
+    /// The resource's fields, as they are written in a resource document.
     #[schema(value_type = Object)]
     entry: Value,
-    /// For people, such as how much of a quota is used.
+    /// A human-readable status, such as how much of a quota is used.
     status: String,
-    /// The caller may not change it.
+    /// True if the caller may not change this resource.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_read_only: bool,
 }
 
-/// Apply a document of resources, in TOML or JSON: all of it, or nothing.
+/// Apply a TOML or JSON document of resources atomically.
 #[utoipa::path(post, path = "/resources", tag = "policies", params(Applying), request_body = String, responses((status = OK, body = ApplyReply)))]
 async fn apply_resources(
     call: Extension<Call>,
@@ -143,7 +145,7 @@ async fn remove_resource(
     )
 }
 
-/// Run the retention rules, with the reason for each tag.
+/// Run the retention rules, and report why each tag is kept or deleted.
 #[utoipa::path(post, path = "/retention/run", tag = "policies", params(Retaining), responses((status = OK, body = RetainReply)))]
 async fn run_retention(
     call: Extension<Call>,
@@ -177,12 +179,13 @@ async fn get_verdict(
 
 #[derive(Deserialize, IntoParams)]
 struct AskedAs {
-    /// Such as `robot:ci` or `anonymous`; the caller by default. Owners may name their robots.
+    /// The account whose access to check, such as `robot:ci` or `anonymous`. Defaults to the caller. Team owners may
+    /// name their own robots.
     #[serde(rename = "as")]
     principal: Option<String>,
 }
 
-/// Show what keeps an image, where it is stored, and whether it can be pulled and pushed.
+/// Show why an image is kept, where it is stored, and whether it can be pulled and pushed.
 #[utoipa::path(get, path = "/repositories/{name}/-/images/{reference}/explanation", tag = "policies", params(AskedAs), responses((status = OK, body = ImageExplanation)))]
 async fn explain_image(
     call: Extension<Call>,
@@ -220,7 +223,7 @@ async fn request_scan(
 struct Ranked {
     /// Only repositories whose name contains this text.
     q: Option<String>,
-    /// `next` of the previous page.
+    /// The pagination cursor: the `next` value of the previous page.
     skip: Option<usize>,
 }
 
@@ -238,7 +241,7 @@ async fn list_vulnerable_images(
     ))
 }
 
-/// List the images that have a vulnerability, by its ID or its package.
+/// List the images affected by a vulnerability, given a vulnerability ID or a package name.
 #[utoipa::path(get, path = "/vulnerabilities/{id}", tag = "policies", params(Paged), responses((status = OK, body = AffectedImages)))]
 async fn find_vulnerability(
     call: Extension<Call>,
@@ -261,7 +264,7 @@ async fn list_releases(call: Extension<Call>) -> Result<Json<Releases>> {
     }))
 }
 
-/// Move the tags of a release file, in TOML or JSON, together.
+/// Atomically move the tags listed in a TOML or JSON release file.
 #[utoipa::path(post, path = "/releases", tag = "policies", params(Applying), request_body = String, responses((status = OK, body = NamedRelease)))]
 async fn apply_release(
     call: Extension<Call>,
@@ -291,7 +294,8 @@ async fn roll_back_release(
     ))
 }
 
-/// Point all tags under a pattern to where they were at a time. Those in `skipped` stay as they are.
+/// Move all tags of the matching repositories back to the images that they had at a given time. Tags that cannot be
+/// moved are listed in `skipped`.
 #[utoipa::path(post, path = "/releases/rewind", tag = "policies", responses((status = OK, body = RewindReply)))]
 async fn rewind(
     call: Extension<Call>,

@@ -1,6 +1,8 @@
-//! Input that an operation does not take. Ignoring a mistyped dry run or selection would delete more than was meant.
+//! Detects unknown parameters that look like a misspelled dry-run option or filter. Ignoring such a parameter would
+//! delete more than the caller intended.
 
-/// Within a name, once it has only its letters.
+/// Substrings that suggest that a parameter asks for a dry run. They are matched against the lowercased letters of its
+/// name.
 const DRY_RUNS: [&str; 8] = [
     "dry", "preview", "simulat", "noop", "whatif", "pretend", "validate", "strict",
 ];
@@ -35,14 +37,15 @@ fn is_near(name: &str, known: &str) -> bool {
     strsim::osa_distance(name, &letters(known)) <= known.len() / 3
 }
 
-/// Stricter than [`resembles_dry_run`], for free text.
+/// Returns true if `text` contains "dry run", ignoring case and separators. This matches less than
+/// [`resembles_dry_run`], so it can be used on free text.
 pub(super) fn names_dry_run(text: &str) -> bool {
     text.to_ascii_lowercase()
         .replace(['-', '_', ' '], "")
         .contains("dryrun")
 }
 
-/// Such as `mode=preview` or `apply=false`.
+/// Returns true if a parameter's value seems to ask for a dry run, as in `mode=preview` or `apply=false`.
 pub(super) fn asks_for_dry_run(name: &str, value: &str) -> bool {
     let (name, word) = (letters(name), letters(value));
     names_dry_run(value)
@@ -60,7 +63,7 @@ pub(super) fn resembles_dry_run(name: &str) -> bool {
         || ["dryrun", "plan"].iter().any(|known| is_near(&name, known))
 }
 
-/// `known` are the names that the operation takes.
+/// Returns true if `name` looks like a filter, or like a misspelling of one of the operation's `known` parameters.
 pub(super) fn resembles_selection<'k>(
     name: &str,
     mut known: impl Iterator<Item = &'k String>,

@@ -1,4 +1,4 @@
-//! Pages of users, robots, groups, grants and tokens.
+//! UI pages for managing users, robots, groups, grants and tokens.
 
 use std::slice::from_ref;
 
@@ -45,7 +45,7 @@ enum Action {
     Enable,
 }
 
-/// The fields of all forms here.
+/// The combined fields of all forms in this module. Each form sends only some of them.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Fields {
@@ -65,7 +65,7 @@ struct After {
     after: Option<String>,
 }
 
-/// A page of resources, and the name after which the next one starts.
+/// Returns one page of resources, and the cursor for the next page.
 async fn listed<K: Kind>(
     call: &Call,
     page: After,
@@ -238,11 +238,11 @@ async fn change_grant(call: Extension<Call>, Form(fields): Form<Fields>) -> Resu
 struct TokensPage<'a> {
     items: Vec<ListedToken>,
     next: Option<String>,
-    /// The visitor, on their own page.
+    /// The logged-in user's name on their own account page, or `None` on the administrators' list of all tokens.
     own: Option<&'a str>,
     has_tokens: bool,
     has_password: bool,
-    /// The lifetimes to offer; 0: never expires.
+    /// The token lifetimes that the form offers, in days. 0 means that the token never expires.
     days: Vec<u64>,
     draft: &'a Draft,
 }
@@ -310,7 +310,7 @@ pub(super) struct SecretPage<'a> {
     pub(super) title: &'a str,
     pub(super) secret: &'a str,
     pub(super) usage: &'a str,
-    /// Empty if there is none.
+    /// An example command that uses the secret, or an empty string to show none.
     pub(super) command: &'a str,
     pub(super) back: &'a str,
 }
@@ -347,7 +347,8 @@ async fn change_token(
     )
 }
 
-/// A new token is rendered at once: it must not pass through a cookie or a URL.
+/// Shows a newly created token. The page is rendered without a redirect, so that the token never appears in a cookie or
+/// a URL.
 pub(super) fn show_token(
     call: &Call,
     owner: &str,

@@ -1,4 +1,4 @@
-//! The files that are built into the binary. They need no login and no quorum.
+//! Serves the static files that are built into the binary. Requests for them need neither a login nor a quorum.
 
 use std::sync::LazyLock;
 
@@ -25,11 +25,12 @@ const FILES: [(&str, &str, &str); 3] = [
     ),
 ];
 
-/// No redirect: health checks written for Docker's registry expect 200 here.
+/// The page served at `/`. It forwards to the UI with a meta refresh instead of an HTTP redirect, because health checks
+/// written for Docker's registry expect status 200.
 const ROOT: &str = "<!doctype html><html lang=\"en\"><title>Argosy</title><link rel=\"icon\" href=\"/ui/assets/icon.svg\">\
     <meta http-equiv=\"refresh\" content=\"0; url=/ui/\"><a href=\"/ui/\">Argosy</a></html>\n";
 
-/// The query of asset URLs, which changes with their content.
+/// A hash of the assets, appended to their URLs so that browsers reload them when they change.
 pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| {
     let digest = Digest::of(
         Algorithm::Sha256,
@@ -39,7 +40,7 @@ pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| {
     digest.chars().rev().take(12).collect()
 });
 
-/// The response for `/` or an asset, if the request is for one.
+/// Returns the response to a request for `/`, `/ui` or a static asset, and `None` for any other request.
 pub fn static_file(parts: &Parts, has_ui: bool) -> Option<Response> {
     let path = Some(parts.uri.path()).filter(|_| parts.method.is_safe())?;
     match path {
@@ -48,7 +49,8 @@ pub fn static_file(parts: &Parts, has_ui: bool) -> Option<Response> {
         _ => {}
     }
     let (_, media_type, text) = FILES.into_iter().find(|(name, ..)| *name == path)?;
-    // During an upgrade, a page of one version may ask a node of another.
+    // Allow caching only if the requested version is ours. During an upgrade, a page may request its assets from a node
+    // that runs another version.
     let caching = if parts.uri.query() == Some(&VERSION) {
         "max-age=31536000, immutable"
     } else {

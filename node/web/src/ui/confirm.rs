@@ -1,4 +1,5 @@
-//! The page that shows the plan of any form, and posts the form again with the plan's ID.
+//! The confirmation page. It shows what a submitted form would change (its plan), and resubmits the form with the
+//! plan's ID.
 
 use admin::{Held, Review, ReviewOptions};
 use askama::Template;
@@ -26,7 +27,7 @@ struct ConfirmPage {
     back: String,
 }
 
-/// Whether a field belongs to the confirmation, and not to the form.
+/// Returns true if `field` was added by the confirmation page and is not part of the original form.
 pub(super) fn is_own(field: &str) -> bool {
     field == PLAN_FIELD || field == BACK_FIELD
 }
@@ -41,14 +42,15 @@ pub(crate) fn review_of(body: &[u8]) -> Review {
     let plan_id = if dry_run { "" } else { form.get(PLAN_FIELD) };
     Review::new(ReviewOptions {
         dry_run,
-        // No page may hold a password. The forms that have one only add.
+        // Skip the confirmation for forms with a password, because the page would have to embed the password. These
+        // forms do not delete anything.
         asks: plan_id.is_empty() && form.is("password", ""),
         plan_id: plan_id.to_owned(),
         ..ReviewOptions::default()
     })
 }
 
-/// `None` unless the review has stopped the form's change.
+/// Returns the confirmation page if the form's change was stopped for review, and `None` otherwise.
 pub(crate) fn confirmation(call: &Call, request: &Parts, body: &[u8]) -> Option<Result<Response>> {
     let (held, mut form) = (call.review.held()?, fields(body));
     let referer =

@@ -1,4 +1,4 @@
-//! Pages of one repository, its tags and its images.
+//! UI pages for a single repository, its tags and its images.
 
 use admin::AdminError;
 use admin::catalog::{self, DeletedPage, History, SORTED_MAX, TagOrder, TagView};
@@ -61,12 +61,13 @@ struct Rollback {
     revision: u64,
 }
 
-/// A repository, and which buttons its pages show.
+/// A repository and the user's permissions on it, which determine the buttons that its pages show.
 pub(super) struct Scope {
     pub(super) name: String,
     pub(super) url: String,
     pub(super) may_delete: bool,
-    /// The pattern of its namespace page, for those who may open it.
+    /// The pattern of the repository's namespace, used to link to the namespace page. `None` if the user may not open
+    /// that page.
     namespace: Option<String>,
     may_move: bool,
     may_restore: bool,
@@ -113,7 +114,7 @@ struct TagsPage<'a> {
 }
 
 impl TagsPage<'_> {
-    /// The search text, if it could be a tag and found none.
+    /// Returns the search text as a tag, if it is a valid tag name and the search found nothing.
     fn missing_tag(&self) -> Option<oci::Tag> {
         let tag = oci::Tag::parse(self.wanted.q.trim()).ok();
         tag.filter(|_| self.list.tags.is_empty())
@@ -126,7 +127,7 @@ async fn tags(
     Query(wanted): Query<Wanted>,
 ) -> Result<Response> {
     let repository = call.services.catalog.repository(&call.who, &name).await?;
-    // With a margin, because the count may be a few seconds old.
+    // Stay 20% below the limit for sorting, because the tag count may be a few seconds old.
     let can_sort = repository.tags <= (SORTED_MAX * 4 / 5) as u64;
     let order = wanted.sort.unwrap_or(if can_sort {
         TagOrder::Pushed
@@ -164,7 +165,8 @@ async fn tags(
     )
 }
 
-/// `reference` is a valid tag or digest, and so needs no quoting.
+/// Returns the shell command that pulls an artifact of this kind. `reference` must be a valid tag or digest, because it
+/// is not quoted.
 pub(super) fn pull_command(host: &str, name: &str, reference: &str, kind: &str) -> String {
     let separator = if reference.contains(':') { '@' } else { ':' };
     match kind {
@@ -265,7 +267,7 @@ async fn history(
 #[template(path = "deleted.html")]
 struct DeletedImagesPage {
     scope: Scope,
-    /// `None` while authentication is off.
+    /// The deleted images, or `None` if authentication is off, in which case they cannot be listed.
     list: Option<DeletedPage>,
 }
 
@@ -335,7 +337,7 @@ async fn delete_tag(
         &call,
         &format!("{url}/-/tags/{tag}"),
         Ok(format!(
-            "Deleted the tag {tag}. Rolling back brings it back."
+            "Deleted the tag {tag}. To restore it, roll back to an earlier revision below."
         )),
     )
 }

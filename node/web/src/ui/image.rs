@@ -1,4 +1,4 @@
-//! The page of an image, its files, and the overview of vulnerabilities.
+//! UI handlers for the image page, file downloads and the vulnerability overview.
 
 use admin::catalog::{Attachment, Image, Layer};
 use askama::Template;
@@ -42,12 +42,12 @@ pub(super) fn routes() -> Router {
 struct Wanted {
     q: String,
     repository: String,
-    /// The lowest to show.
+    /// The lowest severity of the findings to show.
     severity: String,
     fixable: bool,
     skip: usize,
     after: String,
-    /// Whose access to explain; empty: the visitor's.
+    /// The account whose access the page explains. If empty, it is the current user.
     #[serde(rename = "as")]
     principal: String,
 }
@@ -70,10 +70,10 @@ struct ImagePage<'a> {
     reference: &'a str,
     image: Image,
     verdict: ImageVerdict,
-    /// Or why there is none.
+    /// The explanation of the image's state, or an error message if it could not be determined.
     explanation: std::result::Result<ImageExplanation, String>,
     may_ask_as: bool,
-    /// One page of those that match.
+    /// The current page of the scan findings that match the filter.
     findings: Vec<ShownFinding>,
     matching: usize,
     wanted: Wanted,
@@ -81,7 +81,7 @@ struct ImagePage<'a> {
     host: &'a str,
 }
 
-/// Safe in a URL, a header and a directory.
+/// Turns `text` into a file name that is safe to use in a URL, in an HTTP header and on disk.
 fn file_name(text: &str) -> String {
     text.chars()
         .take(100)
@@ -97,7 +97,7 @@ fn file_name(text: &str) -> String {
 }
 
 impl ImagePage<'_> {
-    /// Why the visitor's own pull would be refused.
+    /// Returns the reason why the current user's pull of this image would be refused, if it would be.
     fn refusal(&self) -> Option<&str> {
         let pull = self.explanation.as_ref().ok()?.pull.as_ref()?;
         let is_own = self.wanted.principal.trim().is_empty();
@@ -126,7 +126,7 @@ impl ImagePage<'_> {
     }
 }
 
-/// The page of an image that is gone says who deleted it.
+/// If the image was deleted, adds to the error how it was deleted and by whom.
 fn with_deletion(error: HttpError, explanation: Option<&ImageExplanation>) -> HttpError {
     let deleted = explanation.filter(|one| one.state == "deleted");
     let Some(change) = deleted.and_then(|one| one.last_change.as_ref()) else {
@@ -157,7 +157,7 @@ async fn image(
     };
     let explanation = governance.explain(&call.who, &question).await;
     let image = image.map_err(|error| with_deletion(error.into(), explanation.as_ref().ok()))?;
-    // The page also serves without a quorum, and says nothing of what cannot be determined.
+    // Ignore errors, so that the page still works without a quorum. It then omits the scan and signature results.
     let verdict = governance
         .inspect(&call.who, &name, &image.digest)
         .await
@@ -192,7 +192,8 @@ async fn image(
     )
 }
 
-/// Never with the pusher's media type: a browser must not render it.
+/// Serves a blob as a file download. The media type given at push time is never used, so that browsers do not render
+/// untrusted content.
 async fn download(
     call: Extension<Call>,
     Path((name, digest, file)): Path<(String, String, String)>,

@@ -1,4 +1,4 @@
-//! Logging in by password or single sign-on, and out.
+//! UI handlers for logging in, by password or single sign-on, and for logging out.
 
 use access::{AccessError, Credentials, Session, SsoAttempt};
 use askama::Template;
@@ -54,7 +54,7 @@ struct LoginPage<'a> {
     problem: &'a str,
 }
 
-/// Only pages of this UI, so that a link cannot send somebody elsewhere after their login.
+/// Returns `next` if it is a page of this UI, and the start page otherwise. This prevents an open redirect after login.
 pub(super) fn local(next: &str) -> &str {
     let is_page = next.starts_with("/ui/") && !next.starts_with("/ui/login") && next.len() <= 1024;
     if is_page && next.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -86,7 +86,8 @@ async fn form(call: Extension<Call>, Query(fields): Query<Fields>) -> Result<Res
 }
 
 async fn login(call: Extension<Call>, Form(fields): Form<Fields>) -> Result<Response> {
-    // Pointless, and a way to test passwords, while authentication is off.
+    // Do not check credentials while authentication is off. No login is needed, and the form could be used to guess
+    // passwords.
     if call.who.session().is_none() {
         return Ok(Redirect::to("/ui/").into_response());
     }
@@ -100,7 +101,8 @@ async fn login(call: Extension<Call>, Form(fields): Form<Fields>) -> Result<Resp
     })
 }
 
-/// `explain` gets the reason for which credentials were refused.
+/// Finishes a login by starting a session, or by showing the login page again. `explain` turns the reason for a
+/// rejected login into the message to show.
 fn conclude(
     call: &Call,
     outcome: std::result::Result<Session, AccessError>,
@@ -190,13 +192,14 @@ async fn finish_sso(
     Ok(response)
 }
 
-/// The browser forgets the session even if the cluster cannot record its end.
+/// Logs the user out. The session cookie is cleared even if the cluster fails to revoke the session.
 async fn logout(call: Extension<Call>) -> Result<Response> {
     let notice = match call.services.admin.logout(&call.who).await {
         Ok(()) => "You are logged out.",
         Err(error) => {
             tracing::warn!(%error, "failed to record a logout");
-            "This browser is logged out, but the cluster could not record it. A copy of the session stays valid until it expires."
+            "This browser is logged out, but the cluster could not record the logout. Any copy of \
+             the session cookie stays valid until it expires."
         }
     };
     let mut response = redirect::<HttpError>(&call, "/ui/login", Ok(notice.to_owned()))?;

@@ -1,4 +1,4 @@
-//! The web UI: pages rendered on the node, forms that post and redirect, and one script for comfort.
+//! The web UI. Pages are rendered on the server, and forms use POST followed by a redirect. JavaScript is optional.
 
 mod accounts;
 mod assets;

@@ -1,4 +1,4 @@
-//! The pages on which owners run their team.
+//! UI pages on which the owners of a namespace manage its members, robots and tokens.
 
 use std::collections::BTreeMap;
 
@@ -117,7 +117,7 @@ struct Fields {
     description: String,
 }
 
-/// A bare name is a user's.
+/// Normalizes a subject that was typed into a form. A name without a prefix is treated as `user:NAME`.
 fn subject_of(typed: &str) -> String {
     access::Subject::parse(typed)
         .or_else(|_| access::Subject::account(typed))

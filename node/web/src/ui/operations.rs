@@ -1,4 +1,4 @@
-//! Pages of the cluster, garbage collection, the audit log, webhooks and snapshots.
+//! UI pages for the cluster, garbage collection, the audit log, webhooks and snapshots.
 
 use admin::cluster::{ClusterMap, MappedNode};
 use admin::gc::DryRun;
@@ -44,7 +44,8 @@ struct ClusterPage {
 }
 
 impl ClusterPage {
-    /// The nodes by region: the edges that are in order if `is_folded`, and otherwise the others.
+    /// Returns nodes grouped by region. If `is_folded` is true, returns the healthy edge nodes, which the page
+    /// collapses. Otherwise returns all other nodes.
     fn regions(&self, is_folded: bool) -> Vec<Vec<&MappedNode>> {
         let is_in_order = |node: &MappedNode| node.blobs == "cache" && condition(node).0 == "good";
         let nodes = self.map.nodes.iter();
@@ -69,7 +70,8 @@ impl ClusterPage {
             .count() as u64
     }
 
-    /// Those with errors, the failing ones first, and the others.
+    /// Splits the background jobs into those that have had errors (currently failing jobs first) and those that have
+    /// not.
     fn jobs(&self) -> (Vec<&JobStatus>, Vec<&JobStatus>) {
         let mut all = Vec::from_iter(&self.map.health.jobs);
         all.sort_by_key(|job| !job.is_failing);
@@ -87,7 +89,7 @@ impl ClusterPage {
     }
 }
 
-/// The style and the label of a node's condition.
+/// Returns the CSS class and the label of a node's status badge.
 fn condition(node: &MappedNode) -> (&'static str, &'static str) {
     match (&node.report, node.state.as_str()) {
         (None, "down") => ("bad", "Down"),
@@ -120,14 +122,15 @@ struct GcFields {
 #[template(path = "gc.html")]
 struct GcPage<'a> {
     status: GcStatusReply,
-    /// It takes a pass over all manifests, so only the plain page shows it.
+    /// The number of bytes waiting to be freed. Computing it reads all manifests, so it is `None` when the page shows a
+    /// dry run or an explanation.
     waiting_bytes: Option<u64>,
     plan: Option<DryRun>,
     digest: &'a str,
     explanation: Vec<String>,
 }
 
-/// With all copies.
+/// Returns the number of bytes used by deleted images and the trash, counting every replica.
 async fn waiting_bytes(call: &Call) -> Result<u64> {
     let parts = call.services.catalog.usage(&call.who, "*", 1).await?.parts;
     let waiting = parts
@@ -163,12 +166,14 @@ async fn run_gc(call: Extension<Call>) -> Result<Response> {
     call.review.proceed_without_plan()?;
     let notice = call.services.gc.run(&call.who).await.map(|round| {
         let why = if round.copy_bytes == 0 {
-            " A round leaves what can still be restored or is in its grace period. `clusterctl gc run --now` frees that too."
+            " A round skips data that can still be restored or is in its grace period. \
+             `clusterctl gc run --now` frees that too."
         } else {
             ""
         };
         format!(
-            "Finished a round: purged {}, removed {}, condemned {} and deleted {}, which frees {}.{why}",
+            "Finished a round: purged {}, removed {} from repositories to blobs, marked {} for \
+             deletion and deleted {}, which frees {}.{why}",
             round.purged_manifests.counted("manifest"),
             round.removed_links.counted("link"),
             round.condemned_blobs.counted("blob"),
@@ -224,7 +229,7 @@ struct AuditPage {
 }
 
 async fn audit(call: Extension<Call>, Query(wanted): Query<AuditFields>) -> Result<Response> {
-    // People type a part of a name.
+    // Treat text without a `*` as a substring search, since users often type only part of a name.
     let pattern = |text: &str| {
         if text.contains('*') {
             text.trim().to_owned()
@@ -263,7 +268,7 @@ struct WebhooksPage {
     draft: Draft,
     is_admin: bool,
     example: String,
-    /// Those that owners may use.
+    /// The hosts to which team owners may send webhooks.
     hosts: Vec<String>,
 }
 
@@ -298,7 +303,8 @@ async fn add_webhook(call: Extension<Call>, Form(fields): Form<WebhookFields>) -
         Ok(secret) => {
             let (title, usage) = (
                 "Signing secret",
-                "The receiver verifies each request with it, by any Standard Webhooks library.",
+                "The receiver can use this secret to verify each request, with any Standard \
+                 Webhooks library.",
             );
             page(
                 title,
@@ -335,7 +341,7 @@ async fn remove_webhook(
 #[derive(Template)]
 #[template(path = "snapshots.html")]
 struct SnapshotsPage {
-    /// Each direction with its newest records.
+    /// The newest exported and the newest imported snapshots, each list with its heading.
     lists: [(&'static str, Vec<SnapshotRecord>); 2],
     keys: Vec<Stored<TrustedKey>>,
 }

@@ -1,4 +1,4 @@
-//! The frame around every page, and how a form reports its outcome.
+//! The layout shared by all pages, and the notices that report the result of a form submission.
 
 use admin::{Change, Principal};
 use askama::Template;
@@ -27,9 +27,9 @@ const NOTICE_MAX_CHARS: usize = 600;
 struct Layout<'a> {
     page: &'a Rendered,
     content: &'a str,
-    /// `None` if the visitor could not be checked.
+    /// The current user, or `None` if the request failed before the user was identified.
     who: Option<&'a Principal>,
-    /// Whether it is good news, and the text.
+    /// The notice to show above the page: true for a success or false for an error, and the message.
     notice: Option<(bool, String)>,
     here: &'a str,
     version: &'a str,
@@ -71,7 +71,7 @@ struct ErrorPage<'a> {
     request_id: String,
 }
 
-/// The content of a page; [`frame`] adds the rest.
+/// Renders the content of a page. [`frame`] later wraps it in the shared layout.
 pub(super) fn page(
     title: impl ToString,
     section: &'static str,
@@ -88,7 +88,7 @@ pub(super) fn page(
         .into_response())
 }
 
-/// An empty value removes the cookie.
+/// Sets a cookie that expires after `seconds`. An empty `value` removes the cookie.
 pub(super) fn set_cookie(
     response: &mut Response,
     call: &Call,
@@ -100,7 +100,8 @@ pub(super) fn set_cookie(
         .path("/ui")
         .http_only(true)
         .secure(call.is_https && !value.is_empty())
-        // Not `Strict`: the way back from a login provider, and links from elsewhere, are navigations across sites.
+        // `Strict` would drop the cookie when the user returns from a login provider or follows a link from another
+        // site.
         .same_site(SameSite::Lax)
         .max_age(cookie::time::Duration::seconds(if value.is_empty() {
             0
@@ -112,7 +113,8 @@ pub(super) fn set_cookie(
         .append(SET_COOKIE, headers::value(&cookie.to_string()));
 }
 
-/// Redirects after a form, and has the next page show how it went. A page whose own form failed keeps the input.
+/// Redirects to `path` after a form submission, and shows the result there as a notice. If a form on that same page was
+/// rejected, the page is rendered again with the user's input instead.
 pub(super) fn redirect<E: Into<HttpError>>(
     call: &Call,
     path: &str,
@@ -145,13 +147,13 @@ pub(super) fn redirect<E: Into<HttpError>>(
     Ok(response)
 }
 
-/// The notice for a change of accounts, with its warnings.
+/// Returns the success message `done`, followed by the warnings of the change.
 pub(super) fn described(change: admin::Result<Change>, done: String) -> admin::Result<String> {
     let change = change?;
     let late = change
         .unconfirmed
         .iter()
-        .map(|node| format!("node {node} has not confirmed it yet"));
+        .map(|node| format!("node {node} has not confirmed the change yet"));
     Ok(noted(done, change.warnings.iter().cloned().chain(late)))
 }
 
@@ -161,7 +163,7 @@ pub(super) fn noted(done: String, warnings: impl IntoIterator<Item = String>) ->
         .fold(done, |text, warning| format!("{text} Note: {warning}."))
 }
 
-/// A field that lists patterns, with commas or spaces between them.
+/// Splits a form field into its items, which are separated by commas or spaces.
 pub(super) fn items(text: &str) -> Vec<String> {
     text.replace(',', " ")
         .split_whitespace()
@@ -169,7 +171,8 @@ pub(super) fn items(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// The example for a field of repositories: an owner's own pattern.
+/// Returns the placeholder for a repository pattern field: the user's own pattern if they own a team, and `team/*`
+/// otherwise.
 pub(super) fn example_pattern(call: &Call) -> String {
     call.who
         .teams()

@@ -1,4 +1,4 @@
-//! Pages of the rules.
+//! UI pages for policy rules: immutable tags, retention, quotas, scans and signatures.
 
 use admin::{Preview, Review, ReviewOptions};
 use askama::Template;
@@ -19,13 +19,13 @@ use crate::error::Result;
 
 const SECTION: &str = "policies";
 
-/// The form of one kind of rule.
+/// A tab of the policies page, which has the form for one kind of rule.
 pub(super) struct Tab {
-    /// In its URL.
+    /// The tab's name in the URL.
     pub(super) name: &'static str,
     pub(super) title: &'static str,
     about: &'static str,
-    /// Key, label and an example that works as it stands.
+    /// The form's fields, each as its key, its label and a valid example value.
     fields: &'static [(&'static str, &'static str, &'static str)],
 }
 
@@ -33,13 +33,15 @@ const TABS: [Tab; 6] = [
     Tab {
         name: "immutable",
         title: "Immutable tags",
-        about: "These tags cannot be moved or deleted, nor can what they need. Leave Tags empty for every tag.",
+        about: "Matching tags cannot be moved or deleted, and their images cannot be deleted. Leave \
+             Tags empty to match every tag.",
         fields: &[("tags", "Tags", "v*")],
     },
     Tab {
         name: "retention",
         title: "Retention",
-        about: "A covered tag is deleted unless a rule keeps it. What is deleted can be restored for a while. Leave Tags empty for every tag.",
+        about: "Tags that match a rule are deleted unless that rule or another one keeps them. \
+             Deleted tags can be restored for a limited time. Leave Tags empty to match every tag.",
         fields: &[
             ("tags", "Tags", "pr-*"),
             ("keep_last", "Keep the last", "10"),
@@ -57,24 +59,27 @@ const TABS: [Tab; 6] = [
     Tab {
         name: "quota",
         title: "Quotas",
-        about: "Each blob that an image needs counts once.",
+        about: "A quota limits the total size of the images in the matching repositories. A blob \
+             that several images share counts once.",
         fields: &[("limit", "Limit", "500GiB")],
     },
     Tab {
         name: "scan",
         title: "Scans",
-        about: "Images are scanned when they are pushed. A rule that blocks also refuses images without a result.",
+        about: "Images are scanned when they are pushed. If a rule blocks pulls by severity, it also \
+             blocks images that have no scan result yet.",
         fields: &[
-            ("every", "Again every", "24h"),
-            ("block", "Block from", "high"),
-            ("allow", "Allow until", "CVE-2026-1234=2027-03-01"),
+            ("every", "Rescan every", "24h"),
+            ("block", "Block from severity", "high"),
+            ("allow", "Allow a finding until", "CVE-2026-1234=2027-03-01"),
             ("exempt", "Exempt", "robot:signer"),
         ],
     },
     Tab {
         name: "signature",
         title: "Signatures",
-        about: "Public keys verify cosign's signatures, and certificates notation's.",
+        about: "Add public keys to verify cosign signatures, or certificates to verify notation \
+             signatures.",
         fields: &[
             ("keys", "Keys or certificates", "-----BEGIN PUBLIC KEY-----"),
             ("required", "Refuse unsigned images", ""),
@@ -94,7 +99,7 @@ pub(super) fn routes() -> Router {
 #[serde(default)]
 struct Fields {
     name: String,
-    /// The rule to fill the form with.
+    /// The name of the rule being edited, whose values prefill the form.
     edit: String,
     repositories: String,
     dry_run: bool,
@@ -129,7 +134,7 @@ impl Tab {
         format!("/ui/policies/{}", self.name)
     }
 
-    /// Each field's label and value.
+    /// Returns the label and the displayed value of each field of `rule`.
     pub(super) fn cells(&self, rule: &DescribedResource) -> Vec<(&'static str, String)> {
         let entry = draft_of(rule);
         let cell = |key| match (key, entry.get(key)) {
@@ -164,9 +169,9 @@ pub(super) fn draft_of(rule: &DescribedResource) -> Draft {
 struct RulesPage {
     tab: &'static Tab,
     items: Vec<DescribedResource>,
-    /// Of a dry run of retention.
+    /// The result of a retention dry run, if the user asked for one.
     preview: Option<Preview>,
-    /// Of the rule in the form.
+    /// The changes that the rule in the form would cause, if the user asked for a preview.
     plan: Option<Plan>,
     draft: Draft,
     example: String,
@@ -236,7 +241,7 @@ async fn add_rule(
         .0
         .iter()
         .filter(|(key, _)| key != "edit" && key != "preview" && !confirm::is_own(key))
-        // A form sends what was left blank, and a document warns of that.
+        // Drop blank fields. Browsers submit them, but empty values in a resource document cause warnings.
         .filter(|(_, text)| !text.trim().is_empty());
     let entry = Map::from_iter(own.map(|(key, text)| (key.clone(), text.as_str().into())));
     let request = ApplyRequest {

@@ -1,4 +1,4 @@
-//! Pages of releases: their history, applying one, and rewinding.
+//! UI pages for listing and applying releases, and for rewinding tags to an earlier time.
 
 use askama::Template;
 use axum::extract::Query;
@@ -148,7 +148,8 @@ async fn rewind_form(call: Extension<Call>, Query(mut wanted): Query<Fields>) ->
     show_rewind(&call, wanted, RewindReply::default())
 }
 
-/// The outcome is rendered at once: what was skipped does not fit a notice.
+/// Rewinds tags to an earlier time. The result is rendered without a redirect, because the list of skipped tags can be
+/// too long for the notice cookie.
 async fn rewind(call: Extension<Call>, Form(wanted): Form<Fields>) -> Result<Response> {
     let request = RewindRequest {
         repositories: wanted.repositories.clone(),

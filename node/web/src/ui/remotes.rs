@@ -1,4 +1,4 @@
-//! Pages of upstreams, sync rules and backups.
+//! UI pages for upstream registries, sync rules and backups.
 
 use askama::Template;
 use axum::response::Response;
@@ -167,7 +167,8 @@ struct BackupsPage {
 }
 
 impl BackupsPage {
-    /// One from the leader's configuration shows only in its progress.
+    /// Returns the backup schedule. A schedule from the leader's configuration file is only recorded in the backup
+    /// progress, so that is the fallback.
     fn schedule(&self) -> Option<&proto::resource::BackupSchedule> {
         self.status
             .schedule

@@ -1,4 +1,4 @@
-//! The list of repositories.
+//! The UI page that lists repositories.
 
 use std::cmp::Reverse;
 
@@ -17,7 +17,8 @@ use crate::call::Call;
 use crate::error::Result;
 
 const PAGE: usize = 50;
-/// Any order but by name needs the size of each.
+/// The page size when sorting by size or push time. It is larger because only the repositories of one page can be
+/// sorted.
 const SORTED_PAGE: usize = 1000;
 
 pub(super) fn routes() -> Router {

@@ -1,21 +1,22 @@
-//! Numbers, times and digests as templates show them.
+//! Formats numbers, times and digests for the HTML templates.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use askama::filters::Safe;
 
-/// The end of the year 9999, beyond which there is no RFC 3339.
+/// The end of the year 9999 in Unix milliseconds, which is the latest time that RFC 3339 can represent.
 const LATEST_MS: u64 = 253_402_300_799_000;
 
 pub(super) trait ShowNumber {
     fn size(&self) -> String;
-    /// Of Unix milliseconds. The script turns it into "3 hours ago".
+    /// Formats a Unix time in milliseconds as a `<time>` element, which `ui.js` displays as a relative time such as "3
+    /// hours ago".
     fn time(&self) -> Safe<String>;
-    /// Of Unix milliseconds, for a form.
+    /// Formats a Unix time in milliseconds as RFC 3339, for use in a form field.
     fn rfc3339(&self) -> String;
-    /// Of milliseconds, in the two largest units.
+    /// Formats a duration in milliseconds using its two largest units, such as "2h 5m".
     fn duration(&self) -> String;
-    /// With a regular noun.
+    /// Formats the number followed by `noun` in the singular or plural, such as "3 tags".
     fn counted(&self, noun: &str) -> String;
 }
 
@@ -55,9 +56,9 @@ impl ShowNumber for u64 {
 }
 
 pub(super) trait ShowText {
-    /// The first twelve digits of a digest.
+    /// Returns the first twelve hex digits of a digest. Other text is returned unchanged.
     fn short(&self) -> &str;
-    /// The name of a kind of manifest.
+    /// Returns the display name of a manifest kind, such as "Helm chart" for `chart`.
     fn kind_name(&self) -> &'static str;
 }
 
@@ -82,7 +83,7 @@ impl ShowText for str {
     }
 }
 
-/// Each severity with its count and its style, worst first.
+/// Returns the name, count and CSS class of each severity, worst first.
 pub(super) fn severities(
     counts: &proto::admin::SeverityCounts,
 ) -> [(&'static str, u64, &'static str); 5] {
@@ -95,7 +96,8 @@ pub(super) fn severities(
     ]
 }
 
-/// The worst severity in one short line, with its style and with all counts for a tooltip. `None` without findings.
+/// Summarizes scan findings for a badge. Returns a label with the worst severity, its CSS class, and a tooltip with all
+/// counts. Returns `None` if there are no findings.
 pub(super) fn worst(
     counts: &proto::admin::SeverityCounts,
 ) -> Option<(String, &'static str, String)> {
@@ -107,7 +109,7 @@ pub(super) fn worst(
     let ((name, count, style), lesser) = found.split_first()?;
     let line = match lesser.iter().map(|(_, count, _)| count).sum::<u64>() {
         0 => format!("{count} {name}"),
-        more => format!("{count} {name}, {more} lesser"),
+        more => format!("{count} {name}, {more} less severe"),
     };
     let all = Vec::from_iter(
         found

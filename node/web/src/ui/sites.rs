@@ -1,4 +1,4 @@
-//! Pages of image sets and routes.
+//! UI pages for image sets and download routes.
 
 use askama::Template;
 use axum::extract::Query;
@@ -13,7 +13,7 @@ use super::show::ShowText as _;
 use crate::call::Call;
 use crate::error::Result;
 
-/// Of one set. Those that are not ready come first.
+/// The maximum number of images shown for one image set. Images that are not ready are listed first.
 const IMAGES_SHOWN: usize = 500;
 
 pub(super) fn routes() -> Router {
@@ -30,7 +30,7 @@ struct Wanted {
 #[template(path = "sites.html")]
 struct SitesPage {
     sets: Vec<ImageSetStatus>,
-    /// `None` for an owner.
+    /// The download routes, or `None` if the user is not an administrator.
     routes: Option<Vec<RouteExplanation>>,
 }
 
@@ -47,7 +47,7 @@ fn ready_edges(set: &ImageSetStatus) -> usize {
         .count()
 }
 
-/// The class of a state's badge.
+/// Returns the CSS class of the badge for `state`.
 fn style(state: &str) -> &'static str {
     match state {
         "ready" => "good",

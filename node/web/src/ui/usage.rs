@@ -1,4 +1,4 @@
-//! The page that says where the space is.
+//! The UI page that shows storage usage.
 
 use askama::Template;
 use axum::extract::Query;
@@ -14,7 +14,7 @@ use crate::call::Call;
 use crate::error::Result;
 
 const LISTED: usize = 50;
-/// Of a chart's `viewBox`.
+/// The width of a chart's SVG `viewBox`.
 const WIDTH: u64 = 1000;
 
 pub(super) fn routes() -> Router {
@@ -36,7 +36,7 @@ struct Segment<'a> {
     width: u64,
 }
 
-/// `full_bytes` fill the whole width.
+/// Lays out `parts` as the segments of a stacked bar, scaled so that `full_bytes` spans the whole width.
 fn stack<'a>(parts: impl IntoIterator<Item = (&'a str, u64)>, full_bytes: u64) -> Vec<Segment<'a>> {
     let scale = |bytes: u64| {
         let x = u128::from(bytes) * u128::from(WIDTH) / u128::from(full_bytes.max(1));
