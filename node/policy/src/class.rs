@@ -1,4 +1,5 @@
-//! Classifies a manifest by its content. The pusher chooses the media types, so they can only make the rules stricter.
+//! Classifies a manifest by its content, to decide which rules apply to it. Media types are chosen by the client that
+//! pushes, so they alone never exempt a manifest from a rule.
 
 mod sniff;
 #[cfg(test)]
@@ -12,13 +13,14 @@ use tokio::sync::Semaphore;
 
 use self::sniff::Config;
 
-/// Containerd reads no larger one.
+/// The maximum number of bytes that are read from a config blob. Containerd does not accept larger configs.
 const CONFIG_MAX_BYTES: usize = 4 << 20;
 const SMALL_CONFIG_BYTES: u64 = 64 << 10;
 const ATTACHED_LAYERS_MAX: usize = 1000;
 static LARGE_CONFIGS: Semaphore = Semaphore::const_new(4);
 
-/// Docker also runs images whose config has one of the generic types, or none.
+/// The config media types of images that a runtime may run. Docker also runs images whose config has a generic or empty
+/// media type.
 const RUNNABLE_CONFIGS: [&str; 5] = [
     media_type::OCI_CONFIG,
     "application/octet-stream",
@@ -26,7 +28,7 @@ const RUNNABLE_CONFIGS: [&str; 5] = [
     "text/html",
     "",
 ];
-/// Layers that cosign and BuildKit attach without a subject.
+/// The media type prefixes of the layers that cosign and BuildKit attach to an image without setting `subject`.
 const STATEMENTS: [&str; 7] = [
     "application/vnd.dev.cosign.",
     "application/vnd.dsse.",
@@ -37,14 +39,14 @@ const STATEMENTS: [&str; 7] = [
     "text/spdx",
 ];
 
-/// What a manifest is to the rules.
+/// The class of a manifest, which determines the rules that apply to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Class {
-    /// A runtime might run it. All rules apply.
+    /// A manifest that a container runtime might run. All rules apply.
     Image,
-    /// Signature rules apply to it, and scan rules to what it lists.
+    /// An index. Signature rules apply to the index, and scan rules apply to the images that it lists.
     Index,
-    /// Such as a Helm chart. Signature rules apply.
+    /// An artifact that cannot be run, such as a Helm chart. Only signature rules apply.
     Artifact,
     /// A signature, attestation or report, with no layer that can be unpacked. No rule applies.
     Attachment,
@@ -86,7 +88,8 @@ impl Class {
         let Some(layers) = attached else {
             return Ok(unattached);
         };
-        // Runtimes reuse what they have unpacked under the config's diff IDs, without a look at the manifest's layers.
+        // A runtime looks up already unpacked layers by the config's diff IDs, ignoring the manifest's layers. A config
+        // that names other layers could therefore run an image that the rules block.
         let names_only_its_layers = match config {
             Config::Other => true,
             Config::Image(diff_ids) => diff_ids.as_ref() == Some(&layers),
@@ -104,7 +107,8 @@ impl Class {
     }
 }
 
-/// Podman does not check the config's type in a Docker manifest.
+/// Returns true if the media types would let a runtime run the manifest. This includes every Docker manifest, because
+/// Podman does not check the config's media type in those.
 fn is_typed_as_image(manifest: &Manifest) -> bool {
     let config = manifest
         .config()
@@ -120,13 +124,15 @@ fn is_typed_as_image(manifest: &Manifest) -> bool {
         || config.starts_with("application/vnd.docker.")
 }
 
-/// The layers of a manifest that claims to be an attachment.
+/// Returns the layer digests of a manifest that declares itself an attachment, such as a signature. Returns `None` for
+/// other manifests, and if the layers cannot be inspected.
 fn attached_layers(manifest: &Manifest) -> Option<Vec<Digest>> {
     let layers = manifest.layers();
     let types = || layers.iter().map(|layer| layer.media_type.as_str());
     let is_statement = |name: &str| STATEMENTS.iter().any(|prefix| name.starts_with(prefix));
     let claims = manifest.subject().is_some() || (!layers.is_empty() && types().all(is_statement));
-    // WebAssembly also runs from text, and a foreign layer cannot be inspected.
+    // These layers cannot be shown to be harmless: WebAssembly can run from plain text, and a foreign layer is not
+    // stored here.
     let is_opaque = types().any(|name| name.contains("wasm"))
         || layers
             .iter()
@@ -135,7 +141,8 @@ fn attached_layers(manifest: &Manifest) -> Option<Vec<Digest>> {
         .then(|| layers.iter().map(|layer| layer.digest).collect())
 }
 
-/// A blob that is lost must not pass for a manifest that does not exist.
+/// Reads the first `limit` bytes of a blob. A missing blob is reported as `Unavailable`, because callers would take
+/// `NotFound` to mean that the manifest does not exist.
 async fn content(
     source: &dyn Source,
     name: &RepositoryName,
@@ -145,14 +152,15 @@ async fn content(
     prefix(source, name, digest, limit)
         .await
         .map_err(|error| match error {
-            MirrorError::NotFound(_) => {
-                MirrorError::Unavailable(format!("the pull rules cannot read the blob {digest}"))
-            }
+            MirrorError::NotFound(_) => MirrorError::Unavailable(format!(
+                "cannot read the blob {digest}, which is needed to check the scan and signature \
+                 rules"
+            )),
             error => error,
         })
 }
 
-/// The first `limit` bytes of a blob.
+/// Reads the first `limit` bytes of a blob.
 pub(crate) async fn prefix(
     source: &dyn Source,
     name: &RepositoryName,

@@ -1,14 +1,14 @@
-//! Why a pull is not served.
+//! The error type of the policy checks on pulls.
 
 use mirror::MirrorError;
 
-/// Why a pull is not served. A refusal carries the rule's reason.
+/// The reason why a pull is not served. `Denied` and `Hidden` contain the rule's explanation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyError {
-    /// A rule refuses it.
+    /// A rule refuses the pull.
     #[error("{0}")]
     Denied(String),
-    /// A rule refuses it, and the client is to believe that the image does not exist.
+    /// A rule refuses the pull, and the client must be told that the image does not exist.
     #[error("{0}")]
     Hidden(String),
     /// The image, its signature or the state could not be read.

@@ -6,40 +6,41 @@ use oci::Reference;
 use crate::{Policies, PolicyError, Pull, Requester};
 
 const SIGNERS: [&str; 2] = ["cosign", "notation"];
-/// It needs only a HEAD of the image that it attaches to.
+/// The `User-Agent` prefix of oras. To attach an artifact to an image, oras only needs a HEAD request for that image.
 const ATTACHER: &str = "oras";
 
-/// What a client asks a token for.
+/// An action in the scope of a bearer token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Reading.
+    /// Pulling manifests and blobs.
     Pull,
     /// Creating tags and manifests.
     Push,
-    /// Deleting them.
+    /// Deleting tags and manifests.
     Delete,
 }
 
-/// A client's rights in the repository that it reads.
+/// A client's identity, and its permissions in the repository that it is reading.
 pub trait Login: Sync {
-    /// Its name in the audit log.
+    /// Returns the client's name as it appears in the audit log.
     fn principal(&self) -> &str;
-    /// Whether it is this account, or in this group.
+    /// Returns true if `subject` is the client's account or one of its groups.
     fn is(&self, subject: &str) -> bool;
-    /// By its grants: clients that push read with a token for pulls only.
+    /// Returns true if the client's account may push. The token's scope is ignored, because clients use pull-only
+    /// tokens for the reads during a push.
     fn may_push(&self) -> bool;
-    /// Whether it asked for a token with this action, and got it.
+    /// Returns true if the client requested this action for its token and was granted it.
     fn is_scoped_for(&self, action: Action) -> bool;
 }
 
 /// A request for a manifest.
 #[derive(Clone, Copy)]
 pub struct ManifestRequest<'a> {
-    /// `None` on a cluster without logins.
+    /// The client's identity, or `None` if authentication is off.
     pub login: Option<&'a dyn Login>,
-    /// Empty if the header is absent.
+    /// The `User-Agent` header, or an empty string if it is absent.
     pub user_agent: &'a str,
-    /// False for a GET.
+    /// True for a HEAD request, and false for a GET.
     pub is_head: bool,
     /// The tag or digest in the request.
     pub reference: &'a Reference,
@@ -65,14 +66,17 @@ impl ManifestRequest<'_> {
         (is_signer || (self.is_head && self.is_attacher())) && self.may_push()
     }
 
-    /// Helm and `oras cp` push by digest, and read the manifest back to tag it.
+    /// Returns true if the client may be reading back a manifest that it just pushed. Helm and `oras cp` push by
+    /// digest, and then fetch the manifest to tag it.
     fn may_read_back(&self) -> bool {
         !self.is_head && self.reference.tag().is_none() && self.is_scoped_for(Action::Push)
     }
 
-    /// A push gives up after 403 to its HEAD, and after 200 a runtime starts its cached copy. So that gets 404.
+    /// Chooses the error for a refused request. A HEAD request from a client that may push gets 404, because 403 would
+    /// abort a push, and 200 would let a runtime start its cached copy of the image.
     fn refusal(&self, reason: String) -> PolicyError {
-        // Before a delete, oras looks with a token for pulls only, and would take 404 for done.
+        // Before deleting a manifest, oras checks for it with a pull-only token. It would take a 404 to mean that the
+        // manifest is already deleted.
         let may_be_deleting = self.is_scoped_for(Action::Delete)
             || (self.is_attacher()
                 && self.is_scoped_for(Action::Pull)

@@ -1,4 +1,4 @@
-//! The pulls that would be refused after a change that has not been made yet.
+//! Predicts which pulls would be refused after a change that has not been made yet.
 
 use std::collections::BTreeSet;
 
@@ -12,33 +12,35 @@ use crate::{Policies, Pull, Requester, Rules};
 /// Whether a pull would be served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Forecast {
-    /// No rule refuses it.
+    /// No rule refuses the pull.
     Allowed,
-    /// With the reason.
+    /// A rule refuses the pull for the given reason.
     Refused(String),
-    /// The manifest is deleted, or the answer needs an upstream.
+    /// The outcome cannot be predicted, because the manifest is deleted or an upstream registry would have to be
+    /// contacted.
     Unknown,
 }
 
 impl Rules {
-    /// False if they only report.
+    /// Returns true if any of these rules can refuse a pull, rather than only report on the image.
     pub fn can_refuse(&self) -> bool {
         self.require_signature() || self.block_findings()
     }
 
-    /// Whether an unsigned image is refused.
+    /// Returns true if the rules refuse pulls of unsigned images.
     pub fn require_signature(&self) -> bool {
         self.signatures.iter().any(|rule| rule.body.is_required)
     }
 
-    /// Whether the result of a scan can refuse a pull.
+    /// Returns true if the rules can refuse a pull because of a scan result.
     pub fn block_findings(&self) -> bool {
         self.scans.iter().any(|rule| rule.body.block.is_some())
     }
 }
 
 impl Policies {
-    /// The service for the state after a trial's `changes`, which link blobs of `lenders`. It shares no cache with this one.
+    /// Returns a service that evaluates rules as if `changes` had been applied. `lenders` are the source repositories
+    /// of any blobs that the changes add. The new service shares no cached rule results with this one.
     pub fn assuming(&self, changes: Changes, lenders: BTreeSet<RepositoryName>) -> Policies {
         let assumed = Assumed::new(&self.local, changes, lenders);
         Policies {
@@ -52,7 +54,8 @@ impl Policies {
         }
     }
 
-    /// The scanner's database, if `before` has it and this state does not.
+    /// Returns the image that holds the scanner's database, if that image exists in the state of `before` but not in
+    /// this service's state.
     pub fn loses_scan_database(&self, before: &Policies) -> Option<&(RepositoryName, Reference)> {
         let database @ (name, reference) = self.scan_database()?;
         let has = |state: &Policies| {
@@ -64,7 +67,7 @@ impl Policies {
         (has(before) && !has(self)).then_some(database)
     }
 
-    /// What a pull of a stored manifest would get under `rules`, from the code that serves it.
+    /// Predicts whether `rules` would allow a pull of a stored manifest, using the same checks as a real pull.
     pub async fn verdict(
         &self,
         rules: &Rules,
@@ -76,7 +79,8 @@ impl Policies {
             return Ok(Forecast::Allowed);
         }
         let target = self.cache.upstream_of(repository, reference)?;
-        // A plan must not send an upstream a request for each tag.
+        // Skip the check, because verifying signatures would send the upstream registry a request for every tag in the
+        // plan.
         if target.is_some() && rules.require_signature() {
             return Ok(Forecast::Unknown);
         }
@@ -90,7 +94,8 @@ impl Policies {
         Ok(refusal.map_or(Forecast::Allowed, Forecast::Refused))
     }
 
-    /// The rules that require signatures, each with a signature of this very manifest that satisfies it.
+    /// Returns the name of each rule that requires a signature, with the digest of a signature that satisfies it, if
+    /// any. Signatures of a parent index do not count.
     pub async fn own_signatures(
         &self,
         repository: &RepositoryName,
@@ -112,8 +117,10 @@ impl Policies {
         Ok(found)
     }
 
-    /// For `repository:tag` once it points to `digest` under `rules`. A release brings the manifest and its signatures from `source`.
-    /// It predicts a release of one image; [`Policies::assuming`] answers for any change.
+    /// Predicts whether `rules` would allow a pull of `repository:tag` once the tag points to `digest`. `source` is the
+    /// repository from which a release would copy the manifest and its signatures.
+    ///
+    /// This handles the release of a single image. Use [`Policies::assuming`] for other changes.
     pub async fn forecast(
         &self,
         rules: &Rules,
@@ -151,7 +158,8 @@ impl Policies {
             let mut is_signed =
                 holder == repository && self.verify(&pull(repository), rule).await?.is_some();
             if let Some(source) = source.filter(|_| !is_signed) {
-                // The target keeps its own cosign tag, and the signature of an index stays with that index.
+                // A release does not overwrite the target's existing cosign tag, and does not copy the signature of a
+                // parent index.
                 let own = self
                     .local
                     .look(|view| query::tag(view, repository, &Tag::attached(&digest, "sig")))?;

@@ -1,4 +1,4 @@
-//! Which pulls the scan and signature rules refuse.
+//! Decides which pulls the scan and signature rules refuse.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,29 +27,30 @@ const RECENT_EVENTS: u64 = 1000;
 
 /// A request for a manifest.
 pub struct Pull<'a> {
-    /// Where it is stored, or will be.
+    /// The repository in which the manifest is stored, or will be stored once it is fetched.
     pub repository: &'a RepositoryName,
-    /// What the reference names.
+    /// The digest of the requested manifest.
     pub digest: Digest,
-    /// Set if an upstream serves the repository.
+    /// The upstream registry, if the repository is a pull-through cache.
     pub upstream: Option<&'a Target>,
 }
 
-/// Who makes a request, and how.
+/// The properties of a client and its request that determine which rules apply.
 #[derive(Clone, Copy)]
 pub struct Requester<'a> {
-    /// Whether they are, or belong to, a subject such as `group:signers`.
+    /// Returns true if the client is the given account, or belongs to the given group, such as `group:signers`.
     pub is: &'a (dyn Fn(&str) -> bool + Sync),
-    /// They may push, and their `User-Agent` is a signing tool's. Only a rule without exemptions believes it.
+    /// True if the client may push and sends the `User-Agent` of a signing tool. Such a client bypasses the rules that
+    /// have no explicit list of exemptions.
     pub claims_to_sign: bool,
-    /// The tag or digest that they ask for.
+    /// The tag or digest that the client requested.
     pub reference: &'a Reference,
-    /// They only check that it exists.
+    /// True for a HEAD request, which only checks that the manifest exists.
     pub is_head: bool,
 }
 
 impl<'a> Requester<'a> {
-    /// One whom every rule binds.
+    /// Returns a requester that is not exempt from any rule.
     pub fn anybody(reference: &'a Reference) -> Requester<'a> {
         Requester {
             is: &|_| false,
@@ -67,7 +68,8 @@ impl<'a> Requester<'a> {
         }
     }
 
-    /// Tools find attachments by digest, or under tags that are derived from one.
+    /// Returns true if the request could be for an attachment, such as a signature. Tools fetch attachments by digest,
+    /// or by a tag like `sha256-HEX.sig`.
     fn looks_for_attachment(&self) -> bool {
         self.reference
             .tag()
@@ -75,12 +77,13 @@ impl<'a> Requester<'a> {
     }
 }
 
-/// Older nodes would ignore exemptions, and go on believing the `User-Agent`.
+/// Returns the feature level that a rule requires. Exemptions need a newer level, because older nodes would ignore them
+/// and keep trusting the `User-Agent` header.
 pub(crate) fn feature_level(exempt: &[String], by_owner: bool) -> u32 {
     guards_if(by_owner || !exempt.is_empty())
 }
 
-/// For the audit log.
+/// Formats a rule's exemptions for the audit log.
 pub(crate) fn exempt_summary(exempt: &[String]) -> String {
     if exempt.is_empty() {
         String::new()
@@ -89,7 +92,7 @@ pub(crate) fn exempt_summary(exempt: &[String]) -> String {
     }
 }
 
-/// The rules that cover one repository.
+/// The scan and signature rules that apply to one repository.
 pub struct Rules {
     pub(crate) revision: LogIndex,
     pub(crate) scans: Vec<Stored<ScanRule>>,
@@ -97,12 +100,13 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// From any state, such as one with a rule that is not saved yet.
+    /// Loads the rules that apply to a repository. `view` may be a simulated state that contains unsaved rules.
     pub fn load(
         view: &dyn MetadataView,
         name: &RepositoryName,
     ) -> std::result::Result<Rules, ViewError> {
-        /// Counts down from beyond any log index: verified signatures are cached by their rule's revision.
+        /// The next placeholder revision for an unsaved rule. Verified signatures are cached by rule revision, so this
+        /// counts down from `u64::MAX` to avoid all real revisions.
         static UNSAVED: AtomicU64 = AtomicU64::new(u64::MAX);
         let mut signatures = policy::matching::<Signatures>(view, name)?;
         for rule in signatures
@@ -118,7 +122,7 @@ impl Rules {
         })
     }
 
-    /// False if they neither verify nor refuse anything.
+    /// Returns true if any rule verifies signatures or can refuse a pull.
     pub fn have_effect(&self) -> bool {
         !self.signatures.is_empty() || self.scans.iter().any(|rule| rule.body.block.is_some())
     }
@@ -126,7 +130,8 @@ impl Rules {
 
 pub(crate) struct State {
     rules: Cache<RepositoryName, Arc<Rules>>,
-    /// With the stored media type, which the digest need not cover.
+    /// The cached class of each manifest. The key includes the media type, because the same bytes can be pushed with
+    /// different media types.
     classes: Cache<(Digest, Option<MediaType>), Class>,
     pub(crate) verified: Cache<(RepositoryName, Digest, String, LogIndex), Verified>,
     pub(crate) unsigned: Cache<(RepositoryName, Digest, String, LogIndex), Unsigned>,
@@ -166,7 +171,8 @@ impl Policies {
     }
 
     pub(crate) async fn manifest(&self, pull: &Pull<'_>) -> Result<Manifest> {
-        // The request has just waited for a fresh state, so what is stored needs no second barrier.
+        // The request has already waited for the local state to be up to date, so a stored manifest can be read without
+        // another read barrier.
         let stored = self.local.look(|view| {
             let record = query::manifest(view, pull.repository, &pull.digest)?;
             Ok(record.zip(query::manifest_body(view, pull.repository, &pull.digest)?))
@@ -201,13 +207,14 @@ impl Policies {
             .await
     }
 
-    /// [`Policies::admit_for`] a requester whom every rule binds.
+    /// Like [`Policies::admit_for`], for a requester that is not exempt from any rule.
     pub async fn admit(&self, pull: &Pull<'_>) -> Result<()> {
         self.admit_for(pull, Requester::anybody(&Reference::Digest(pull.digest)))
             .await
     }
 
-    /// Notes the pull, or fails with [`MirrorError::Denied`] and the reason.
+    /// Checks a pull against the rules, and records it if it is allowed. Returns [`MirrorError::Denied`] with the
+    /// reason if a rule refuses it.
     pub async fn admit_for(&self, pull: &Pull<'_>, requester: Requester<'_>) -> Result<()> {
         let rules = self.rules(pull.repository)?;
         if rules.have_effect()
@@ -224,7 +231,7 @@ impl Policies {
         Ok(())
     }
 
-    /// Whether `principal` has pushed this very manifest lately, and so knows its bytes.
+    /// Returns true if `principal` recently pushed this manifest, and therefore already knows its content.
     pub fn was_just_pushed(&self, pull: &Pull<'_>, principal: &str) -> Result<bool> {
         let digest = pull.digest.to_string();
         let is_own = |event: &event::Event| {
@@ -239,7 +246,7 @@ impl Policies {
         })
     }
 
-    /// Why a stored manifest may not be pulled by `reference`, if so.
+    /// Returns the reason why a stored manifest may not be pulled by `reference`, or `None` if the pull is allowed.
     pub async fn refusal_of(
         &self,
         repository: &RepositoryName,
@@ -255,7 +262,8 @@ impl Policies {
         Box::pin(self.refusal(&pull, Requester::anybody(reference))).await
     }
 
-    /// Why the rules refuse a pull, if they do. Unlike [`Policies::admit_for`], it notes no pull.
+    /// Returns the reason why the rules refuse a pull, or `None` if they allow it. Unlike [`Policies::admit_for`], this
+    /// does not record the pull.
     pub async fn refusal(
         &self,
         pull: &Pull<'_>,
@@ -304,7 +312,8 @@ impl Policies {
         Ok(None)
     }
 
-    /// Why `rules` refuse a stored manifest, and whether the key of one has signed it, if any has keys.
+    /// Checks a stored manifest against `rules`. Returns the reason why pulls are refused, if they are, and whether a
+    /// trusted key has signed the manifest. The second value is `None` if there are no signature rules.
     pub async fn evaluate(
         &self,
         rules: &Rules,
@@ -331,7 +340,8 @@ impl Policies {
         ))
     }
 
-    /// What the rules know about an image, or about the platforms of an index.
+    /// Returns an image's signature checks and scan results, and the reason why pulls are refused, if they are. For an
+    /// index, the scan results are those of its platforms.
     pub async fn inspect(
         &self,
         repository: &RepositoryName,

@@ -1,7 +1,7 @@
-//! The policies that need more than the log: retention, vulnerability scans, signatures, and the pulls that they refuse.
-//! Immutable tags and quotas are decided by `metadata::apply`.
+//! The policies that run outside the Raft state machine: retention, vulnerability scans, signature verification, and
+//! blocking pulls based on scans and signatures. Immutable tags and quotas are enforced by `metadata::apply`.
 //!
-//! This crate must not know HTTP servers, gRPC, Raft or who is logged in.
+//! This crate must not depend on HTTP servers, gRPC, Raft or authentication.
 
 mod class;
 mod error;
@@ -31,18 +31,18 @@ pub use gate::{Pull, Requester, Rules};
 
 const QUOTA_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What the node's configuration decides.
+/// The policy settings from the node's configuration.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Between two runs of the retention rules; zero: only on request.
+    /// The interval between scheduled retention runs. If it is zero, retention runs only on request.
     pub retention_interval: Duration,
-    /// Between two log entries that record this node's pulls.
+    /// The interval at which this node writes its pull counts and times to the log.
     pub pull_interval: Duration,
-    /// `None`: this node does not scan.
+    /// The scanner's settings, or `None` if this node has no scanner.
     pub scanner: Option<scan::ScannerOptions>,
 }
 
-/// One node's policy service.
+/// The service that applies the retention, scan and signature rules on this node.
 pub struct Policies {
     local: Local,
     cache: Arc<mirror::cache::Cache>,
@@ -50,12 +50,12 @@ pub struct Policies {
     clock: Clock,
     gates: gate::State,
     pulls: pulls::State,
-    /// Set where the service only answers for a state that a trial has.
+    /// The simulated state, if this instance was created by [`Policies::assuming`] to predict the effects of a change.
     assumed: Option<mirror::Assumed>,
 }
 
 impl Policies {
-    /// Starts the service, and its background tasks until `work` closes.
+    /// Creates the service and starts its background tasks, which run until `work` shuts down.
     pub fn start(
         local: Local,
         cache: Arc<mirror::cache::Cache>,
@@ -84,17 +84,17 @@ impl Policies {
         policies
     }
 
-    /// Whether this node would scan if it led.
+    /// Returns true if a scanner is configured on this node. Scans run only while the node is the leader.
     pub fn has_scanner(&self) -> bool {
         self.options.scanner.is_some()
     }
 
-    /// The image in this registry that the scanner takes its database from.
+    /// Returns the image in this registry that holds the scanner's vulnerability database, if one is configured.
     pub fn scan_database(&self) -> Option<&(oci::RepositoryName, oci::Reference)> {
         self.options.scanner.as_ref()?.database.as_ref()
     }
 
-    /// Counts what was stored before new quotas, and forgets removed ones.
+    /// Computes the initial usage of new quotas, and deletes the usage records of removed quotas.
     pub async fn count_quotas(&self) -> Result<()> {
         loop {
             let pending = self.local.scan(unsettled_quotas).await?;
@@ -109,7 +109,7 @@ impl Policies {
         }
     }
 
-    /// Continues where a node that failed has stopped.
+    /// Periodically finishes any quota counting that was interrupted, for example by a node failure.
     async fn resume_counting(self: Arc<Self>, work: Shutdown) {
         let mut job = Job::new(&work, "quotas", "count a quota", QUOTA_INTERVAL)
             .on_leader(log::leading(&self.local.log));

@@ -1,4 +1,5 @@
-//! The images that a pull leads to. A client that has them cached requests nothing but the index, so the index stands for them.
+//! Finds the platform images that a pull gives access to. A client that has cached them requests only the index, so
+//! they must be checked when the index is pulled.
 
 use std::collections::BTreeSet;
 
@@ -9,22 +10,25 @@ use oci::{Digest, RepositoryName};
 use crate::class::Class;
 use crate::{Policies, Pull};
 
-/// Manifests in an index, nested ones included.
+/// The maximum number of manifests that are checked for one index, including those in nested indexes.
 pub(crate) const LISTED_MAX: usize = 1024;
 
 pub(crate) struct Platform {
     pub(crate) digest: Digest,
     pub(crate) is_stored: bool,
-    /// False where no scan may ever come: a sparse index lacks it, or a cache has only just fetched it.
+    /// True if the pull must be refused until this image has been scanned. False if the scan might never happen,
+    /// because the platform is missing from a sparse index or is fetched on demand by a cache.
     pub(crate) needs_scan: bool,
 }
 
 impl Policies {
-    /// The manifest if it is an image, or else the images that it lists. `None` beyond [`LISTED_MAX`].
+    /// Returns the requested manifest if it is an image, or the images that it lists if it is an index. Returns `None`
+    /// if the index lists more than [`LISTED_MAX`] manifests.
     pub(crate) async fn platforms(&self, pull: &Pull<'_>) -> Result<Option<Vec<Platform>>> {
         let (mut pending, mut seen, mut found) =
             (vec![(pull.digest, true)], BTreeSet::new(), Vec::new());
-        // `is_delivered`: the client gets it with this pull, not by a request that is checked by itself.
+        // `is_delivered` is true if this pull alone gives the client the manifest, so that there is no later request to
+        // check.
         while let Some((digest, is_delivered)) = pending.pop() {
             let one = Pull { digest, ..*pull };
             let record = self
@@ -62,7 +66,8 @@ impl Policies {
         Ok(Some(found))
     }
 
-    /// Also true for an index of nothing else, as notation and oras keep under the fallback tag.
+    /// Returns true if the manifest is an attachment, such as a signature, or an index that lists only attachments.
+    /// Notation and oras store such an index under the referrers fallback tag.
     pub(crate) async fn is_attachment(&self, pull: &Pull<'_>) -> Result<bool> {
         let class = self.class(pull).await?;
         if class != Class::Index {
@@ -80,7 +85,7 @@ impl Policies {
         Ok(true)
     }
 
-    /// Those of [`Policies::platforms`] that can be scanned.
+    /// Returns the images from [`Policies::platforms`] that are stored here and can therefore be scanned.
     pub(crate) async fn images(
         &self,
         repository: &RepositoryName,

@@ -1,4 +1,5 @@
-//! When manifests were last pulled. Each node collects its pulls and records them together.
+//! Tracks when each manifest was last pulled. Each node buffers its pulls in memory and writes them to the log in
+//! batches.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,19 +23,22 @@ use tokio::sync::Notify;
 
 use crate::Policies;
 
-/// So many make the node record them early.
+/// When pulls of this many images are buffered, the node writes them without waiting for the next interval.
 const EARLY: usize = 10_000;
-/// More are dropped, which takes an outage of the log.
+/// The maximum number of images with buffered pulls. Pulls of further images are dropped, which should happen only
+/// while the log is unavailable.
 const PENDING_MAX: usize = 100_000;
 const RETRY: Duration = Duration::from_secs(5);
 const BATCH: usize = 1000;
-/// Other nodes add to the same counts.
+/// The maximum number of attempts to write a batch. A write is rejected if another node has updated the same counts in
+/// the meantime.
 const ATTEMPTS: usize = 10;
 
 type Image = (RepositoryName, Digest);
 
 metadata::plain_kind! {
-    /// Not in backups: a restored cluster lacks the pulls since.
+    /// The time since which this cluster has recorded pulls. It is not backed up, because a restored cluster does not
+    /// know of the pulls after the backup.
     PullsSince(LastPull) = "pulls-since", const IS_BOOKKEEPING: bool = true;
 }
 
@@ -62,7 +66,8 @@ impl State {
         self.pending.lock()
     }
 
-    /// A HEAD keeps an image in use, but is not counted: clients send one before each GET.
+    /// Buffers one pull. For a HEAD request, `is_counted` is false: it updates the time of the last pull but not the
+    /// count, because clients send a HEAD before each GET.
     pub(crate) fn note(
         &self,
         repository: &RepositoryName,
@@ -104,7 +109,8 @@ fn merged(one: LastPull, other: LastPull) -> LastPull {
 fn plan(view: &dyn MetadataView, pulled: &[(Image, LastPull)]) -> Result<ChangeResources> {
     let (mut change, log_time_ms) = (ChangeResources::default(), Some(query::time(view)?.0.0));
     for ((repository, digest), pull) in pulled {
-        // A record goes with its manifest, so one without it would stay for ever.
+        // Skip manifests that no longer exist. A pull record is deleted together with its manifest, so theirs would
+        // never be deleted.
         if query::manifest(view, repository, digest)?.is_some() {
             let name = image_name(repository, digest);
             let (known, revision) = resource::get::<Pulls>(view, &name)?
@@ -128,7 +134,8 @@ fn plan(view: &dyn MetadataView, pulled: &[(Image, LastPull)]) -> Result<ChangeR
 }
 
 impl Policies {
-    /// The recorded pulls of a manifest, with those that this node has yet to record.
+    /// Returns a manifest's pull count and last pull time, including the pulls that this node has buffered but not yet
+    /// written.
     pub fn pulls_of(
         &self,
         view: &dyn MetadataView,
@@ -182,7 +189,8 @@ impl Policies {
         Ok(())
     }
 
-    /// From when on the cluster knows its pulls; at the latest, now.
+    /// Returns the time since which the cluster has recorded pulls. If none is stored yet, it is initialized to the
+    /// current time.
     pub(crate) async fn pulls_known_since(&self) -> Result<Stamp> {
         if let Some(since) = self.local.look(known_since)? {
             return Ok(since);
@@ -203,7 +211,8 @@ impl Policies {
         self.pulls_known_since().await?;
         for attempt in 1..=ATTEMPTS {
             let mut change = self.local.look(|view| Ok(plan(view, pulled)))??;
-            // Retention relies on the times, so they are worth a few lost counts.
+            // The last attempt overwrites concurrent updates. That may lose a few counts, but it saves the pull times
+            // that retention depends on.
             if attempt == ATTEMPTS {
                 change.puts.iter_mut().for_each(|put| put.expected = None);
             }

@@ -1,4 +1,5 @@
-//! Retention: a plan for each repository, from one view, carried out in bounded steps that the log checks again.
+//! Applies the retention rules. Each repository is planned from one snapshot of the metadata. The deletions are then
+//! proposed in batches, which the state machine validates again.
 
 mod age;
 mod freed;
@@ -29,13 +30,30 @@ pub use self::plan::{Retentions, UNTAGGED};
 use crate::Policies;
 
 const LISTED_MAX: usize = 10_000;
-const UNTAGGED_REASON: &str = "untagged, and not pulled";
+const UNTAGGED_REASON: &str = "untagged, and not pulled within the retention period";
 const PLANS_MAX: usize = 3;
 const COMMANDS_AT_ONCE: usize = 4;
 
 metadata::plain_kind! {
-    /// Restored tags look old and unused, so retention waits for an operator.
+    /// Marks scheduled retention as paused until an operator resumes it. It is set after a restore, because restored
+    /// tags look old and unused.
     pub Paused(proto::resource::RetentionPause) = "retention-pause"
+}
+
+/// Formats a duration for an explanation, such as "14 days" or "1 hour 30 minutes". It is rounded up to whole seconds.
+pub fn duration_in_words(ms: u64) -> String {
+    let mut seconds = ms.div_ceil(1000);
+    let mut parts = Vec::new();
+    for (unit, length) in [("day", 86_400), ("hour", 3600), ("minute", 60)] {
+        if seconds >= length {
+            parts.push(input::counted(seconds / length, unit));
+            seconds %= length;
+        }
+    }
+    if seconds > 0 || parts.is_empty() {
+        parts.push(input::counted(seconds, "second"));
+    }
+    parts.join(" ")
 }
 
 fn commands(name: &RepositoryName, plan: &Plan) -> Vec<ExpireTags> {
@@ -66,29 +84,31 @@ fn commands(name: &RepositoryName, plan: &Plan) -> Vec<ExpireTags> {
     commands
 }
 
-/// For each repository in which a run deletes anything, a hash of what that is.
+/// A hash of a retention run's deletions in each repository. Repositories without deletions have no entry.
 pub type Fingerprints = BTreeMap<RepositoryName, Digest>;
 
-/// What a run deletes, beyond what its reply says.
+/// Details of a retention run's deletions that are not part of its `RetainReply`.
 #[derive(Default)]
 pub struct Deletions {
-    /// To confirm the run with.
+    /// Hashes of the deletions, used to check that a real run deletes the same things as the confirmed dry run.
     pub fingerprints: Fingerprints,
-    /// The first 10,000 manifests, as `REPOSITORY@DIGEST`.
+    /// The first 10,000 deleted manifests, as `REPOSITORY@DIGEST`.
     pub manifests: Vec<String>,
-    /// Listed or not.
+    /// The total number of deleted manifests, including those that do not fit in `manifests`.
     pub manifest_count: u64,
-    /// The first 10,000 indexes that go while a platform stays, with that platform.
+    /// The first 10,000 cases in which an index is deleted but one of its platform manifests is kept, as (repository,
+    /// index, platform).
     pub unlisted: Vec<(RepositoryName, Digest, Digest)>,
-    /// Tags that go by an administrator's rule, although an owner has made them immutable.
+    /// The number of tags that an administrator's rule deletes although an owner has made them immutable or listed them
+    /// in an image set.
     pub overruled_tags: u64,
-    /// Untagged images that go by an administrator's rule, although an owner's set names them.
+    /// The number of untagged images that an administrator's rule deletes although an owner's image set lists them.
     pub overruled_images: u64,
-    /// A sentence for each of the first 10,000 images that only an image set keeps.
+    /// An explanation for each of the first 10,000 images that would be deleted if an image set did not protect them.
     pub kept_images: Vec<String>,
 }
 
-/// The plans of several repositories as one reply.
+/// Combines the retention plans of several repositories into one response.
 #[derive(Default)]
 struct Tally {
     deletions: Deletions,
@@ -171,7 +191,7 @@ impl Tally {
     }
 }
 
-/// A dry run on any state, such as one with a rule that is not saved yet.
+/// Returns the result of a retention dry run. `view` may be a simulated state that contains unsaved rules.
 pub fn preview(
     view: &dyn MetadataView,
     names: &[RepositoryName],
@@ -184,7 +204,7 @@ pub fn preview(
     Ok(tally.finish())
 }
 
-/// Visits each tag, or else untagged image, that a run on any state would delete, with the reason.
+/// Calls `visit` with the reason for each tag and each untagged image that retention would delete in `view`.
 pub fn each_expired(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -218,7 +238,7 @@ impl Policies {
             .await
     }
 
-    /// [`Policies::retain`] for the repositories that match any of `patterns`.
+    /// Like [`Policies::retain`], for the repositories that match any of `patterns`.
     pub async fn retain_all(
         &self,
         patterns: &[String],
@@ -231,7 +251,8 @@ impl Policies {
             .0)
     }
 
-    /// [`Policies::retain_all`], which leaves a repository alone where it would delete anything but what is `confirmed`.
+    /// Like [`Policies::retain_all`], but if `confirmed` is given, skips each repository whose deletions differ from
+    /// the confirmed ones.
     pub async fn retain_confirmed(
         &self,
         patterns: &[String],
@@ -270,7 +291,8 @@ impl Policies {
         Ok((tally.finish(), deletions))
     }
 
-    /// A tag that moves, or a rule that changes, makes it plan again.
+    /// Applies retention to one repository. If a tag or rule changes during the run, it plans again, up to `PLANS_MAX`
+    /// times in total.
     async fn retain_in(
         &self,
         name: &RepositoryName,
@@ -326,7 +348,7 @@ impl Policies {
                     .filter(|one| tags.contains(&one.tag)),
             );
         }
-        // The rest is left to the next run.
+        // Report the deletions made so far, and leave the rest to the next run.
         Ok(earlier)
     }
 

@@ -1,4 +1,4 @@
-//! Recognises configs and layers as runtimes do.
+//! Detects image configs and layers from their bytes, in the same way as container runtimes.
 
 use std::fmt;
 
@@ -6,12 +6,14 @@ use oci::Digest;
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// Reaches the magic number of EROFS.
+/// The number of bytes to read from the start of a layer. It covers the furthest magic number, that of EROFS at offset
+/// 1024.
 pub(super) const PREFIX_BYTES: usize = 1028;
 const TAR_BLOCK_BYTES: usize = 512;
 const TAR_CHECKSUM: std::ops::Range<usize> = 148..156;
 const DIFF_IDS_MAX_BYTES: usize = 256 << 10;
-/// With their offsets: gzip, bzip2, xz, zstd, its skippable frames, WebAssembly, SquashFS, SIF and EROFS.
+/// The offsets and magic numbers of gzip, bzip2, xz, zstd, zstd's skippable frames, WebAssembly, SquashFS, SIF and
+/// EROFS, in that order.
 const MAGIC_NUMBERS: [(usize, &[u8]); 9] = [
     (0, b"\x1f\x8b"),
     (0, b"BZh"),
@@ -24,10 +26,11 @@ const MAGIC_NUMBERS: [(usize, &[u8]); 9] = [
     (1024, b"\xe2\xe1\xf5\xe0"),
 ];
 
-/// A manifest's config.
+/// The kind of content in a manifest's config blob.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Config {
-    /// It may describe an image; with its diff IDs, if every reader would find the same.
+    /// The config may describe a runnable image. Holds the diff IDs, or `None` if they are missing or JSON parsers
+    /// could disagree on them.
     Image(Option<Vec<Digest>>),
     Other,
 }
@@ -40,7 +43,7 @@ impl Config {
         match values(json, &["rootfs", "architecture", "os"]) {
             Some(found) if found.is_empty() => Config::Other,
             None if json.is_empty() => Config::Other,
-            // Go reads some JSON that serde does not.
+            // Treat unparsable JSON as an image config too, because Go runtimes accept some JSON that serde rejects.
             _ => Config::Image(diff_ids(json)),
         }
     }
@@ -55,7 +58,8 @@ fn diff_ids(config: &[u8]) -> Option<Vec<Digest>> {
     serde_json::from_slice(Some(list).filter(|list| list.len() <= DIFF_IDS_MAX_BYTES)?).ok()
 }
 
-/// The first two values under these keys of an object, which Go matches in any case and also when repeated.
+/// Returns the first two values in a JSON object whose key is in `keys`. Like Go's parser, it ignores case and accepts
+/// duplicate keys.
 fn values<'j>(json: &'j [u8], keys: &[&str]) -> Option<Vec<&'j RawValue>> {
     struct Finder<'k>(&'k [&'k str]);
 
@@ -69,7 +73,7 @@ fn values<'j>(json: &'j [u8], keys: &[&str]) -> Option<Vec<&'j RawValue>> {
         fn visit_map<A: MapAccess<'j>>(self, mut map: A) -> Result<Self::Value, A::Error> {
             let mut found = Vec::new();
             while let Some((key, value)) = map.next_entry::<String, &RawValue>()? {
-                // By way of upper case, which also folds the long s.
+                // Convert to upper case first, so that the Unicode long s (U+017F) matches `s`, as it does in Go.
                 if found.len() < 2 && self.0.contains(&key.to_uppercase().to_lowercase().as_str()) {
                     found.push(value);
                 }
@@ -83,14 +87,15 @@ fn values<'j>(json: &'j [u8], keys: &[&str]) -> Option<Vec<&'j RawValue>> {
         .ok()
 }
 
-/// Whether a layer that starts like this is an archive, a file system or a module.
+/// Returns true if `start` is the beginning of an archive, a file system image or a WebAssembly module.
 pub(super) fn is_unpackable(start: &[u8]) -> bool {
     let has =
         |(at, magic): &(usize, &[u8])| start.get(*at..).is_some_and(|rest| rest.starts_with(magic));
     MAGIC_NUMBERS.iter().any(has) || start.get(..TAR_BLOCK_BYTES).is_some_and(is_tar_header)
 }
 
-/// The oldest format has no magic number and may be all text; only the checksum is certain.
+/// Returns true if the block has a valid tar header checksum. This is the only reliable test, because the oldest tar
+/// format has no magic number and may look like text.
 fn is_tar_header(block: &[u8]) -> bool {
     let digits = block[TAR_CHECKSUM]
         .iter()

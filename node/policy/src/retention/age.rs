@@ -1,4 +1,5 @@
-//! How new a tag is. Where that is in doubt, it stays and makes no other tag older.
+//! Determines the age and order of tags for retention. A tag of uncertain age is treated as new, but does not push
+//! other tags out of the newest N.
 
 use std::cmp::Reverse;
 
@@ -8,27 +9,29 @@ use metadata::query::{self, TagRecord};
 use metadata::view::{MetadataView, ViewError};
 use oci::{RepositoryName, Tag};
 
-/// Source times this close share a rank: copying a storage without its times gives them in the order of the names.
+/// Imported tags whose source timestamps are at most this far apart count as equally new. If the source's files were
+/// copied without their timestamps, such small differences only reflect the order of the file names.
 const SAME_TIME_MS: u64 = 2000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
-    /// It was pushed, released or imported with no other time.
+    /// The tag was pushed, released or imported without a source timestamp, so its age counts from when it was set in
+    /// this cluster.
     Here,
-    /// It was set at its source at this time.
+    /// The tag was imported, and had been set in the source registry at this time, in Unix milliseconds.
     Dated(u64),
-    /// It was copied one by one or set back, so it is older than its last change by an unknown time.
+    /// The tag was copied individually or rolled back, so it is older than its last change by an unknown amount.
     Unknown,
 }
 
-/// A tag with its place among those of its repository.
+/// A tag with the information needed to sort it by age.
 pub(super) struct Aged {
     pub(super) tag: Tag,
     pub(super) record: TagRecord,
-    /// When it was set in this cluster.
+    /// The time at which the tag was set in this cluster.
     pub(super) arrived: Stamp,
     origin: Origin,
-    /// Greater is newer.
+    /// The sort key. A newer tag has a greater key.
     key: (u64, LogIndex),
 }
 
@@ -60,14 +63,15 @@ impl Aged {
         })
     }
 
-    /// At least. An imported tag arrives with the age that it had at its source, by a clock that may have been ahead at that moment.
+    /// Returns a lower bound on the tag's age. For an imported tag, this includes the age that it had on arrival. The
+    /// result is capped in case the clock was ahead at the time of the import.
     pub(super) fn age_ms(&self, now: Now) -> u64 {
         now.age_ms(self.arrived)
             .saturating_add(self.arrived.unix_ms - self.pushed_ms())
             .min(now.unix_ms.saturating_sub(self.pushed_ms()))
     }
 
-    /// At the latest.
+    /// Returns the latest time at which the tag can have been pushed, in Unix milliseconds.
     fn pushed_ms(&self) -> u64 {
         match self.origin {
             Origin::Dated(time_ms) => time_ms,
@@ -76,7 +80,7 @@ impl Aged {
     }
 }
 
-/// The tags of a repository, newest first.
+/// Returns the tags of a repository, newest first.
 pub(super) fn newest_first(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -89,7 +93,7 @@ pub(super) fn newest_first(
     let (mut dated, mut others): (Vec<_>, Vec<_>) = tags
         .into_iter()
         .partition(|one| matches!(one.origin, Origin::Dated(_)));
-    // The log orders these, whatever the clocks of the nodes said.
+    // Order the tags without a source timestamp by log index, because the nodes' clocks may disagree.
     others.sort_by_key(|one| one.record.index);
     let mut latest_ms = 0;
     for one in &mut others {
@@ -108,7 +112,8 @@ pub(super) fn newest_first(
     Ok(others)
 }
 
-/// Ranks tags that come newest first: one more than the number of those that are surely newer.
+/// Assigns ranks to tags, which must be passed in newest first. A tag's rank is one plus the number of tags that are
+/// known to be newer.
 #[derive(Clone, Default)]
 pub(super) struct Ranking {
     newer: u64,

@@ -1,4 +1,4 @@
-//! The manifests and bytes that go with the tags of a plan.
+//! Computes which manifests are deleted, and how many bytes are freed, by a retention plan.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,16 +11,18 @@ use super::plan::Plan;
 
 #[derive(Default)]
 pub(super) struct Freed {
-    /// The untagged images, and what only the deleted tags need.
+    /// The manifests to be deleted: the expired untagged images, and the manifests that only the deleted tags
+    /// reference.
     pub(super) manifests: Vec<Digest>,
-    /// Indexes among them, each with a platform that stays.
+    /// Pairs of a deleted index and one of its platform manifests that is kept.
     pub(super) unlisted: Vec<(Digest, Digest)>,
     pub(super) bytes: u64,
-    /// Of their blobs that other images still need.
+    /// The size of the deleted manifests' blobs that are not freed, because other images still use them.
     pub(super) shared_bytes: u64,
 }
 
-/// Follows what apply will do: something goes once everything that names it has gone.
+/// Computes the manifests and bytes that a plan frees. As in the state machine, an object is deleted once everything
+/// that references it has been deleted.
 pub(super) fn freed(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -31,14 +33,16 @@ pub(super) fn freed(
     if pending.is_empty() {
         return Ok(freed);
     }
-    // The commands that override owners come last, and a manifest goes with the last thing that names it.
+    // Follow the order of a real run, in which the deletions that override owners' protections come last. The order
+    // matters because a manifest is deleted along with its last reference.
     let overriding =
         HashSet::<Digest>::from_iter(pending.iter().filter(|root| root.1).map(|root| root.0));
     pending.sort_by_key(|(_, overrides_owners)| !overrides_owners);
     let reasons = Reasons::of(view, name)?;
     let staying = plan.decisions.iter().filter(|one| !one.is_deleted);
     let tagged = HashSet::<Digest>::from_iter(staying.map(|one| one.digest));
-    // Counted once and then counted down, because all indexes may list the same platform.
+    // The number of remaining indexes that list each manifest. It is queried once and then decremented, because very
+    // many indexes may list the same manifest.
     let mut indexes_left = HashMap::<Digest, usize>::new();
     let count_indexes =
         |digest: &Digest| query::referencing(view, name, digest, usize::MAX).map(|all| all.len());
@@ -87,7 +91,8 @@ pub(super) fn freed(
 }
 
 impl Freed {
-    /// `released` has each blob with the number of deleted manifests that name it.
+    /// Adds each blob's size to either the freed or the shared bytes. `released` maps each blob to the number of
+    /// deleted manifests that reference it.
     fn count_bytes(
         &mut self,
         view: &dyn MetadataView,

@@ -1,7 +1,6 @@
-//! What the retention rules mean for one image, and for the images of owners' sets.
+//! Predicts how the retention rules will affect a single image, or the images in owners' image sets.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use metadata::keep::{self, Deleter, Reason, Reasons};
 use metadata::resource::Stored;
@@ -16,18 +15,19 @@ use super::{UNTAGGED_REASON, times_of};
 
 type Read<T> = Result<T, ViewError>;
 
-/// What the next run does with a manifest and its tags.
+/// The predicted effect of the next retention run on a manifest and its tags.
 #[derive(Default)]
 pub struct Outlook {
-    /// The rules that keep it, each with the tag that it keeps.
+    /// The rules that keep the image, each with the tag that it keeps (`None` for an untagged image).
     pub kept: Vec<(Option<Tag>, Reason)>,
-    /// Its tags that the run deletes, each with the reason.
+    /// The image's tags that the run will delete, each with the reason.
     pub expired: Vec<(Tag, String)>,
-    /// Why the run deletes the manifest, if it does.
+    /// The reason why the run will delete the manifest, or `None` if the manifest is kept.
     pub deleted: Option<&'static str>,
 }
 
-/// Takes as long as a dry run of the repository, because the other tags decide the rank of these.
+/// Predicts what the next retention run will do with one image. This is as slow as a dry run of the whole repository,
+/// because a tag's rank depends on all other tags.
 pub fn outlook(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -46,18 +46,18 @@ pub fn outlook(
         outlook.deleted = Some(if is_untagged {
             UNTAGGED_REASON
         } else {
-            "no tag or index that stays needs it"
+            "no remaining tag or index will reference the manifest"
         });
     } else if let Some(rule) = untagged_rule(&plan.rules).filter(|_| is_untagged)
         && Reasons::of(view, name)?
             .protecting_digest(digest, Deleter::retention(!rule.body.by_owner))?
             .is_none()
     {
-        let period = humantime::format_duration(Duration::from_millis(rule.body.untagged_ms));
+        let period = super::duration_in_words(rule.body.untagged_ms);
         let reason = Reason::Retention {
             rule: rule.name.clone(),
             by_owner: rule.body.by_owner,
-            condition: format!("tagged or pulled within {period}"),
+            condition: format!("the image had a tag or was pulled within the last {period}"),
         };
         outlook.kept.push((None, reason));
     }
@@ -75,15 +75,15 @@ pub fn outlook(
     Ok(outlook)
 }
 
-/// What the next run deletes in one repository.
+/// The deletions that the next retention run will make in one repository.
 pub struct NextRun {
-    /// Its tags and manifests.
+    /// The tags and manifests that will be deleted.
     pub deleted: Vec<Reference>,
-    /// Whether an index goes while one of its platforms stays.
+    /// True if an index will be deleted while one of its platform manifests is kept.
     pub leaves_platform: bool,
 }
 
-/// On any state, such as one with a rule that is not saved yet.
+/// Predicts the next retention run in a repository. `view` may be a simulated state that contains unsaved rules.
 pub fn next_run(view: &dyn MetadataView, name: &RepositoryName, now_ms: u64) -> Read<NextRun> {
     let plan = decide(view, name, times_of(view, now_ms)?)?;
     let freed = freed(view, name, &plan)?;
@@ -97,7 +97,7 @@ pub fn next_run(view: &dyn MetadataView, name: &RepositoryName, now_ms: u64) -> 
     })
 }
 
-/// The rule that deletes a tag once it is old enough, even if it is the newest.
+/// Returns the name of a rule that will delete the tag once it is old enough, even if it is still the newest tag.
 pub fn expiring_rule(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -114,7 +114,8 @@ pub fn expiring_rule(
     Ok(threat(&rules, &Reasons::of(view, name)?, tag)?.map(|rule| rule.name.clone()))
 }
 
-/// The rule that may one day delete a tag: no protection stops it, and no rule keeps the tag by its name.
+/// Returns a rule that may eventually delete the tag. Returns `None` if the tag is protected, or matches a rule's
+/// `keep_tags`.
 fn threat<'r>(
     rules: &'r [Stored<RetentionRule>],
     reasons: &Reasons<'_>,
@@ -129,7 +130,8 @@ fn threat<'r>(
     Ok(deciding.next().filter(|_| !is_safe))
 }
 
-/// The same for a manifest, which goes with the last tag above it, or later as an untagged image.
+/// Returns a rule that may eventually delete the manifest, either along with the last tag that references it or later
+/// as an untagged image.
 fn threat_to_manifest<'r>(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -151,7 +153,8 @@ fn threat_to_manifest<'r>(
                 worst = worst.filter(|worst| !worst.body.by_owner).or(Some(rule));
                 None
             }
-            // A tag that stays may still move on, and leave the manifest untagged.
+            // Retention will not delete this tag. But unless the tag is immutable, a push may move it and leave the
+            // manifest untagged.
             Ok(None) => {
                 let immutable = reasons.protecting_tag(&tag, Deleter::Person);
                 Some(immutable.map(|immutable| untagged.filter(|_| immutable.is_none())))
@@ -162,7 +165,8 @@ fn threat_to_manifest<'r>(
     safe.unwrap_or(Ok(worst))
 }
 
-/// What owners' sets name in a repository and do not protect: by set and image, the administrator's rule that may delete it.
+/// Finds the images that an administrator's retention rule may delete although an owner's image set lists them. Returns
+/// a map from (set, image) to the rule's name.
 pub fn overruled(
     view: &dyn MetadataView,
     name: &RepositoryName,

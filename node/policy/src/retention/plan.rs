@@ -1,4 +1,5 @@
-//! Which tags of a repository the rules delete: a function of the state and a given time.
+//! Decides which tags of a repository the retention rules delete. The decision depends only on the metadata and a given
+//! time.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
@@ -19,7 +20,7 @@ use super::freed::{Freed, freed};
 
 type Read<T> = Result<T, ViewError>;
 
-/// In place of the tag pattern of a rule about untagged images. It matches no tag.
+/// The placeholder that a rule for untagged images has instead of a tag pattern. It matches no tag.
 pub const UNTAGGED: &str = "(untagged)";
 
 metadata::plain_kind! {
@@ -41,9 +42,9 @@ pub(super) struct Decision {
     pub(super) digest: Digest,
     pub(super) is_deleted: bool,
     pub(super) reason: String,
-    /// `None` also where no rule covers it.
+    /// The reason why the tag is kept. `None` if the tag is deleted, or is kept only because no rule covers it.
     pub(super) kept: Option<Box<Reason>>,
-    /// An administrator's rule covers it, and an owner has made it immutable or keeps it in an image set.
+    /// True if an administrator's rule covers the tag, and overrides an owner's immutability rule or image set.
     pub(super) overrides_owners: bool,
 }
 
@@ -52,13 +53,14 @@ pub(super) struct Plan {
     pub(super) at: LogIndex,
     pub(super) rules: Vec<Stored<RetentionRule>>,
     pub(super) decisions: Vec<Decision>,
-    /// To delete, each with the time at which it lost its last tag.
+    /// The untagged images to delete, each with the time at which it lost its last tag.
     pub(super) untagged: Vec<(Digest, LogTime)>,
-    /// An administrator's rule deletes those, so owners' image sets do not keep them.
+    /// True if an administrator's rule deletes the untagged images, in which case owners' image sets do not protect
+    /// them.
     pub(super) untagged_overrides_owners: bool,
-    /// Those among them that an owner's set names.
+    /// The number of images in `untagged` that are listed in an owner's image set.
     pub(super) overruled_images: u64,
-    /// What a rule would delete, and why it stays.
+    /// An explanation for each image that would be deleted if an image set did not protect it.
     pub(super) kept_images: Vec<String>,
     pub(super) freed: Freed,
 }
@@ -66,11 +68,12 @@ pub(super) struct Plan {
 #[derive(Clone, Copy)]
 pub(super) struct Times {
     pub(super) now: Now,
-    /// Earlier pulls were not recorded.
+    /// The time at which the cluster began to record pulls.
     pub(super) pulls_known_since: Stamp,
 }
 
-/// Since the last pull of a manifest or of any that it lists: a node may pull a platform by its own digest.
+/// Returns the time since the last pull of a manifest or any of its children. Children count because a client may pull
+/// a platform manifest directly by digest.
 fn idle_ms(view: &dyn MetadataView, name: &RepositoryName, digest: Digest, now: Now) -> Read<u64> {
     let mut idle_ms = u64::MAX;
     for (digest, ..) in
@@ -83,7 +86,8 @@ fn idle_ms(view: &dyn MetadataView, name: &RepositoryName, digest: Digest, now: 
     Ok(idle_ms)
 }
 
-/// Why a rule keeps a tag, which is the `rank`th newest that it covers.
+/// Returns the reason why a rule keeps a tag, or `None` if it does not. `rank` is the tag's position among the tags
+/// that the rule covers, with 1 for the newest.
 fn kept_by(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -95,13 +99,13 @@ fn kept_by(
         let is_recent = window_ms > 0 && age_ms <= window_ms;
         is_recent.then(|| {
             format!(
-                "{what} within {}",
-                humantime::format_duration(Duration::from_millis(window_ms))
+                "{what} within the last {}",
+                super::duration_in_words(window_ms)
             )
         })
     };
     if rank <= rule.keep_last {
-        return Ok(Some(format!("among the last {}", rule.keep_last)));
+        return Ok(Some(format!("among the last {} pushed", rule.keep_last)));
     } else if let Some(pattern) = rule
         .keep_tags
         .iter()
@@ -109,7 +113,7 @@ fn kept_by(
     {
         return Ok(Some(format!("matches {pattern}")));
     }
-    // Its pulls before it arrived here are unknown.
+    // The tag's arrival in this cluster counts as a pull, because any earlier pulls are unknown.
     let kept = within("pushed", tag.age_ms(times.now), rule.pushed_within_ms).or_else(|| {
         within(
             "pulled or pushed",
@@ -127,7 +131,7 @@ fn kept_by(
     )
     .or_else(|| {
         within(
-            "pulls have only been recorded",
+            "may be in use, because recording of pulls only began",
             times.now.age_ms(times.pulls_known_since),
             rule.pulled_within_ms,
         )
@@ -135,7 +139,8 @@ fn kept_by(
 }
 
 impl Plan {
-    /// The manifests of the deleted tags and the untagged images, each with whether its delete overrides owners.
+    /// Returns the digests of the deleted tags and untagged images. The flag is true if the deletion overrides owners'
+    /// protections.
     pub(super) fn roots(&self) -> Vec<(Digest, bool)> {
         let expired = self.decisions.iter().filter(|one| one.is_deleted);
         let untagged = self.untagged.iter();
@@ -145,7 +150,7 @@ impl Plan {
             .collect()
     }
 
-    /// A hash of what it deletes; `None` if that is nothing.
+    /// Returns a hash of the plan's deletions, or `None` if it deletes nothing.
     pub(super) fn fingerprint(&self) -> Option<Digest> {
         let (mut hasher, mut is_empty) = (Hasher::new(Algorithm::Sha256), true);
         let tags = self
@@ -172,7 +177,8 @@ pub(super) fn covers(rule: &Stored<RetentionRule>, tag: &Tag) -> bool {
     glob_matches(policy::patterns(&rule.name).1, tag.as_str())
 }
 
-/// The side whose rules decide about a tag. Both keeping and deleting more would weaken an administrator's rule.
+/// Returns whether the administrators' or the owners' rules decide about a tag. If an administrator's rule covers the
+/// tag, owners' rules are ignored, so that owners can neither keep nor delete more than that rule says.
 pub(super) fn deleter_of(rules: &[Stored<RetentionRule>], tag: &Tag) -> Deleter {
     Deleter::retention(
         rules
@@ -181,12 +187,12 @@ pub(super) fn deleter_of(rules: &[Stored<RetentionRule>], tag: &Tag) -> Deleter 
     )
 }
 
-/// The rules of that side that cover the tag.
+/// Returns true if the rule covers the tag and belongs to `deleter`, which is either the administrators or the owners.
 pub(super) fn is_deciding(rule: &Stored<RetentionRule>, tag: &Tag, deleter: Deleter) -> bool {
     Deleter::retention(!rule.body.by_owner) == deleter && covers(rule, tag)
 }
 
-/// Decides about the tags of one repository, which must come newest first.
+/// Decides whether to keep or delete each tag of one repository. The tags must be passed in newest first.
 struct Judge<'a> {
     view: &'a dyn MetadataView,
     name: &'a RepositoryName,
@@ -194,7 +200,8 @@ struct Judge<'a> {
     reasons: &'a Reasons<'a>,
     times: Times,
     ranks: Vec<Ranking>,
-    /// By manifest, the set that keeps it from owners' rules and from administrators'. Many tags may share one that many indexes list.
+    /// Caches, for each manifest, the image set that protects it from owners' rules and the set that protects it from
+    /// administrators' rules. The lookup is slow if many indexes list the manifest, and many tags may repeat it.
     sets: HashMap<Digest, [Option<Reason>; 2]>,
 }
 
@@ -215,7 +222,8 @@ impl Judge<'_> {
         Ok(sets[usize::from(overrides_owners)].clone())
     }
 
-    /// Why the rules keep a tag, and why they would delete it otherwise.
+    /// Evaluates the rules for a tag. Returns the reason to keep it, if any, and the reason to delete it if nothing
+    /// keeps it.
     fn by_rules(
         &mut self,
         aged: &Aged,
@@ -223,9 +231,11 @@ impl Judge<'_> {
     ) -> Read<(Option<Reason>, Option<String>)> {
         let (view, name) = (self.view, self.name);
         if let Some((subject, _)) = aged.tag.attachment() {
-            // The image may be in another repository, or on its way here, so only one that was deleted here counts.
+            // Delete an attachment's tag only if its image was deleted from this repository. An image that is merely
+            // absent may be in another repository, or not pushed yet.
             let is_purged = query::was_purged(view, name, &subject)?;
-            let deleted = is_purged.then(|| "its image was deleted".to_owned());
+            let deleted =
+                is_purged.then(|| "the image that it is attached to was deleted".to_owned());
             return Ok((self.reasons.subject(subject)?, deleted));
         }
         let mut kept = None;
@@ -273,7 +283,7 @@ impl Judge<'_> {
         })
     }
 
-    /// An image that a set names by digest outlasts its tags.
+    /// Keeps the images that an image set lists by digest out of the plan's deletions. Their tags may still be deleted.
     fn leave_kept_images(&mut self, plan: &mut Plan) -> Read<()> {
         if !self.reasons.has_sets() {
             return Ok(());
@@ -300,7 +310,7 @@ impl Judge<'_> {
     }
 }
 
-/// [`plan`] without the manifests and bytes that it frees.
+/// Like [`plan`], but does not compute the manifests and bytes that are freed.
 pub(super) fn decide(view: &dyn MetadataView, name: &RepositoryName, times: Times) -> Read<Plan> {
     let rules = policy::matching::<Retentions>(view, name)?;
     let mut plan = Plan {
@@ -327,13 +337,15 @@ pub(super) fn decide(view: &dyn MetadataView, name: &RepositoryName, times: Time
     Ok(Plan { rules, ..plan })
 }
 
-/// The rule that decides about untagged images: an administrator's, and then the one that waits longest.
+/// Returns the rule that applies to untagged images. Administrators' rules take precedence over owners' rules, and
+/// among equals the longest period wins.
 pub(super) fn untagged_rule(rules: &[Stored<RetentionRule>]) -> Option<&Stored<RetentionRule>> {
     let all = rules.iter().filter(|rule| rule.body.untagged_ms > 0);
     all.max_by_key(|rule| (!rule.body.by_owner, rule.body.untagged_ms))
 }
 
-/// An image that is pulled by digest is in use, and stays.
+/// Returns the images that have been untagged for longer than the rule's period, and were not pulled during that
+/// period.
 fn untagged(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -345,7 +357,8 @@ fn untagged(
     };
     let (now, mut old, mut doomed) = (query::time(view)?.0, Vec::new(), Vec::new());
     query::browse::each_manifest(view, name, |digest, record| {
-        // A referrer's subject may be in another repository. Garbage collection takes those that have lost theirs.
+        // Skip referrers, because their subject may be in another repository. Garbage collection removes referrers
+        // whose subject was deleted.
         let since = record
             .unneeded_since
             .filter(|since| record.subject.is_none() && since.plus_ms(period_ms) < now);

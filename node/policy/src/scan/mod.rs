@@ -1,4 +1,5 @@
-//! Vulnerability scans. Only what the scanner wrote to the state counts; its reports in the repository are for other tools.
+//! Vulnerability scans. Rules use only the results that the scanner wrote to the replicated state. The reports that it
+//! attaches to images are for other tools.
 
 mod overview;
 mod pending;
@@ -29,10 +30,11 @@ use crate::{Pull, gate};
 
 type Read<T> = std::result::Result<T, ViewError>;
 
-/// The names of [`Severity`], by its number.
+/// The name of each [`Severity`], indexed by its numeric value.
 pub const SEVERITIES: [&str; 5] = ["unknown", "low", "medium", "high", "critical"];
 const AFFECTED_PAGE: usize = 500;
-/// Leaves room for a database that crosses an air gap once a week.
+/// The age at which a vulnerability database counts as outdated. It allows for air-gapped sites that import the
+/// database once a week.
 const STALE_DATABASE_MS: u64 = 14 * DAY_MS;
 const DAY_MS: u64 = 86_400_000;
 
@@ -57,7 +59,7 @@ metadata::plain_kind! {
     Database(ScanDatabase) = "scan-database", const IS_BOOKKEEPING: bool = true;
 }
 
-/// For `health`, if there are scan rules and the latest scan used an old database.
+/// Returns a health warning if there are scan rules and the latest scan used an outdated vulnerability database.
 pub fn stale_database(view: &dyn MetadataView, now_ms: u64) -> Read<Option<String>> {
     let has_rules = !resource::list::<Scans>(view, "", None, 1)?.is_empty();
     let database = resource::get::<Database>(view, resource::SINGLETON)?;
@@ -67,26 +69,26 @@ pub fn stale_database(view: &dyn MetadataView, now_ms: u64) -> Read<Option<Strin
     }))
 }
 
-/// How this node runs Trivy.
+/// The settings for running Trivy on this node.
 #[derive(Clone, Debug)]
 pub struct ScannerOptions {
-    /// The program.
+    /// The path of the Trivy executable.
     pub program: PathBuf,
-    /// Added to `trivy image`.
+    /// Extra arguments for `trivy image`.
     pub arguments: Vec<String>,
-    /// Where this registry has Trivy's database; `None`: Trivy downloads it.
+    /// The image in this registry that holds Trivy's database. If `None`, Trivy downloads the database itself.
     pub database: Option<(RepositoryName, Reference)>,
-    /// For the database, and a copy of each image while it is scanned.
+    /// The directory that holds the database, and a temporary copy of each image that is being scanned.
     pub directory: PathBuf,
-    /// For one image.
+    /// The time limit for scanning one image.
     pub timeout: Duration,
-    /// Images at once.
+    /// The maximum number of images that are scanned at once.
     pub parallel: usize,
-    /// Larger images fail.
+    /// The size of the largest image that can be scanned. Scans of larger images fail.
     pub image_max_bytes: u64,
 }
 
-/// As Trivy and people write it.
+/// Returns the lower-case name of a severity, such as `high`.
 pub fn severity_name(severity: i32) -> &'static str {
     usize::try_from(severity)
         .ok()
@@ -94,7 +96,7 @@ pub fn severity_name(severity: i32) -> &'static str {
         .unwrap_or(&SEVERITIES[0])
 }
 
-/// In any letter case.
+/// Parses the name of a severity, ignoring case.
 pub fn parse_severity(text: &str) -> Option<Severity> {
     Severity::from_str_name(&format!("SEVERITY_{}", text.trim().to_uppercase()))
 }
@@ -146,7 +148,8 @@ fn objection(rule: &ScanRule, result: &ScanResult, now_ms: u64) -> Option<String
             None if result.omitted.is_some_and(|severity| severity >= least) => {
                 "it has too many findings".to_owned()
             }
-            // One failed rescan does not stop all pulls, but the old result does not stand in for ever.
+            // After a failed rescan, the previous result stays valid until it is two scan intervals old, so that a
+            // single failure does not block pulls.
             None if !result.error.is_empty()
                 && (1..now_ms.saturating_sub(result.scanned_unix_ms) / 2)
                     .contains(&rule.interval_ms) =>
@@ -214,9 +217,9 @@ pub(crate) fn show(
     let summary = match (summary, result.unsupported_os.as_str()) {
         (None, "") if result.scanned_unix_ms > 0 => "no findings".to_owned(),
         (summary, "") => summary.unwrap_or_default(),
-        (None, os) => format!("unknown, because {os} is out of support"),
+        (None, os) => format!("vulnerabilities are unknown, because {os} is out of support"),
         (Some(summary), os) => {
-            format!("{summary}, and more may be unknown because {os} is out of support")
+            format!("{summary}; there may be more vulnerabilities, because {os} is out of support")
         }
     };
     Ok(ImageScan {
@@ -235,7 +238,7 @@ pub(crate) fn show(
     })
 }
 
-/// [`affected_at`] where nothing counts as allowed.
+/// Like [`affected_at`], but ignores the rules' lists of allowed vulnerabilities.
 pub fn affected(
     view: &dyn MetadataView,
     id: &str,
@@ -245,7 +248,8 @@ pub fn affected(
     affected_at(view, id, after, u64::MAX, is_visible)
 }
 
-/// A page of the live images with a finding of this ID or package, among the repositories that `is_visible` allows.
+/// Returns a page of the stored images with a finding whose vulnerability ID or package name is `id`. Only repositories
+/// that pass `is_visible` are searched.
 pub fn affected_at(
     view: &dyn MetadataView,
     id: &str,
@@ -276,7 +280,7 @@ pub fn affected_at(
         if page.images.len() < AFFECTED_PAGE {
             return Ok(ControlFlow::Continue(()));
         }
-        // The cursor is shown, so it must name a visible image.
+        // The cursor is returned to the caller, so it must name an image that the caller may see.
         page.next = image_name(&repository, &digest);
         Ok(ControlFlow::Break(()))
     })?;

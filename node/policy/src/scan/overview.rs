@@ -1,4 +1,4 @@
-//! Counts of findings, read without the findings themselves.
+//! Summarizes scan results from their counts per severity, without decoding the individual findings.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use super::results::{counts_of, visit_scanned};
 const PAGE: usize = 50;
 const RANKED_MAX: usize = 10_000;
 
-/// From counts by the number of their severity.
+/// Converts a list of counts, indexed by severity, to [`SeverityCounts`].
 pub fn severity_counts(counts: &[u64]) -> SeverityCounts {
     let [unknown, low, medium, high, critical] =
         std::array::from_fn(|at| counts.get(at).copied().unwrap_or(0));
@@ -28,7 +28,7 @@ pub fn severity_counts(counts: &[u64]) -> SeverityCounts {
     }
 }
 
-/// The first tags of an image and of its indexes.
+/// Returns the first few tags that point to an image or to the indexes that list it.
 pub(super) fn tags_above(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -48,7 +48,8 @@ pub(super) fn tags_above(
     Ok(tags)
 }
 
-/// The live images with findings in the wanted repositories, worst first, without the first `skip`.
+/// Returns a page of the vulnerable images in the repositories that pass `is_wanted`, most severe first. The first
+/// `skip` images are omitted.
 pub fn overview(
     view: &dyn MetadataView,
     skip: usize,

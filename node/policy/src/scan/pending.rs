@@ -1,4 +1,4 @@
-//! Scans that are still to come, and will replace the result that an image has now.
+//! Queues scans, and determines whether an image is waiting for a scan that will replace its current result.
 
 use metadata::command::{ChangeResources, Command};
 use metadata::policy::{ScanResults, image_name};
@@ -15,17 +15,18 @@ use crate::Policies;
 /// A failed scan is tried again after this long.
 const RETRY_MS: u64 = 300_000;
 
-/// Why a scan is to come. The reason holds while the scan runs.
+/// The reason why an image is waiting for a scan. A scan counts as pending until it has finished.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pending {
     Requested,
-    /// A rule covers the image, which has no result or only a borrowed one.
+    /// A rule covers the image, and the image has not been scanned in this repository yet.
     First,
-    /// A rule covers the image, and its own result [`is_outdated`].
+    /// A rule covers the image, and its last scan result is outdated (see [`is_outdated`]).
     Rescan,
 }
 
-/// True if the rules that cover an image want it scanned again.
+/// Returns true if an image is due for another scan, because a rule's interval has passed or a failed scan should be
+/// retried.
 pub(super) fn is_outdated(own: &ScanResult, rules: &[Stored<ScanRule>], now_ms: u64) -> bool {
     let age_ms = now_ms.saturating_sub(own.attempted_unix_ms);
     let is_retried = !own.error.is_empty() && age_ms >= RETRY_MS;
@@ -35,7 +36,8 @@ pub(super) fn is_outdated(own: &ScanResult, rules: &[Stored<ScanRule>], now_ms: 
 }
 
 impl Policies {
-    /// A borrowed result is also replaced by the lender's next scan.
+    /// Returns the reason why a scan of the image is pending, if one is. If the image uses the result from another
+    /// repository, a pending scan in that repository counts too.
     fn pending(&self, repository: &RepositoryName, image: &Digest) -> Result<Option<Pending>> {
         let own = self.pending_in(repository, image)?;
         match self.local.look(|view| lender(view, repository, image))? {
@@ -63,9 +65,10 @@ impl Policies {
         })
     }
 
-    /// True if a scan of this stored image, or of a platform of this index, is queued, running or due by a rule.
+    /// Returns true if a scan of this image, or of a platform of this index, is queued, running or due.
     ///
-    /// Call it before asking for a verdict: a scan may end between the two calls.
+    /// Call this before checking the image against the rules. In the opposite order, a scan that ends between the two
+    /// calls would make an outdated result look final.
     pub async fn awaits_scan(&self, repository: &RepositoryName, digest: Digest) -> Result<bool> {
         for image in self.images(repository, digest).await? {
             if self.pending(repository, &image)?.is_some() {
@@ -75,8 +78,11 @@ impl Policies {
         Ok(false)
     }
 
-    /// [`Policies::inspect`] for clients that poll: unless a scan is `queued` or `none`, the refusal rests on the results that
-    /// they waited for. A rescan that is merely due is not `queued`, or a short interval would keep them waiting for ever.
+    /// Like [`Policies::inspect`], for clients that poll until scans finish. Once no scan has the state `queued` or
+    /// `none`, the response reflects the new results.
+    ///
+    /// A periodic rescan is not reported as `queued`, because a short scan interval would then keep clients waiting
+    /// forever.
     pub async fn inspect_with_queue(
         &self,
         repository: &RepositoryName,
@@ -93,7 +99,7 @@ impl Policies {
                 }
             }
             let mut verdict = self.inspect(repository, reference).await?;
-            // Otherwise the tag has just moved.
+            // If the digests differ, the tag moved between the two reads, so try again.
             if verdict.digest == digest.to_string() {
                 self.mark_queued(repository, &queued, &mut verdict)?;
                 return Ok(verdict);
@@ -108,7 +114,8 @@ impl Policies {
         verdict: &mut ImageVerdict,
     ) -> Result<()> {
         let names = Vec::from_iter(queued.iter().map(Digest::to_string));
-        // A verdict shows only the first platforms of a large index.
+        // The response lists only the first platforms of a large index. Make sure that it includes a queued one, so
+        // that the client keeps waiting.
         if let Some(hidden) = queued.first()
             && !verdict.scans.iter().any(|one| names.contains(&one.digest))
         {
@@ -126,7 +133,7 @@ impl Policies {
         Ok(())
     }
 
-    /// Has the leader scan an image, or the platforms of an index, whether or not a rule covers it.
+    /// Asks the leader to scan an image, or the platforms of an index, whether or not a rule covers it.
     pub async fn request_scan(
         &self,
         repository: &RepositoryName,
@@ -137,23 +144,27 @@ impl Policies {
             .await?;
         if self.has_scanner() && images.is_empty() {
             return Err(MirrorError::Invalid(format!(
-                "{reference} is no container image, and lists none that is stored here; a cache fetches a platform at its first pull"
+                "cannot scan {reference}: it is neither a container image nor an index with an \
+                 image that is stored here. If the repository is a pull-through cache, pull the \
+                 image first"
             )));
         }
         self.enqueue(repository, &images).await
     }
 
-    /// Queues the scans that a client must wait for, and that would not start soon by themselves.
+    /// Queues a scan for each platform of the image that has no current result, unless its scan is about to start
+    /// anyway.
     pub async fn ensure_scan(&self, repository: &RepositoryName, digest: Digest) -> Result<()> {
         let mut wanted = Vec::new();
         for image in self.images(repository, digest).await? {
             let is_wanted = match self.pending(repository, &image)? {
                 Some(Pending::Requested) => false,
-                // Fail now instead of timing out.
+                // Without a scanner, `enqueue` fails immediately, which saves the client from waiting for a timeout.
                 Some(Pending::First) => !self.has_scanner(),
-                // The leader's walk may take minutes to get there.
+                // Queue the rescan, because the leader's periodic pass over all images may take minutes to reach this
+                // one.
                 Some(Pending::Rescan) => true,
-                // Also after a failure, whose cause may be gone.
+                // Queue any image without a successful scan. If an earlier scan failed, the cause may have been fixed.
                 None => {
                     let result = self.local.look(|view| result(view, repository, &image))?;
                     result.scanned_unix_ms == 0

@@ -1,4 +1,4 @@
-//! Reads Trivy's report into a result that fits one resource.
+//! Parses Trivy's report into a result that is small enough to store as one record in the replicated state.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,8 @@ use serde_json::value::to_raw_value;
 
 use super::{SEVERITIES, parse_severity};
 
-/// Real reports have a value for every 30 bytes or more.
+/// The limits for parsing a report. Real reports have at most one JSON value per 30 bytes, so they reach the size limit
+/// before the value limit.
 pub(super) const REPORT: Limits = Limits {
     bytes: 32 << 20,
     depth: 32,
@@ -19,13 +20,14 @@ pub(super) const REPORT: Limits = Limits {
     values: 2_000_000,
     tables: 400_000,
 };
-/// Leaves room for the rest of a resource.
+/// The maximum total size of the stored findings. It leaves room for the result's other fields within the size limit of
+/// a record.
 const FINDINGS_MAX_BYTES: usize = 200 << 10;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Report {
-    /// Required, so that any other JSON is not taken for a clean report.
+    /// This field is required, so that unrelated JSON is not mistaken for a report without findings.
     schema_version: u32,
     #[serde(default)]
     metadata: Metadata,
@@ -65,7 +67,7 @@ struct Vulnerability {
     severity_source: String,
     title: String,
     description: String,
-    /// By source.
+    /// The CVSS scores, keyed by the source that assigned them.
     #[serde(rename = "CVSS")]
     scores: BTreeMap<String, Scores>,
 }
@@ -79,7 +81,8 @@ struct Scores {
 }
 
 impl Vulnerability {
-    /// In tenths: by the source of its severity if that has a score, or else the highest.
+    /// Returns the CVSS score multiplied by ten. Uses the score from the source that assigned the severity if there is
+    /// one, and otherwise the highest score.
     fn score(&self) -> u32 {
         let tenths = |scores: &Scores| {
             let score = scores.v40_score.or(scores.v3_score).or(scores.v2_score)?;
@@ -108,7 +111,8 @@ impl Vulnerability {
     }
 }
 
-/// Also returns the report under the name `subject`: Trivy names it after the directory that it has scanned.
+/// Parses a Trivy report. Also returns a copy of the report with `ArtifactName` set to `subject`, because Trivy sets it
+/// to the scanned directory.
 pub(super) fn read(report: &[u8], subject: &str) -> Result<(ScanResult, Bytes), String> {
     let result = findings(report)?;
     let renamed = || -> serde_json::Result<Bytes> {
@@ -169,7 +173,8 @@ fn findings(report: &[u8]) -> Result<ScanResult, String> {
             result.omitted.get_or_insert(finding.severity);
         }
     }
-    // Descriptions get only the room that is left: an omitted finding can block the image.
+    // Descriptions use only the space that the findings leave, because dropping a finding for lack of space can block
+    // pulls of the image.
     for finding in &mut result.findings {
         bytes += finding.description.len() + 4;
         if bytes > FINDINGS_MAX_BYTES {

@@ -1,5 +1,8 @@
-//! The result that counts for an image: its own, or until it has one, a borrowed one. That is the result for the same digest in
-//! another repository, so that a promoted image can be pulled at once. Everything that shows or enforces findings reads them here.
+//! Looks up the scan result that applies to an image. All code that shows or enforces findings reads them through this
+//! module.
+//!
+//! Until an image has been scanned in its own repository, it borrows the result for the same digest from another
+//! repository, so that a promoted image can be pulled immediately.
 
 use std::ops::ControlFlow;
 
@@ -11,7 +14,8 @@ use proto::resource::{ScanCounts, ScanResult};
 
 use super::Read;
 
-/// Repositories whose results are compared, on the path of a pull.
+/// The maximum number of other repositories that are searched for a scan result of the same digest. It is small because
+/// the search runs during pulls.
 const LENDERS_MAX: usize = 8;
 const RESULTS_AT_ONCE: usize = 1000;
 
@@ -35,7 +39,8 @@ fn own_or_borrowed<K: Kind>(
         .max_by_key(|other| scanned_unix_ms(&other.body)))
 }
 
-/// The repository whose result an image goes by, if that is not its own.
+/// Returns the other repository whose scan result the image uses. Returns `None` if the image has its own result, or no
+/// result.
 pub(super) fn lender(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -47,7 +52,7 @@ pub(super) fn lender(
         .filter(|holder| holder != name))
 }
 
-/// An empty result if the image has none.
+/// Returns the scan result that applies to an image, or an empty result if there is none.
 pub(super) fn result(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -57,7 +62,8 @@ pub(super) fn result(
     Ok(stored.map(|stored| stored.body).unwrap_or_default())
 }
 
-/// Of the result that the scan rules go by: the image's own, or else the newest in another repository.
+/// Returns the finding counts from the image's own scan result or, if it has none, from the newest result for the same
+/// digest in another repository.
 pub fn counts_of(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -66,13 +72,14 @@ pub fn counts_of(
     own_or_borrowed::<Counts>(view, name, digest, |body| body.scanned_unix_ms)
 }
 
-/// Visits the live images whose digest was scanned in any repository, in the order of [`image_name`], after the name `after`.
+/// Calls `visit` for each stored image whose digest was scanned in any repository. The images are ordered by
+/// [`image_name`], starting after the cursor `after`.
 pub(super) fn visit_scanned(
     view: &dyn MetadataView,
     after: &str,
     mut visit: impl FnMut(RepositoryName, Digest) -> Read<ControlFlow<()>>,
 ) -> Read<()> {
-    // From the first result of that digest, which may be lent to the repositories after the cursor.
+    // Start at the first result for the cursor's digest, because repositories after the cursor may use that result too.
     let mut cursor = after.split(' ').next().unwrap_or_default().to_owned();
     let mut visited = None;
     while let results @ [.., last] =

@@ -1,4 +1,5 @@
-//! Runs Trivy on a copy of an image, so that it needs no login, no certificate and no exemption from the rules.
+//! Runs Trivy on a local copy of an image, so that Trivy needs no login, no certificate and no exemption from the pull
+//! rules.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -31,7 +32,7 @@ pub(super) enum ScanError {
     NoRoom,
     #[error("{0}")]
     Failed(String),
-    /// The image is at fault, and other scans work.
+    /// This particular image cannot be scanned, although the scanner itself works.
     #[error("{0}")]
     Unscannable(String),
     #[error(transparent)]
@@ -50,13 +51,14 @@ pub(super) struct Reports {
 pub(super) struct Trivy {
     options: ScannerOptions,
     local: Local,
-    /// The layer that the database on disk came from. Scans hold it for reading.
+    /// The digest of the layer from which the database on disk was unpacked. Scans hold the read lock, so that the
+    /// database is not replaced while they run.
     database: RwLock<Option<Digest>>,
 }
 
 impl Trivy {
     pub(super) fn new(options: ScannerOptions, local: Local) -> Trivy {
-        // Copies that a crash left behind.
+        // Remove any temporary image copies that a crash left behind.
         drop(std::fs::remove_dir_all(options.directory.join("work")));
         Trivy {
             options,
@@ -82,7 +84,7 @@ impl Trivy {
                 .await
                 .map_err(std::io::Error::other)?
                 .map_err(ScanError::Failed)?;
-            // The SBOM takes the image's name from the report.
+            // Write the corrected report back, because Trivy copies the image's name from it into the SBOM.
             fs::write(work.path().join("report.json"), &report).await?;
             let convert = [
                 "convert",
@@ -110,7 +112,8 @@ impl Trivy {
         }
     }
 
-    /// Scans an empty image: Trivy's exit code does not say whether the image or the database was at fault.
+    /// Returns true if Trivy can scan an empty image. This distinguishes a bad image from a broken scanner or database,
+    /// which Trivy's exit code does not.
     async fn works(&self) -> bool {
         let probe = async {
             let work = self.work_directory().await?;
@@ -139,7 +142,7 @@ impl Trivy {
         Ok(tempfile::tempdir_in(self.options.directory.join("work"))?)
     }
 
-    /// Of the layout `image` in `work`.
+    /// Runs Trivy on the OCI layout in the subdirectory `image` of `work`, and returns the JSON report.
     async fn report(&self, work: &Path) -> Result<Bytes> {
         let mut scan = self.command(work);
         scan.args([
@@ -163,7 +166,8 @@ impl Trivy {
         read(&work.join("report.json")).await
     }
 
-    /// `None` if Trivy keeps its database elsewhere, as with `--server`.
+    /// Returns the time at which the vulnerability database was built, in Unix milliseconds. Returns `None` if the
+    /// database is not local, as with `--server`.
     async fn database_time(&self) -> Option<u64> {
         let file = read(&self.options.directory.join("db/metadata.json"))
             .await
@@ -240,7 +244,8 @@ impl Trivy {
         write_index(layout, &listed).await
     }
 
-    /// Unpacks the database from this registry when its tag has moved.
+    /// Returns a read lock on the vulnerability database, after unpacking it from this registry if it has changed.
+    /// Returns `None` if no database image is configured.
     async fn database(&self, work: &Path) -> Result<Option<RwLockReadGuard<'_, Option<Digest>>>> {
         let Some((name, reference)) = &self.options.database else {
             return Ok(None);
@@ -300,7 +305,8 @@ async fn write_index(layout: &Path, listed: &Descriptor) -> Result<()> {
     Ok(fs::write(layout.join("index.json"), index.to_string()).await?)
 }
 
-/// Only the two known names are written, whatever paths the archive has.
+/// Extracts the database archive into `directory`. Only the files in `DATABASE_FILES` are written, so paths in the
+/// archive cannot escape the directory.
 fn unpack(archive: &Path, directory: &Path) -> std::io::Result<()> {
     drop(std::fs::remove_dir_all(directory));
     std::fs::create_dir_all(directory)?;
@@ -321,7 +327,8 @@ fn unpack(archive: &Path, directory: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Trivy repeats what it cannot use, and the message goes into the log, `health` and debug bundles.
+/// Hides the values of the configured arguments in an error, since they may be secrets. Trivy echoes invalid arguments,
+/// and its message appears in the log, `health` and debug bundles.
 fn without_arguments(error: ScanError, arguments: &[String]) -> ScanError {
     const SECRET_MIN_BYTES: usize = 6;
     let ScanError::Failed(message) = error else {

@@ -1,5 +1,5 @@
-//! The leader's scans: of what is requested, of what is pushed, and of what is due. The state is the queue, so the next
-//! leader finds whatever is left.
+//! The leader's scan job, which scans requested images, newly pushed images and images that are due for a rescan.
+//! Pending work is derived from the replicated state, so a new leader continues where the old one stopped.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::{Policies, Pull};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ROUND_RETRY: Duration = Duration::from_secs(5);
-/// Between two walks over all images, unless a rule's interval is shorter.
+/// The interval between passes over all images to find due scans. If a rule has a shorter interval, that one is used.
 const WALK_INTERVAL: Duration = Duration::from_secs(300);
 const BATCH: usize = 64;
 const REPORT_TYPE: &str = "application/vnd.aquasec.trivy.report+json";
@@ -44,18 +44,20 @@ enum RoundError {
     Cluster(#[from] MirrorError),
     #[error("{0}: {1}")]
     Image(String, String),
-    #[error("there are scan rules, and the leader has no scan.trivy")]
+    #[error(
+        "scan rules exist, but the leader has no scanner configured; set scan.trivy on every node"
+    )]
     NoScanner,
 }
 
 #[derive(Default)]
 struct Queue {
-    /// The last event that was handled; `None`: start after the newest.
+    /// The cursor of the last event that was handled. If `None`, only future events are handled.
     events: Option<u64>,
     failed: BTreeSet<Image>,
-    /// The rules of the last walk, and when it began.
+    /// The scan rules at the start of the last pass over all images, and the time at which that pass began.
     walked: Option<(Vec<resource::Stored<proto::resource::ScanRule>>, Instant)>,
-    /// Where the walk under way continues.
+    /// The position of the current pass over all images, or `None` if no pass is running.
     walk: Option<(RepositoryName, Option<Digest>)>,
 }
 
@@ -79,7 +81,8 @@ impl Policies {
                 .run(self.scan_round(&trivy, &mut queue, options.parallel))
                 .await
             {
-                // What it had taken from the queue is found again by a walk.
+                // Resetting the queue starts a new pass over all images, which finds the scans that the interrupted
+                // round dropped.
                 None | Some(Err(RoundError::Cluster(_))) => queue = Queue::default(),
                 _ if queue.walk.is_some() => job.run_next_in(Duration::ZERO),
                 _ => job.run_next_in(POLL_INTERVAL),
@@ -87,7 +90,8 @@ impl Policies {
         }
     }
 
-    /// Fails for as long as the last scan of an image under a rule has failed, unless that image is at fault.
+    /// Scans the next batch of images. Keeps returning an error while the last scan of any image covered by a rule has
+    /// failed, unless the image itself caused the failure.
     async fn scan_round(
         &self,
         trivy: &Trivy,
@@ -118,7 +122,8 @@ impl Policies {
         outcome
     }
 
-    /// Another node took them, and somebody may be waiting.
+    /// Marks queued scan requests as failed, because this leader has no scanner. Another node accepted the requests,
+    /// and clients may be waiting for the results.
     async fn fail_requests(&self) -> std::result::Result<(), RoundError> {
         let requests = self
             .local
@@ -135,7 +140,8 @@ impl Policies {
         rules.is_empty().then_some(()).ok_or(RoundError::NoScanner)
     }
 
-    /// Requests and pushes go before the walk, which yields few at a time so that it cannot hold them up.
+    /// Returns the next images to scan. Requested and newly pushed images come first. The periodic pass returns at most
+    /// `few` images at a time, so that it does not delay them.
     async fn next_images(&self, queue: &mut Queue, few: usize) -> Result<BTreeSet<Image>> {
         let is_new = |event: &event::Event| {
             matches!(
@@ -251,7 +257,8 @@ impl Policies {
                 digest,
                 upstream: None,
             };
-            // One unreadable blob must not hold up the walk; the next one tries again.
+            // Log the error and continue, so that one unreadable blob does not stop the pass over all images. The next
+            // pass tries again.
             let class = optional(self.class(&pull).await).inspect_err(|error| {
                 tracing::warn!(%repository, %digest, %error, "failed to classify a manifest");
             });
@@ -261,7 +268,8 @@ impl Policies {
         Ok(is_outdated(&result, &rules.scans, self.clock.unix_ms()))
     }
 
-    /// An error here is the cluster's. That of a scan is recorded, next to the findings of the last one that succeeded.
+    /// Scans one image and stores the result. If the scan fails, its error is stored alongside the findings of the last
+    /// successful scan. Returns an error only if reading or writing the cluster's state fails.
     async fn scan(&self, trivy: Option<&Trivy>, (name, digest): Image) -> Result<()> {
         let (key, local) = (
             image_name(&name, &digest),
@@ -276,7 +284,7 @@ impl Policies {
             let now_ms = self.clock.unix_ms();
             let result = match scanned {
                 Ok((result, reports)) => {
-                    // A cache holds only what its upstream has.
+                    // Do not attach reports in a pull-through cache, which must contain only content from its upstream.
                     if self.cache.cached_target(&name)?.is_none()
                         && let Err(error) = attach(&local, &name, &image, reports).await
                     {
@@ -312,7 +320,8 @@ impl Policies {
             );
         }
         if let Some(request) = request {
-            // One that came during the scan stays.
+            // Delete the request only if its revision is unchanged, so that a new request made during the scan stays
+            // queued.
             drop(
                 local
                     .propose(resource::delete::<Requests>(&key, Some(request.revision)))
@@ -342,7 +351,7 @@ async fn note_database(local: &mirror::Local, built_unix_ms: u64, now_ms: u64) -
     Ok(())
 }
 
-/// Stores the reports as referrers, in place of those of the scan before.
+/// Stores the reports as referrers of the image, and deletes the reports of earlier scans.
 async fn attach(
     local: &mirror::Local,
     name: &RepositoryName,

@@ -1,4 +1,5 @@
-//! Where a signature may be, in an order that keeps other attachments from hiding it.
+//! Finds the manifests that may contain an image's signature. The most likely ones come first, so that other
+//! attachments cannot use up the limit on reads.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +13,12 @@ use super::formats::COSIGN_PREDICATE;
 use crate::{Policies, Pull};
 
 const INDEXES_MAX: usize = 1024;
-/// Each costs two requests there.
+/// The maximum number of parent indexes whose signatures are looked up at an upstream registry. Each costs two
+/// requests.
 const UPSTREAM_INDEXES_MAX: usize = 16;
 const PAGE: usize = 256;
-/// Keys that are listed on an async thread.
+/// The maximum number of referrers that `attachments` lists. It is limited because the listing blocks an async worker
+/// thread.
 const LISTED_MAX: usize = 4 * READS_MAX;
 const PREDICATE_ANNOTATION: &str = "dev.sigstore.bundle.predicateType";
 const SIGNATURE_TYPES: [&str; 3] = [
@@ -24,7 +27,8 @@ const SIGNATURE_TYPES: [&str; 3] = [
     "application/vnd.cncf.notary.signature",
 ];
 
-/// Lower is tried first; `None` for a declared attestation. A label only saves reading: it makes no signature valid.
+/// Returns the priority of a referrer as a possible signature; lower values are tried first. Returns `None` if the
+/// referrer declares itself an attestation. The declared type only saves reads, and never makes a signature valid.
 fn rank(artifact_type: Option<&MediaType>, annotations: &BTreeMap<String, String>) -> Option<u8> {
     let (name, predicate) = (
         artifact_type.map_or("", MediaType::as_str),
@@ -40,7 +44,8 @@ fn rank(artifact_type: Option<&MediaType>, annotations: &BTreeMap<String, String
     }
 }
 
-/// The oldest of a rank first, so that nothing pushed later displaces a signature.
+/// Returns the stored referrers that may be signatures, most likely first. Among equals the oldest comes first, so that
+/// later pushes cannot crowd out an existing signature.
 fn stored_referrers(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -66,7 +71,8 @@ fn stored_referrers(
 }
 
 impl Policies {
-    /// The manifest, and then the indexes above it, nested ones included.
+    /// Returns the manifests whose signature would cover this pull: the manifest itself, followed by the indexes that
+    /// list it directly or indirectly.
     pub(super) fn signable(&self, pull: &Pull<'_>) -> Result<Vec<Digest>> {
         let limit = pull.upstream.map_or(INDEXES_MAX, |_| UPSTREAM_INDEXES_MAX);
         self.local.look(|view| {
@@ -86,7 +92,8 @@ impl Policies {
         })
     }
 
-    /// A digest of all that may sign one of `signable`. `None` if an upstream has that, or there is too much to list.
+    /// Returns a hash of the signature tags and referrers of the `signable` manifests, to detect when they change.
+    /// Returns `None` if they are at an upstream registry, or are too many to list.
     pub(super) fn attachments(
         &self,
         pull: &Pull<'_>,
@@ -117,7 +124,7 @@ impl Policies {
         })
     }
 
-    /// Cosign's `tag`, and then the referrers of `signed`.
+    /// Returns the references that may hold a signature of `signed`: first cosign's `tag`, and then the referrers.
     pub(super) async fn candidates(
         &self,
         pull: &Pull<'_>,

@@ -1,4 +1,5 @@
-//! The three envelopes. Each check wants a trusted signature over a payload that names the image's digest.
+//! Verifies the three signature formats: cosign simple signing, Sigstore bundles and Notation JWS. Each requires a
+//! trusted signature over a payload that contains the image's digest.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -8,7 +9,8 @@ use runtime::Clock;
 use serde_json::Value;
 use trust::verify::TrustedKeys;
 
-/// Returns until when the signature holds, in Unix milliseconds.
+/// A function that verifies one signature format. It returns the signature's expiry time in Unix milliseconds, or
+/// `None` if the signature is invalid.
 type Check = fn(&Descriptor, &[u8], &Digest, &TrustedKeys) -> Option<u64>;
 
 const ENVELOPE: Limits = Limits {
@@ -18,7 +20,8 @@ const ENVELOPE: Limits = Limits {
 };
 const COSIGN_ANNOTATION: &str = "dev.cosignproject.cosign/signature";
 const IN_TOTO: &str = "application/vnd.in-toto+json";
-/// Any other predicate is an attestation, which says nothing about whether the image may run.
+/// The predicate type of a cosign signature. Any other predicate marks an attestation, which does not approve the image
+/// for use.
 pub(super) const COSIGN_PREDICATE: &str = "https://sigstore.dev/cosign/sign/v1";
 const NOTARY_PAYLOAD: &str = "application/vnd.cncf.notary.payload.v1+json";
 const NOTARY_EXPIRY: &str = "io.cncf.notary.expiry";
@@ -35,7 +38,8 @@ pub(super) fn of(layer: &Descriptor) -> Option<(&'static str, Check)> {
     }
 }
 
-/// Whether `envelope` is a trusted signature of `digest` in any format; cosign's own is in `annotation`. For fuzzing.
+/// Returns true if `envelope` is a trusted signature of `digest` in any format. For cosign's simple signing format,
+/// `annotation` holds the signature. This function exists for fuzzing.
 #[doc(hidden)]
 pub fn check_any(envelope: &[u8], annotation: &str, digest: &Digest, keys: &TrustedKeys) -> bool {
     let mut layer = Descriptor::new(oci::MediaType::oci_manifest(), *digest, 0);
@@ -80,7 +84,7 @@ fn bundle(_: &Descriptor, bundle: &[u8], digest: &Digest, keys: &TrustedKeys) ->
         &payload,
     ]
     .concat();
-    // DSSE allows several, and a bundle has one.
+    // DSSE allows several signatures, but a Sigstore bundle has exactly one.
     let signature = STANDARD
         .decode(envelope["signatures"][0]["sig"].as_str()?)
         .ok()?;
@@ -93,7 +97,7 @@ fn jws(_: &Descriptor, envelope: &[u8], digest: &Digest, keys: &TrustedKeys) -> 
     let header = json(&part("protected")?).filter(|header| {
         header["cty"] == NOTARY_PAYLOAD && header[NOTARY_SCHEME] == "notary.x509"
     })?;
-    // What else is critical asks for a verification plug-in.
+    // Reject any other critical header, because it would require a Notation verification plug-in.
     let is_understood = header["crit"]
         .as_array()?
         .iter()

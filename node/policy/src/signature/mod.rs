@@ -14,11 +14,13 @@ use crate::{Policies, Pull, class, gate};
 
 pub use formats::check_any;
 
-/// Manifests and envelopes that one pull may read, here and at an upstream.
+/// The maximum number of manifests and signature blobs that are read to verify one pull. The next constant is the limit
+/// for an upstream registry.
 const READS_MAX: usize = 1000;
 const UPSTREAM_READS_MAX: usize = 128;
 const ENVELOPE_MAX_BYTES: usize = 256 << 10;
-/// A certificate may become valid while no attachment changes.
+/// How long an image is cached as unsigned. The entry must expire even if no signature is added, because a
+/// certificate's validity period may begin.
 const UNSIGNED_MS: u64 = 60_000;
 
 metadata::plain_kind! {
@@ -44,26 +46,28 @@ pub(crate) fn refusal(rule: &str) -> String {
 #[derive(Clone, Copy)]
 pub(crate) struct Verified {
     pub(crate) format: &'static str,
-    /// Its manifest.
+    /// The digest of the manifest that contains the signature.
     pub(crate) signature: Digest,
-    /// The image itself, or its index.
+    /// The digest that was signed: either the image itself or an index that lists it.
     pub(crate) signed: Digest,
-    /// Whether cosign's tag leads to it.
+    /// True if the signature was found through cosign's `.sig` tag rather than as a referrer.
     pub(crate) is_tagged: bool,
-    /// Certificates and signatures may expire.
+    /// The time at which the signature or its certificate expires.
     until_unix_ms: u64,
 }
 
-/// An image for which no signature was found. A client that retries would have all its referrers read each time.
+/// A cache entry for an image without a trusted signature. It avoids reading all of the image's referrers each time a
+/// client retries.
 #[derive(Clone, Copy)]
 pub(crate) struct Unsigned {
-    /// Of the places where one may be.
+    /// A hash of the signature tags and referrers that were searched. The entry is invalid once they change.
     attachments: Digest,
     until_unix_ms: u64,
 }
 
 impl Policies {
-    /// A signature of an index also covers its platforms.
+    /// Returns a signature of the image that the rule trusts, if there is one. A signature of an index also covers its
+    /// platform manifests.
     pub(crate) async fn verify(
         &self,
         pull: &Pull<'_>,
@@ -106,7 +110,8 @@ impl Policies {
             let Some(verified) = self.find(pull, signed, &keys, &mut reads_left).await? else {
                 continue;
             };
-            // A cached index may not be stored yet when its platform is pulled.
+            // Cache the result for the child manifests too, because a pull-through cache may not have stored the index
+            // yet when a child is pulled.
             let children: Vec<Digest> = self
                 .manifest(pull)
                 .await?
@@ -132,7 +137,8 @@ impl Policies {
         Ok(None)
     }
 
-    /// A signature of this very manifest, whereas [`Policies::verify`] may return that of its index.
+    /// Returns a trusted signature of this manifest itself. Unlike [`Policies::verify`], it ignores signatures of
+    /// parent indexes.
     pub(crate) async fn verify_own(
         &self,
         pull: &Pull<'_>,
@@ -145,7 +151,8 @@ impl Policies {
         self.find(pull, pull.digest, &keys, &mut reads_left).await
     }
 
-    /// A deleted signature stops counting at once.
+    /// Returns true if a cached signature still exists in the repository, so that deleting a signature takes effect
+    /// immediately.
     fn is_still_there(&self, pull: &Pull<'_>, known: &Verified) -> Result<bool> {
         self.local.look(|view| {
             let exists = |digest| {
