@@ -1,4 +1,5 @@
-//! The leader's loop: observe, plan, audit, and make one change.
+//! The autopilot loop on the leader. Each iteration observes the cluster, plans at most one change, records it in the
+//! audit log and performs it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,21 +16,22 @@ use crate::{Autopilot, Platform, Report, Result, deadline, status};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(4);
-/// A removal takes an entry for each copy. The next attempt continues it, after any more urgent change.
+/// The time limit for one attempt to remove a node, which writes a log entry for each of its blob copies. After a
+/// timeout, more urgent changes run first, and then the removal continues.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Pilot {
     autopilot: Arc<Autopilot>,
     platform: Arc<dyn Platform>,
     history: History,
-    /// As last known, with the term.
+    /// The last known list of nodes that the orchestrator is removing, and the Raft term in which it was read.
     leaving: (u64, Vec<NodeId>),
-    /// Its retries are not audited again.
+    /// The last action, if it failed. It is remembered so that each retry does not add an audit event.
     failed: Option<Action>,
 }
 
 impl Autopilot {
-    /// Makes changes whenever this node leads.
+    /// Starts the background job that maintains the membership while this node is the leader.
     pub fn start(self: &Arc<Self>, platform: Arc<dyn Platform>) {
         let log: Arc<dyn MetadataLog> = self.raft.clone();
         let mut job = Job::new(&self.work, "autopilot", "maintain the membership", INTERVAL)
@@ -99,7 +101,7 @@ impl Autopilot {
             .drain_as(crate::PRINCIPAL, node, Some(is_draining), deadline())
             .await
         {
-            // It never registered, so it holds nothing.
+            // An unknown node never registered, so it has no blobs to drain.
             Ok(_) | Err(MembershipError::Unknown { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -113,14 +115,15 @@ impl Pilot {
             node: member.node,
             grpc_address: member.grpc_address,
         }));
-        // An outage of the orchestrator fails the job, but must not keep a dead voter in place.
+        // If the orchestrator is unreachable, report the error only at the end of this step, so that a dead voter is
+        // still replaced.
         let scaled = self.platform.leaving(&members).await;
         let term = self.autopilot.raft.status().term;
         if scaled.is_ok() || self.leaving.0 != term {
             self.leaving = (term, scaled.as_deref().unwrap_or_default().to_vec());
         }
         if self.plan()?.is_some() {
-            // A new leader may not have applied `autopilot disable` yet.
+            // Catch up with the log and plan again, because a new leader may not have applied `autopilot disable` yet.
             self.autopilot.raft.barrier(deadline()).await?;
             if let Some((cluster, action)) = self.plan()?
                 && (scaled.is_ok() || !matches!(action, Action::Reinstate(_)))
@@ -146,7 +149,7 @@ impl Pilot {
         Ok(plan.action.map(|action| (cluster, action)))
     }
 
-    /// The event comes first, so that a crash leaves no change unaudited.
+    /// Performs an action. Its audit event is written first, so that a crash cannot leave a change unrecorded.
     async fn act(&mut self, cluster: &Cluster, action: Action) -> Result<()> {
         let (name, nodes) = match &action {
             Action::SetVoters { from, to } => {

@@ -13,17 +13,18 @@ use proto::resource::ManagedNode;
 
 use crate::{Autopilot, AutopilotError, PRINCIPAL, Result, deadline};
 
-/// Where nodes prefer IDs, the others start above any that a longer member list might use.
+/// The first ID to try if a node's preferred ID is taken. It is high so that it does not collide with the preferred IDs
+/// of nodes that are added to the member list later.
 const UNLISTED_FROM: u64 = 1001;
-/// Other membership changes wait meanwhile.
+/// The time limit for adding a learner. It is short because other membership changes are blocked in the meantime.
 const ADD_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The leader's decision about a node that has an ID.
+/// The leader's response to a node that has an ID and asks to join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// It is a member.
+    /// The node is now, or already was, a member of the cluster.
     Member,
-    /// Autopilot has removed it, and nothing on its disk is needed. It may enroll again under a new ID.
+    /// Autopilot has removed the node, and nothing on its disk is needed. The node may join again under a new ID.
     StartOver,
 }
 
@@ -34,7 +35,8 @@ fn unreachable(Member { node, grpc_address }: &Member) -> AutopilotError {
 }
 
 impl Autopilot {
-    /// Reserves a node ID that was never used, `preferred` if possible. `None` if this node has no cluster either.
+    /// Reserves a node ID that has never been used, choosing `preferred` if it is free. Returns `None` if this node is
+    /// not part of a cluster itself.
     pub async fn assign_id(
         &self,
         address: &str,
@@ -91,7 +93,8 @@ impl Autopilot {
         Err(AutopilotError::Refused("no node ID is left".to_owned()))
     }
 
-    /// Only on the leader. `cluster_id` is empty until the node has received any state.
+    /// Handles a node's request to join, and adds it as a learner if it is new. Fails unless this node is the leader.
+    /// `cluster_id` is empty if the joining node has not received any state yet.
     pub async fn admit(self: &Arc<Self>, member: Member, cluster_id: &str) -> Result<Admission> {
         let (node, refuse) = (member.node, |reason: String| {
             Err(AutopilotError::Refused(reason))
@@ -114,14 +117,15 @@ impl Autopilot {
         if !cluster_id.is_empty() && cluster.is_none_or(|cluster| cluster.cluster_id != cluster_id)
         {
             return refuse(format!(
-                "node {node} has the data of another cluster; salvage it, then empty its data directory"
+                "node {node} has the data of another cluster; save any images that you need with \
+                 `argosy salvage`, then empty its data directory"
             ));
         } else if is_removed && !known.removed_by_autopilot.unwrap_or(known.is_retired) {
             return refuse(format!(
                 "an operator removed node {node}; stop it, or empty its data directory to join again"
             ));
         } else if is_removed {
-            // It would give up its state, and then wait without one.
+            // Do not tell an unreachable node to start over: it would discard its state and then be unable to rejoin.
             if !self.raft.responds(&member).await {
                 return Err(unreachable(&member));
             }
@@ -159,7 +163,8 @@ impl Autopilot {
             .map(|()| Admission::Member)
     }
 
-    /// Before an operator removes `node`: it stays out, also if autopilot had begun to retire it.
+    /// Records that an operator is about to remove `node`. This keeps the node from rejoining automatically, even if
+    /// autopilot had already begun to remove it.
     pub async fn note_removal_by_operator(&self, node: NodeId) -> Result<()> {
         let (known, _) = log::read(&*self.raft, |view| managed(view, node))?;
         if !known.removed_by_autopilot.unwrap_or(known.is_retired) {
@@ -169,7 +174,8 @@ impl Autopilot {
             .await
     }
 
-    /// A removed node's disk may have become the last copy of something since.
+    /// Returns an error if any blob has no reachable copy. The removed node must then keep its data, because its disk
+    /// may hold the last copy.
     fn require_every_blob(&self, node: NodeId) -> Result<()> {
         let is_live =
             |holder: &NodeId| *holder == NodeId::BUCKET || self.raft.is_reachable(*holder);
@@ -180,7 +186,9 @@ impl Autopilot {
             return Ok(());
         }
         Err(AutopilotError::Refused(format!(
-            "node {node} was removed, and keeps its data because some blobs have no reachable copy; see `argosy salvage`"
+            "node {node} was removed, and keeps its data because some blobs have no reachable \
+             copy in the cluster; its disk may hold the last copies, which `argosy salvage` can \
+             recover"
         )))
     }
 }

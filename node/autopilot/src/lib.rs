@@ -28,52 +28,52 @@ use runtime::Shutdown;
 
 pub use enroll::Admission;
 
-/// The principal in the audit log.
+/// The name under which autopilot's changes appear in the audit log.
 const PRINCIPAL: &str = "autopilot";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why an operation failed.
+/// An error from an autopilot operation.
 #[derive(Debug, thiserror::Error)]
 pub enum AutopilotError {
-    /// Consensus refused the change, or did not finish it.
+    /// The membership change was refused or did not complete.
     #[error(transparent)]
     Membership(#[from] MembershipError),
-    /// The log did not decide.
+    /// A proposal to the Raft log or a read barrier failed.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The state cannot be read.
+    /// The replicated state could not be read.
     #[error(transparent)]
     View(#[from] ViewError),
-    /// An argument is out of bounds.
+    /// An argument is invalid.
     #[error(transparent)]
     Invalid(#[from] Invalid),
-    /// The cluster's state does not allow it.
+    /// The operation is not allowed in the cluster's current state.
     #[error("{0}")]
     Refused(String),
-    /// It may work later.
+    /// The operation is temporarily impossible, and can be retried.
     #[error("{0}")]
     Unavailable(String),
 }
 
-/// The outcome of an operation.
+/// The result of an autopilot operation.
 pub type Result<T> = std::result::Result<T, AutopilotError>;
 
-/// What autopilot needs from outside the log.
+/// Autopilot's interface to things outside Raft: the orchestrator, blob rebalancing and network connectivity.
 #[async_trait::async_trait]
 pub trait Platform: Send + Sync + 'static {
-    /// Those of `members` that an orchestrator has scaled away.
+    /// Returns the members that an orchestrator, such as Kubernetes, is removing in a scale-down.
     async fn leaving(&self, members: &[Member]) -> Result<Vec<NodeId>>;
 
-    /// Starts a rebalancing pass on that node.
+    /// Starts a pass that rebalances blobs onto `node`.
     async fn rebalance(&self, node: NodeId) -> Result<()>;
 
-    /// The links among the voters and spares, as this node has heard.
+    /// Returns which voters and spares can reach each other, according to the reports that this node has received.
     fn connectivity(&self) -> Connectivity {
         Connectivity::default()
     }
 }
 
-/// The leader's last plan.
+/// The result of the leader's most recent planning step, kept for status requests.
 #[derive(Clone, Default)]
 struct Report {
     term: u64,
@@ -81,17 +81,18 @@ struct Report {
     has_spare: bool,
 }
 
-/// One node's autopilot.
+/// The service that maintains the cluster's membership. Every node has an instance.
 pub struct Autopilot {
     raft: Arc<RaftNode>,
     work: Shutdown,
     latest: Mutex<Report>,
-    /// When an empty node last asked for an ID from a member's address.
+    /// For each member, the last time that a node with an empty disk requested a new ID from the member's address.
     emptied: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 impl Autopilot {
-    /// It serves requests at once, and makes changes after [`Autopilot::start`].
+    /// Creates the service. It handles requests immediately, but makes no automatic changes until [`Autopilot::start`]
+    /// is called.
     pub fn new(raft: Arc<RaftNode>, work: Shutdown) -> Arc<Autopilot> {
         Arc::new(Autopilot {
             raft,
@@ -126,7 +127,8 @@ impl Autopilot {
         self.propose(Command::RecordEvent(event), PRINCIPAL).await
     }
 
-    /// Neither a caller that goes away nor lost leadership stops `task` halfway.
+    /// Runs `task` as a separate task, so that it is not cancelled if the caller disconnects or this node loses
+    /// leadership.
     async fn tracked(&self, task: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
         self.work
             .run("autopilot change", task)

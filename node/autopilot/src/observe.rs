@@ -18,7 +18,8 @@ use crate::{Autopilot, Result};
 
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 const LAG_MAX_ENTRIES: u64 = 1000;
-/// A leader that was paused has not watched anybody meanwhile.
+/// The maximum time that is counted between two observations. A longer gap may mean that the leader's process was
+/// paused, and did not observe the other nodes.
 const STEP_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,18 +29,19 @@ enum Contact {
     None,
 }
 
-/// What one leader has seen during its term.
+/// The leader's observations of the nodes during its current term.
 #[derive(Default)]
 pub(crate) struct History {
     term: u64,
     looked: Option<Instant>,
-    /// The clock of the fields below.
+    /// How long the leader has observed the cluster in this term. The times in the fields below are values of this
+    /// clock.
     watched: Duration,
     contacts: BTreeMap<NodeId, (Contact, Duration)>,
     voters: (Vec<Vec<NodeId>>, Duration),
-    /// When anybody last had contact with each node.
+    /// The last time at which any node reported contact with each node.
     heard: BTreeMap<NodeId, Duration>,
-    /// Since when a node reaches more voters and spares than the leader.
+    /// The nodes that can reach more voters and spares than the leader, each with the time at which that began.
     ahead: BTreeMap<NodeId, Duration>,
 }
 
@@ -57,7 +59,8 @@ impl History {
             .map_or(Duration::ZERO, |before| (now - before).min(STEP_MAX));
     }
 
-    /// `down_for` is what earlier leaders have recorded.
+    /// Records the leader's contact with a node, and returns the node's health. `down_for` is how long the node has
+    /// been marked down, including under earlier leaders.
     fn health(
         &mut self,
         node: NodeId,
@@ -83,7 +86,7 @@ impl History {
         }
     }
 
-    /// Fills in what the others report of the nodes.
+    /// Sets each node's `is_heard` and `reach` from the connectivity that the nodes report.
     fn note_links(
         &mut self,
         nodes: &mut [Node],
@@ -153,7 +156,7 @@ impl Autopilot {
                 query::blob_groups(view)?,
             ))
         })?;
-        // After a recovery, the lost nodes are registered but no members.
+        // Include registered nodes that are not Raft members, such as the lost nodes after a recovery.
         let members = status.members.iter().map(|member| member.node);
         let ids = BTreeSet::from_iter(members.chain(records.iter().map(|record| record.node)));
         history.advance(status.term, runtime::now());
@@ -234,7 +237,8 @@ fn mark_replaced(nodes: &mut [Node], records: &[NodeRecord]) {
     }
 }
 
-/// Only copies on healthy nodes count: the cluster takes minutes to mark a node down, and its disk may be gone.
+/// Counts the blobs that still depend on each draining node. Copies on unhealthy nodes are ignored, because a node that
+/// has lost its disk is only marked down minutes later.
 fn count_needed(nodes: &mut [Node], mut topology: Topology, groups: &[BlobGroup]) {
     for node in &*nodes {
         if let Some(standing) = topology.nodes.get_mut(&node.id) {
@@ -242,7 +246,7 @@ fn count_needed(nodes: &mut [Node], mut topology: Topology, groups: &[BlobGroup]
         }
     }
     for node in nodes.iter_mut().filter(|node| node.is_draining) {
-        // A dead node may return, so it stays while there is no room for all copies without it.
+        // A dead node may come back, so keep it as long as the other nodes cannot hold the required number of copies.
         let may_return = node.health == Health::Dead && !node.is_leaving;
         for BlobGroup {
             rules,

@@ -1,4 +1,4 @@
-//! The planner: a pure function from the cluster as the leader sees it to the next change.
+//! Chooses the next membership change. The choice is a pure function of the leader's view of the cluster.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -16,15 +16,15 @@ pub(crate) use voters::has_spare;
 pub(crate) enum Health {
     #[default]
     Stable,
-    /// Caught up, but not for long enough to rely on.
+    /// The node has caught up with the log, but too recently to count as stable.
     Stabilizing,
-    /// Reachable, but behind or not registered.
+    /// The node is reachable, but it is behind on the log or has not registered.
     Lagging,
     Unreachable {
         seconds_left: u64,
     },
     Dead,
-    /// A newer node responds at its address.
+    /// A newer node responds at this node's address.
     Replaced,
 }
 
@@ -53,10 +53,10 @@ impl Health {
     }
 }
 
-/// How many voters and spares a node reaches, compared with the leader. The better one is less.
+/// How many voters and spares a node can reach, compared with the leader. Better connectivity sorts first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reach {
-    /// For long enough to rely on.
+    /// The node has been able to reach more peers than the leader for at least 10 seconds.
     More,
     #[default]
     Same,
@@ -70,22 +70,23 @@ pub(crate) struct Node {
     pub(crate) profile: NodeProfile,
     pub(crate) health: Health,
     pub(crate) reach: Reach,
-    /// The leader, or a voter or spare that it reaches, has had contact with it within `replace_after`.
+    /// True if this node was in contact, within the last `replace_after`, with the leader or with a voter or spare that
+    /// the leader can reach.
     pub(crate) is_heard: bool,
     pub(crate) is_voter: bool,
     pub(crate) is_draining: bool,
-    /// Its copies no longer count.
+    /// True if the node is marked down or never registered. Its blob copies then do not count as replicas.
     pub(crate) is_down: bool,
-    /// Pushes would find enough nodes without it.
+    /// True if enough nodes would remain to accept pushes after this node is drained.
     pub(crate) can_drain: bool,
-    /// The platform has scaled it away.
+    /// True if the orchestrator is removing this node in a scale-down.
     pub(crate) is_leaving: bool,
-    /// Autopilot has drained it.
+    /// True if autopilot, rather than an operator, started draining this node.
     pub(crate) is_retired: bool,
     pub(crate) is_rebalanced: bool,
-    /// Its blobs that have too few copies on healthy nodes.
+    /// For a draining node, the number of its blobs that have too few copies on healthy nodes.
     pub(crate) needed_blobs: u64,
-    /// Those that have none.
+    /// The number of `needed_blobs` that have no copy on any healthy node.
     pub(crate) last_copies: u64,
 }
 
@@ -94,10 +95,11 @@ pub(crate) struct Cluster {
     pub(crate) settings: AutopilotSettings,
     pub(crate) leader: NodeId,
     pub(crate) nodes: Vec<Node>,
-    /// The voters changed a moment ago, perhaps in the middle of an operator's command.
+    /// True if the voters or the leader changed in the last few seconds. An operator's command may still be in
+    /// progress.
     pub(crate) is_changing: bool,
     pub(crate) missing_copies: u64,
-    /// The survival goal is a region.
+    /// True if the cluster must survive the loss of a region, so that voters must be spread across regions.
     pub(crate) spreads_votes: bool,
 }
 
@@ -108,10 +110,11 @@ pub(crate) enum Action {
         to: BTreeSet<NodeId>,
     },
     Transfer(NodeId),
-    /// Ahead of `repair.down_after_ms`, so that lost blobs are reported and can be supplied.
+    /// Marks a node down without waiting for `repair.down_after_ms`, so that lost blobs are reported and can be
+    /// restored sooner.
     MarkDown(NodeId),
     Drain(NodeId),
-    /// Takes a drain back.
+    /// Stops draining a node and returns it to service.
     Reinstate(NodeId),
     Remove(NodeId),
     Rebalance(NodeId),
@@ -143,7 +146,8 @@ pub(crate) struct Plan {
     pub(crate) waiting: Vec<String>,
 }
 
-/// How many more of these voters may fail; `None` if they lack a healthy majority.
+/// Returns how many more of these voters can fail without losing quorum. Returns `None` if they already lack a healthy
+/// majority.
 pub(crate) fn tolerance(voters: &[&Node]) -> Option<usize> {
     voters
         .iter()
@@ -157,7 +161,8 @@ impl Cluster {
         self.nodes.iter().filter(|node| node.is_voter).collect()
     }
 
-    /// The quorum comes first. While autopilot is off, it only carries out a scale-down.
+    /// Chooses the next action, giving priority to changes of the voters. While autopilot is disabled, it only handles
+    /// an orchestrator's scale-down.
     pub(crate) fn plan(&self) -> Plan {
         let mut waiting = Vec::new();
         if tolerance(&self.voters()).is_none() {
@@ -182,7 +187,7 @@ impl Cluster {
 
     fn retire(&self, node: &Node, waiting: &mut Vec<String>) -> Option<Action> {
         let id = node.id;
-        // Far sites go offline for days, and an edge holds nothing that counts.
+        // Do not remove an edge for being offline: remote sites can be offline for days, and an edge only caches blobs.
         let is_offline_edge = node.profile.blobs == BlobDuty::Cache && node.health == Health::Dead;
         if !node.is_leaving && (!self.settings.enabled || !node.health.is_gone() || is_offline_edge)
         {
@@ -192,7 +197,8 @@ impl Cluster {
             return Some(Action::MarkDown(id));
         } else if node.health == Health::Dead && node.is_heard && !node.is_leaving {
             waiting.push(format!(
-                "node {id} is cut off from the leader, and stays because other nodes reach it"
+                "node {id} is cut off from the leader, but is not removed because other nodes can \
+                 still reach it"
             ));
             return None;
         } else if node.is_voter {
@@ -202,20 +208,31 @@ impl Cluster {
             if node.can_drain {
                 return Some(Action::Drain(id));
             }
-            format!("node {id} cannot be drained: pushes would find too few nodes")
+            format!(
+                "node {id} cannot be drained: too few nodes would remain to store the copies that \
+                 a push requires"
+            )
         } else if node.last_copies > 0 && node.health.is_gone() {
-            format!("node {id} holds blobs that have no reachable copy ({}); start their holders, use `argosy salvage` or `clusterctl backup fill`, or give them up with `clusterctl member remove {id} --force`", node.last_copies)
+            format!(
+                "node {id} holds blobs that have no reachable copy ({} in total). Start a node \
+                 that stores them, or recover them with `argosy salvage` or `clusterctl backup \
+                 fill`. To accept their loss, run `clusterctl member remove {id} --force`",
+                node.last_copies
+            )
         } else if node.needed_blobs > 0 {
-            format!("node {id} is removed once {} of its blobs have enough copies on other nodes", node.needed_blobs)
+            format!(
+                "node {id} will be removed once {} of its blobs have enough copies on other nodes",
+                node.needed_blobs
+            )
         } else if node.health.is_reachable() {
-            format!("node {id} is removed once it has stopped")
+            format!("node {id} will be removed once it has stopped")
         } else {
             return Some(Action::Remove(id));
         });
         None
     }
 
-    /// Lower is better.
+    /// Returns a sort key for how suitable a node is as the leader. The lowest key is the best.
     fn leader_rank(&self, node: &Node) -> (bool, bool, Reach, bool) {
         let region = &self.settings.leader_region;
         (
@@ -235,21 +252,23 @@ impl Cluster {
         let best = stable.min_by_key(|node| self.leader_rank(node))?;
         let rank @ (.., is_elsewhere) = self.leader_rank(leader);
         if self.leader_rank(best) < rank {
-            // An election without a voter to spare could stall the cluster, unless it brings the missing voter back. And the voters
-            // may be about to change.
+            // An election could stall a cluster that cannot tolerate another failure, so risk it only if the new leader
+            // reaches more nodes. Also wait after a recent change of voters, because another may follow.
             let is_safe = tolerance(&self.voters()) > Some(0) || best.reach == Reach::More;
             return (!self.is_changing && is_safe).then_some(Action::Transfer(best.id));
         }
         waiting.extend(is_elsewhere.then(|| {
             format!(
-                "no stable voter in region {} can lead and reaches as many nodes as the leader",
+                "cannot move leadership to the preferred region: no stable voter in region {} is \
+                 both eligible to lead and able to reach as many nodes as the current leader",
                 self.settings.leader_region
             )
         }));
         None
     }
 
-    /// After repair, which a pass would leave its blobs to.
+    /// Returns an action that rebalances blobs onto a new node. It waits until repair has finished, because rebalancing
+    /// skips under-replicated blobs.
     fn rebalance(&self) -> Option<Action> {
         let is_new = |node: &&Node| {
             node.profile.blobs == BlobDuty::Hold
@@ -266,10 +285,12 @@ fn unsettled(node: &Node) -> Option<String> {
     match node.health {
         _ if node.is_leaving || node.profile.blobs == BlobDuty::Cache => None,
         Health::Unreachable { seconds_left } => Some(format!(
-            "node {id} is unreachable, and counts as dead in {seconds_left} s"
+            "node {id} is unreachable, and will be treated as dead in {seconds_left} s"
         )),
         Health::Lagging => Some(format!("node {id} is catching up")),
-        Health::Stabilizing if !node.is_voter => Some(format!("node {id} is not stable yet")),
+        Health::Stabilizing if !node.is_voter => Some(format!(
+            "node {id} is not stable yet, because it has only just caught up"
+        )),
         _ => None,
     }
 }

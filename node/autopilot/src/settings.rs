@@ -1,4 +1,4 @@
-//! What autopilot keeps in the replicated state.
+//! Autopilot's settings and per-node records, which are stored in the replicated state.
 
 use metadata::entry::OPERATOR;
 use metadata::feature_level::GUARDS_LEVEL;
@@ -41,7 +41,8 @@ impl Autopilot {
         })? {
             return Ok((stored.body, stored.revision));
         }
-        // Turning it on must not demote the voters of a larger cluster.
+        // The default limit is at least the current number of voters, so that enabling autopilot does not shrink a
+        // large cluster.
         let voters: u32 = self
             .raft
             .status()
@@ -57,7 +58,7 @@ impl Autopilot {
         Ok((defaults, ABSENT))
     }
 
-    /// Changes the settings for an operator.
+    /// Applies an operator's changes to the settings, and returns the new settings.
     pub async fn configure(&self, change: ConfigureAutopilotRequest) -> Result<AutopilotSettings> {
         self.raft.barrier(deadline()).await?;
         if let Some(region) = change
@@ -85,7 +86,7 @@ impl Autopilot {
         Ok(new)
     }
 
-    /// Turns it on for a new cluster, unless somebody has configured it.
+    /// Enables autopilot in a new cluster, unless it has already been configured.
     pub async fn enable_by_default(&self) -> Result<()> {
         if let (defaults, ABSENT) = self.settings()? {
             let put = resource::put::<Settings>(
@@ -96,7 +97,7 @@ impl Autopilot {
                 },
                 Some(ABSENT),
             )?;
-            // It is rejected if another node was first.
+            // A rejection is ignored: it means that another node stored the settings first.
             self.raft.propose(put, PRINCIPAL, deadline()).await?;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! What `autopilot status` and `health` report.
+//! Builds the information that `autopilot status` and `health` show about autopilot.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use runtime::Age as _;
 use crate::plan::{Cluster, Node, Plan, list, tolerance};
 use crate::{Autopilot, Report, Result};
 
-/// Empty nodes ask more often than this.
+/// How long a member is considered to have an empty disk after it requested a new ID. Such a node repeats its request
+/// more often than this.
 const EMPTY_FOR: Duration = Duration::from_secs(30);
 
 pub(crate) fn of(cluster: &Cluster, plan: &Plan) -> AutopilotStatus {
@@ -41,13 +42,15 @@ pub(crate) fn of(cluster: &Cluster, plan: &Plan) -> AutopilotStatus {
 }
 
 impl Autopilot {
-    /// Complete only on the leader.
+    /// Returns autopilot's status. On a node other than the leader, it contains only the settings and the reason why
+    /// the rest is missing.
     pub fn status(&self) -> Result<AutopilotStatus> {
         let status = self.current_plan().unwrap_or_else(|| {
             let reason = if self.raft.is_removed() {
-                "this node was removed from the cluster; ask a member".to_owned()
+                "this node was removed from the cluster; ask a member of the cluster instead"
+                    .to_owned()
             } else if self.raft.has_quorum() {
-                "the leader has not reported yet".to_owned()
+                "the leader has not reported autopilot's status yet".to_owned()
             } else {
                 self.explain_no_quorum()
             };
@@ -68,12 +71,13 @@ impl Autopilot {
             .then_some(status)
     }
 
-    /// On the leader, whether `node` is a draining voter whose vote is about to go to a spare.
+    /// Returns true if `node` is a draining voter that autopilot is about to replace with a spare. Call this only on
+    /// the leader.
     pub fn is_moving_vote(&self, node: NodeId) -> Result<bool> {
         let status = self.raft.status();
         let has_spare = {
             let latest = self.latest.lock();
-            // A new leader reports within a second.
+            // A new leader needs up to a second for its first report. Until then, assume that a spare exists.
             latest.has_spare || latest.term != status.term
         };
         let is_voter = status
@@ -85,7 +89,8 @@ impl Autopilot {
         Ok(has_spare && is_voter && is_draining && self.settings()?.0.enabled)
     }
 
-    /// On the leader, the reasons for waiting.
+    /// Returns a health warning for each thing that autopilot is waiting for. The list is empty unless this node is the
+    /// leader and autopilot is enabled.
     pub fn warnings(&self) -> Vec<String> {
         let plan = self.current_plan().filter(|plan| {
             plan.settings
@@ -103,7 +108,7 @@ impl Autopilot {
             .unwrap_or_else(|| "the cluster has no quorum".to_owned())
     }
 
-    /// The remedy, if so many voters have lost their disks that the others can never form a quorum.
+    /// Returns recovery instructions if so many voters have lost their disks that the others can never form a quorum.
     pub fn lost_majority(&self) -> Option<String> {
         let (status, emptied) = (self.raft.status(), self.emptied.lock());
         let empty = status
@@ -119,7 +124,9 @@ impl Autopilot {
                 (!empty.is_empty() && 2 * empty.len() >= voters.len()).then(|| list(empty))
             })?;
         Some(format!(
-            "voters {empty} came back with empty disks, so autopilot can do nothing; mount their old disks, or run `clusterctl recover` and follow its plan"
+            "voters {empty} came back with empty disks, so the cluster cannot form a quorum and \
+             autopilot cannot repair it; mount their old disks, or run `clusterctl recover` and \
+             follow its plan"
         ))
     }
 }

@@ -1,4 +1,5 @@
-//! Chooses the voters: an odd number, spread over the regions and zones, with as few changes as that allows.
+//! Chooses an odd number of voters, spread across regions and zones, while changing the current voters as little as
+//! possible.
 
 use std::collections::BTreeSet;
 
@@ -21,14 +22,15 @@ pub(super) fn plan(cluster: &Cluster, waiting: &mut Vec<String>) -> Option<Actio
             .any(|node| is_eligible(node) && !node.is_voter && node.health == Health::Stabilizing);
     let can_lead = |node: &&Node| node.is_voter && node.health.is_healthy();
     if is_scaling_down && tolerance(&wanted).is_some() && !wanted.iter().any(can_lead) {
-        // Only a voter can take over, so the leader stays for one more step, with another voter for an odd number.
+        // Leadership can only be transferred to an existing voter, so the leader remains a voter for one more step. A
+        // second old voter stays if that is needed to keep the number odd.
         let mut interim = Vec::from_iter(current.iter().copied().filter(can_lead));
         interim.sort_by_key(|node| node.id != cluster.leader);
         wanted.extend(interim.into_iter().take(1 + wanted.len() % 2));
     }
     for node in wanted.iter().filter(|node| node.health.is_gone()) {
         waiting.push(format!(
-            "voter {} is gone, and there is no stable spare to replace it",
+            "voter {} is gone, and there is no stable spare node to replace it",
             node.id
         ));
     }
@@ -40,7 +42,8 @@ pub(super) fn plan(cluster: &Cluster, waiting: &mut Vec<String>) -> Option<Actio
             .count()
             == 2
     {
-        waiting.push("two nodes tolerate no failure; join a third".to_owned());
+        waiting
+            .push("a cluster of two nodes cannot tolerate a failure; join a third node".to_owned());
     }
     let [from, to] =
         [&current, &wanted].map(|nodes| BTreeSet::from_iter(nodes.iter().map(|node| node.id)));
@@ -50,7 +53,7 @@ pub(super) fn plan(cluster: &Cluster, waiting: &mut Vec<String>) -> Option<Actio
     let is_urgent = current
         .iter()
         .any(|node| node.is_leaving || node.health.is_gone());
-    // Voters that are scaled away stop in any case.
+    // In a scale-down, a healthy majority is enough, because the departing voters will be stopped anyway.
     let is_safe = tolerance(&wanted)
         >= if is_scaling_down {
             Some(0)
@@ -62,8 +65,8 @@ pub(super) fn plan(cluster: &Cluster, waiting: &mut Vec<String>) -> Option<Actio
     let successors = wanted.iter().copied().filter(can_lead);
     let obstacle = match successors.min_by_key(|node| cluster.leader_rank(node)) {
         None => "no healthy voter would remain",
-        Some(_) if shrinks_early => "a spare is about to be stable",
-        Some(_) if !is_safe => "some of them are not healthy",
+        Some(_) if shrinks_early => "waiting for a spare node to become stable enough to promote",
+        Some(_) if !is_safe => "some of the proposed voters are not healthy",
         Some(_) if cluster.is_changing && !is_urgent => {
             "the voters or the leader changed a moment ago"
         }
@@ -78,19 +81,21 @@ fn is_unwanted(node: &Node) -> bool {
     node.health.is_gone() || node.is_draining
 }
 
-/// An unreachable voter may be dying. More voters on its account would use up the spare that is to replace it.
+/// Returns true if the node counts toward raising the number of voters. An unreachable voter does not: it may be dead,
+/// and adding voters would use up the spare that should replace it.
 fn supports_growth(node: &Node) -> bool {
     node.health.is_reachable() && !node.is_draining
 }
 
-/// Failures never lower the number: the copy counts follow it, and a dead voter may come back.
+/// Returns how many voters the cluster should have. Failures never lower this number, because the number of blob copies
+/// depends on it and a dead voter may come back.
 fn count(cluster: &Cluster, candidates: &[&Node]) -> usize {
     let usable = candidates.iter().filter(|node| supports_growth(node));
     let holders = usable
         .clone()
         .filter(|node| node.profile.blobs == BlobDuty::Hold)
         .count();
-    // Witnesses stay a minority.
+    // Witnesses (voters that store no blobs) must remain a minority.
     let possible = usable.count().min(2 * holders);
     let kept = cluster.voters().len().min(candidates.len());
     let limit = if cluster.settings.enabled {
@@ -105,8 +110,8 @@ fn count(cluster: &Cluster, candidates: &[&Node]) -> usize {
     }
 }
 
-/// The largest number of voters among which no region has a majority and holders have one; `None` if there is none.
-/// Nodes without a region may all be in one.
+/// Returns the largest number of voters for which no single region has a majority, and most voters store blobs. Returns
+/// `None` if that is impossible or not required. Nodes without a region are treated as one region.
 fn count_across_regions(cluster: &Cluster, candidates: &[&Node]) -> Option<usize> {
     let usable = Vec::from_iter(candidates.iter().filter(|node| !is_unwanted(node)));
     let regions = BTreeSet::from_iter(usable.iter().map(|node| &node.profile.region));
@@ -145,7 +150,8 @@ fn is_eligible(node: &Node) -> bool {
     node.profile.blobs != BlobDuty::Cache && !node.is_draining && !node.is_leaving
 }
 
-/// Whether a node could take over the vote of a draining one soon. A new leader does not know yet whom it reaches.
+/// Returns true if a non-voter could soon replace a draining voter. A new leader does not know yet which nodes are
+/// reachable, so it counts every node that is not marked down.
 pub(crate) fn has_spare(cluster: &Cluster) -> bool {
     let is_there =
         |node: &Node| node.health.is_reachable() || (cluster.is_changing && !node.is_down);
@@ -181,7 +187,8 @@ fn choose(cluster: &Cluster, is_scaling_down: bool) -> Vec<&Node> {
                     node.health.is_gone(),
                     node.is_draining,
                     spread.is_some_and(|count| neighbours.clone().count() >= count / 2),
-                    // A witness in place of a holder would lower the copies that a push waits for.
+                    // Prefer nodes that store blobs, because promoting a witness instead would reduce the number of
+                    // copies that a push waits for.
                     is_witness && (!node.is_voter || spread.is_some()),
                 ),
                 in_zone.count(),
@@ -191,7 +198,7 @@ fn choose(cluster: &Cluster, is_scaling_down: bool) -> Vec<&Node> {
                     cluster.leader_rank(node),
                     node.id != cluster.leader,
                 ),
-                // A spare near the other voters keeps commits fast.
+                // Prefer a node in a region that already has a voter, which keeps commit latency low.
                 neighbours.count() == 0,
                 node.id,
             )
