@@ -1,4 +1,5 @@
-//! What keeps an image, and who can pull and push it. Each answer comes from the code that deletes or serves.
+//! Explains what protects an image from deletion, and who can pull and push it. The answers come from the same code
+//! that performs real deletions and serves real requests.
 
 mod kept;
 mod requests;
@@ -20,24 +21,26 @@ use crate::{AdminError, Governance, Principal, Result, blocking, deadline, token
 const PLATFORMS_MAX: usize = 1024;
 const PURGED_MAX: usize = 100;
 
-/// Each may read all tags of a repository.
+/// Limits how many explanations run at once, because each may read all tags of a repository.
 static TURNS: Semaphore = Semaphore::const_new(2);
 
-/// The image that is asked about.
+/// A parsed request to explain an image.
 #[derive(Clone)]
 struct Question {
     caller: Principal,
-    /// As the caller gave it.
+    /// The repository name as the caller gave it.
     requested: RepositoryName,
-    /// Differs for the original name of an imported image.
+    /// The repository that stores the image. It differs from `requested` if the caller used the name that an imported
+    /// image had at its source.
     name: RepositoryName,
     reference: Reference,
-    /// `None`: the caller.
+    /// The account whose access is checked. If `None`, the caller's own access is checked.
     subject: Option<Subject>,
 }
 
 impl Governance {
-    /// Needs the role pull. Administrators may ask as anybody, and owners as their teams' robots.
+    /// Explains why an image is kept, and whether it can be pulled and pushed. Requires the role `pull`. Administrators
+    /// may check the access of any account, and owners that of their teams' robots.
     #[crate::boxed]
     pub async fn explain(
         &self,
@@ -61,7 +64,7 @@ impl Governance {
             }
             _ => principal.require(&question.name, Role::Pull)?,
         }
-        // At the level of a pull, so that it also answers where pulls go on without a quorum.
+        // Use the same read consistency as a pull, so that `explain` works without a quorum whenever pulls do.
         self.registry
             .refresh(&Caller::until(deadline()), Freshness::Configured)
             .await?;
@@ -73,7 +76,9 @@ impl Governance {
         }
         let turn = tokio::time::timeout(crate::TIMEOUT, TURNS.acquire()).await;
         let turn = turn.map_err(|_| {
-            AdminError::Unavailable("this node is busy with other explanations".to_owned())
+            AdminError::Unavailable(
+                "this node is busy with other `explain` requests; try again later".to_owned(),
+            )
         })?;
         let governance = self.clone();
         let asked = question.clone();
@@ -102,7 +107,8 @@ impl Governance {
         Ok(reply)
     }
 
-    /// Where a pull is served from, unless that is the requested repository by itself.
+    /// Returns the repository or upstream that would serve the pull. Returns `None` if the pull simply reads the
+    /// requested repository.
     fn place_of(&self, question: &Question) -> Result<Option<Place>> {
         let wanted = Wanted::Manifest(&question.reference);
         let places = self
@@ -111,7 +117,8 @@ impl Governance {
         Ok(places?.pop())
     }
 
-    /// All that the state alone answers, and the digest if the image is stored.
+    /// Builds the parts of the explanation that need only metadata. Also returns the image's digest if the image is
+    /// stored.
     fn read_state(
         &self,
         view: &dyn MetadataView,
@@ -155,7 +162,8 @@ impl Governance {
     }
 }
 
-/// The refusal is the same whether or not the account exists.
+/// Returns an error unless the caller may check the access of `subject`. The error does not reveal whether that account
+/// exists.
 fn may_ask_as(view: &dyn MetadataView, caller: &Principal, subject: &Subject) -> Result<()> {
     let name = subject.to_string();
     let team = tokens::team_of(view, &name)?;
@@ -166,11 +174,11 @@ fn may_ask_as(view: &dyn MetadataView, caller: &Principal, subject: &Subject) ->
         return Ok(());
     }
     Err(AdminError::Forbidden(format!(
-        "only an administrator, or an owner of its team, can ask as {name}"
+        "only an administrator or an owner of the account's team can check the access of {name}"
     )))
 }
 
-/// With the last digest that the reference named.
+/// Returns the most recent change to the tag or manifest, and the last digest that the reference pointed to.
 fn last_change(
     view: &dyn MetadataView,
     question: &Question,
@@ -226,13 +234,14 @@ fn last_change(
     Ok(Some((change, Some(*digest))))
 }
 
-/// The last event of the entry at `index`, while the audit log has it.
+/// Returns the last audit event of the log entry at `index`, or `None` if the audit log no longer contains it.
 fn event_at(view: &dyn MetadataView, index: LogIndex) -> Result<Option<Event>> {
     let event = event::get(view, event::cursor_at(view, index)?)?;
     Ok(event.filter(|event| event.revision == index.0))
 }
 
-/// A retention run on request has the name of whoever asked for it.
+/// Returns `expired` if retention made the deletion at `index`, and `deleted` otherwise. The event's principal cannot
+/// tell them apart, because a manual retention run is recorded under the user who started it.
 fn deletion(view: &dyn MetadataView, index: LogIndex) -> Result<&'static str> {
     let is_retention =
         event_at(view, index)?.is_some_and(|event| event.detail == event::BY_RETENTION);

@@ -1,4 +1,4 @@
-//! A plan or a retention run as rows for a page.
+//! Converts a plan or a retention dry run to table rows for the web UI.
 
 use bytesize::ByteSize;
 use proto::admin::{ApplyRequest, Plan, RetainReply};
@@ -9,14 +9,14 @@ use crate::{Governance, Principal, Result, Review, ReviewOptions, Reviewed as _}
 
 const ROWS_MAX: usize = 500;
 
-/// The effect of a rule, together with those that exist.
+/// The effects that a new rule would have in combination with the existing rules.
 #[derive(Debug, Default)]
 pub struct Preview {
-    /// One sentence.
+    /// A one-sentence summary of the effects.
     pub summary: String,
     /// Each image with its outcome (`delete`, `keep`, `immutable`, `refuse` or `allow`) and the reason.
     pub rows: Vec<(String, &'static str, String)>,
-    /// Those that saving would give.
+    /// The warnings that saving the rule would produce.
     pub warnings: Vec<String>,
 }
 
@@ -50,7 +50,7 @@ impl From<RetainReply> for Preview {
 }
 
 impl Governance {
-    /// The [`Plan`] of a document, in the form of version 0.3.0. Nothing changes.
+    /// Returns the [`Plan`] of a policy document in the preview format of version 0.3.0, without applying the document.
     #[crate::boxed]
     pub async fn preview(&self, principal: &Principal, document: &str) -> Result<Preview> {
         let request = ApplyRequest {

@@ -1,4 +1,4 @@
-//! Retention runs on request.
+//! Runs the retention rules when a user requests it.
 
 use metadata::pattern::RepositoryPattern;
 use metadata::{query, resource};
@@ -28,7 +28,8 @@ impl Governance {
         let has_signature_rules = self
             .admin
             .look(|view| Ok(!resource::list::<Signatures>(view, "", None, 1)?.is_empty()))?;
-        // A run plans each repository itself. It is planned in advance only where that could stop it, or needs the state before.
+        // A retention run plans each repository as it goes. A separate dry run is needed first only if the review could
+        // stop the run, or if signature rules must be checked against the state before the deletions.
         if !dry_run && !self.admin.review.may_hold() && !has_signature_rules {
             let done = self.run_retention(principal, patterns, false, None).await?;
             self.admin
@@ -55,7 +56,8 @@ impl Governance {
             .find(|(name, planned)| done.fingerprints.get(name) != Some(planned))
         {
             Some((name, _)) => Err(AdminError::Precondition(format!(
-                "{name} changed during the run, which deleted only {}; plan the rest again",
+                "the repository {name} changed during the run, so retention deleted only {}; run \
+                 retention again to review and delete the rest",
                 counted(reply.deleted_tags, "tag")
             ))),
             None => Ok(reply),
@@ -87,7 +89,8 @@ impl Governance {
             .await
     }
 
-    /// A platform that stays may lose the signature of its index.
+    /// Returns the pulls that the run may break: a platform manifest that is kept may rely on the signature of a
+    /// deleted index.
     async fn unsigned_platforms(
         &self,
         reply: &RetainReply,

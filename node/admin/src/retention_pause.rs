@@ -1,4 +1,4 @@
-//! The pause of scheduled retention after a restore.
+//! Pauses scheduled retention after a restore, and resumes it on request.
 
 use metadata::resource::{self, SINGLETON};
 use metadata::view::MetadataView;
@@ -13,7 +13,7 @@ pub(crate) fn is_paused(view: &dyn MetadataView) -> Result<bool> {
 }
 
 impl Admin {
-    /// Pauses retention if it has rules, and returns whether it has.
+    /// Pauses scheduled retention if any retention rules exist. Returns true if retention is now paused.
     #[crate::boxed]
     pub async fn pause_retention(&self, principal: &Principal) -> Result<bool> {
         let pause = self.change(principal, |view| {
@@ -27,7 +27,7 @@ impl Admin {
 }
 
 impl Governance {
-    /// Lets the leader apply the rules again.
+    /// Resumes the leader's scheduled retention runs.
     #[crate::boxed]
     pub async fn resume_retention(&self, principal: &Principal) -> Result<AccessChange> {
         let resume = self.admin.change(principal, |view| {

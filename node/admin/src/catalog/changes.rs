@@ -1,6 +1,7 @@
-//! How a repository is changed: the commands are tried on the state, and what they did there is the plan.
+//! Plans and applies changes to a repository. The commands are first applied to an in-memory overlay of the state, and
+//! their effects on that overlay form the plan.
 //!
-//! `registry.read_only` and `registry.deletes_enabled` bind clients, not operators.
+//! The settings `registry.read_only` and `registry.deletes_enabled` restrict clients, but not operators.
 
 use access::Role;
 use metadata::changes::Overlay;
@@ -15,7 +16,7 @@ use crate::change::replanning;
 use crate::plan::{Planner, Pulls};
 use crate::{AdminError, Principal, Result, blocking, deadline};
 
-/// The state of one repository as the commands so far would leave it.
+/// A simulated change to one repository: the commands collected so far, and the state that they would produce.
 pub(super) struct Trial<'v> {
     pub(super) name: &'v RepositoryName,
     pub(super) state: Overlay<'v>,
@@ -24,7 +25,7 @@ pub(super) struct Trial<'v> {
 }
 
 impl Trial<'_> {
-    /// Applies a command, and keeps it unless it is rejected.
+    /// Applies a command to the simulated state. Unless it is rejected, the command is also saved to be proposed later.
     pub(super) fn attempt(&mut self, command: Command) -> Result<Response> {
         let response = metadata::apply::try_on(&mut self.state, command.clone())?;
         if !matches!(response, Response::Rejected(_)) {
@@ -33,7 +34,8 @@ impl Trial<'_> {
         Ok(response)
     }
 
-    /// [`Trial::attempt`] where a rejection is an error. `subject` names what the command is about.
+    /// Like [`Trial::attempt`], but returns a rejection as an error. `subject` names the tag or image in a "not found"
+    /// error.
     pub(super) fn run(&mut self, command: Command, subject: &str) -> Result<Response> {
         match self.attempt(command)? {
             Response::Rejected(Rejection::TagUnknown | Rejection::ManifestUnknown) => {
@@ -46,7 +48,7 @@ impl Trial<'_> {
 }
 
 impl Catalog {
-    /// Refuses unless the principal may delete in the repository.
+    /// Returns an error unless the principal may delete tags and images in the repository.
     pub fn may_delete(&self, principal: &Principal, name: &RepositoryName) -> Result<()> {
         principal.require(name, Role::Maintain)?;
         if !matches!(principal, Principal::Operator) {
@@ -55,7 +57,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Refuses unless the principal may move tags in the repository.
+    /// Returns an error unless the principal may move tags in the repository.
     pub fn may_move_tags(&self, principal: &Principal, name: &RepositoryName) -> Result<()> {
         principal.require(name, Role::Push)?;
         if !matches!(principal, Principal::Operator) {
@@ -64,7 +66,8 @@ impl Catalog {
         Ok(())
     }
 
-    /// Plans, and proposes the commands in order. If the log rejects one, the rest is planned again.
+    /// Simulates `operation`, and then proposes its commands in order. If a command is rejected, the operation is
+    /// planned again from the new state.
     pub(super) async fn change<T: Send + 'static>(
         &self,
         principal: &Principal,

@@ -1,4 +1,5 @@
-//! The config blobs of images and Helm charts. Clients write them, so a field of the wrong type counts as absent.
+//! Parses the config blobs of images and Helm charts. These blobs come from clients, so a field of the wrong type is
+//! treated as absent.
 
 use std::collections::BTreeMap;
 
@@ -8,54 +9,54 @@ use utoipa::ToSchema;
 
 use super::summary::platform_name;
 
-/// Entries that are kept of a list.
+/// The maximum number of entries that are read from each list or map in a config.
 const ITEMS_MAX: usize = 1000;
 
-/// How an image runs.
+/// The runtime settings from an image's config blob.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct ImageConfig {
-    /// Such as `linux/amd64`.
+    /// The image's platform, such as `linux/amd64`.
     pub platform: String,
-    /// As its builder wrote it.
+    /// The creation time, exactly as the build tool wrote it.
     pub created: String,
-    /// `User`.
+    /// The user that the container runs as (`User`).
     pub user: String,
-    /// `WorkingDir`.
+    /// The container's working directory (`WorkingDir`).
     pub working_dir: String,
-    /// `Entrypoint`.
+    /// The program that the container starts, with its fixed arguments (`Entrypoint`).
     pub entrypoint: Vec<String>,
-    /// `Cmd`.
+    /// The default command, or the default arguments of the entrypoint (`Cmd`).
     pub command: Vec<String>,
-    /// `Env`.
+    /// The environment variables, as `NAME=VALUE` (`Env`).
     pub environment: Vec<String>,
-    /// `ExposedPorts`.
+    /// The ports that the container exposes (`ExposedPorts`).
     pub ports: Vec<String>,
-    /// `Volumes`.
+    /// The paths of the container's volumes (`Volumes`).
     pub volumes: Vec<String>,
-    /// `Labels`.
+    /// The image's labels (`Labels`).
     pub labels: BTreeMap<String, String>,
 }
 
-/// A chart's `Chart.yaml`.
+/// The metadata from a Helm chart's `Chart.yaml`.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct Chart {
-    /// `name`.
+    /// The chart's name.
     pub name: String,
-    /// `version`.
+    /// The chart's version.
     pub version: String,
-    /// `appVersion`.
+    /// The version of the application that the chart installs (`appVersion`).
     pub app_version: String,
-    /// `description`.
+    /// The chart's description.
     pub description: String,
-    /// `kubeVersion`.
+    /// The range of Kubernetes versions that the chart supports (`kubeVersion`).
     pub kube_version: String,
-    /// `home`.
+    /// The URL of the project's home page.
     pub home: String,
-    /// `keywords`.
+    /// The chart's search keywords.
     pub keywords: Vec<String>,
-    /// Their names.
+    /// The names of the chart's maintainers.
     pub maintainers: Vec<String>,
-    /// Each as its name and version.
+    /// The charts that this chart depends on, each as `NAME VERSION`.
     pub dependencies: Vec<String>,
 }
 
@@ -100,7 +101,7 @@ impl ImageConfig {
     }
 }
 
-/// The build step of each layer.
+/// Returns the build command that created each layer, from the history in the image's config.
 pub(super) fn steps(json: &Value) -> impl Iterator<Item = String> {
     items(&json["history"])
         .filter(|step| step["empty_layer"] != true)

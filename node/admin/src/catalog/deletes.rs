@@ -28,13 +28,13 @@ const TAGS_AT_ONCE: usize = 500;
 const DELETE_BATCH: usize = 1000;
 
 impl Catalog {
-    /// The image stays.
+    /// Deletes a tag. The image that it points to is not deleted.
     #[crate::boxed]
     pub async fn delete_tag(&self, principal: &Principal, name: &str, tag: &str) -> Result<()> {
         self.delete_tags(principal, name, &[tag]).await
     }
 
-    /// Deletes all of them, or none. Their images stay.
+    /// Deletes several tags atomically. The images that they point to are not deleted.
     #[crate::boxed]
     pub async fn delete_tags(
         &self,
@@ -49,13 +49,13 @@ impl Catalog {
             .collect::<Result<BTreeSet<_>>>()?;
         self.may_delete(principal, &name)?;
         if !(1..=TAGS_AT_ONCE).contains(&tags.len()) {
-            return Err(Invalid(format!("choose 1 to {TAGS_AT_ONCE} tags")).into());
+            return Err(Invalid(format!("choose 1 to {TAGS_AT_ONCE} tags to delete")).into());
         }
         self.change(principal, &name, move |trial| delete_tags(trial, &tags))
             .await
     }
 
-    /// [`Catalog::delete_with_platforms`] without its reply.
+    /// Deletes an image like [`Catalog::delete_with_platforms`], but does not report what was deleted.
     #[crate::boxed]
     pub async fn delete_image(
         &self,
@@ -68,8 +68,8 @@ impl Catalog {
             .map(drop)
     }
 
-    /// Deletes a manifest with its tags, and an index with the platforms that nothing else needs. It refuses to leave a hole in an
-    /// index.
+    /// Deletes a manifest and its tags. For an index, also deletes the platform manifests that nothing else references.
+    /// Fails if an index still lists the manifest.
     #[crate::boxed]
     pub async fn delete_with_platforms(
         &self,
@@ -84,7 +84,7 @@ impl Catalog {
             .read_unchecked(|view| Ok(query::references(view, &name, &digest)?))
             .await?;
         if listed.is_some_and(|listed| !listed.manifests.is_empty()) {
-            // Below this level the index would go and its platforms stay.
+            // At a lower feature level, the cluster would delete the index but leave its platform manifests behind.
             self.admin
                 .log
                 .require_level(GUARDS_LEVEL, deadline())
@@ -94,7 +94,8 @@ impl Catalog {
             .await
     }
 
-    /// Deletes every manifest, one entry each, and counts them. Garbage collection removes the blobs and the name.
+    /// Deletes every manifest of a repository, using one log entry for each, and returns how many were deleted. Garbage
+    /// collection later removes the blobs and the repository itself.
     #[crate::boxed]
     pub async fn delete_repository(&self, principal: &Principal, name: &str) -> Result<u64> {
         let name = RepositoryName::parse(name)?;
@@ -138,7 +139,8 @@ impl Catalog {
                 {
                     let deleted = input::counted(deleted, "manifest");
                     let reason = format!(
-                        "somebody has pushed to {name}, so the delete stopped after {deleted}"
+                        "somebody has pushed to {name} since you confirmed its deletion, so the \
+                         delete stopped after {deleted}"
                     );
                     return Err(AdminError::Precondition(reason));
                 }
@@ -220,7 +222,8 @@ fn delete_image(trial: &mut Trial<'_>, root: Digest) -> Result<DeleteManifestRep
         .filter(|_| record.is_some())
     {
         return Err(AdminError::Precondition(format!(
-            "the index {name}@{index} lists it; delete that instead"
+            "cannot delete this manifest, because the index {name}@{index} lists it; delete that \
+             index instead"
         )));
     }
     let tags = browse::tags_of(&trial.state, name, &root, usize::MAX)?;
@@ -243,7 +246,7 @@ fn delete_image(trial: &mut Trial<'_>, root: Digest) -> Result<DeleteManifestRep
             .unwrap_or_default()
             .manifests
         {
-            // Apply refuses those that a tag or another index needs.
+            // The state machine rejects this delete if a tag or another index still references the platform manifest.
             let command = Command::Publish(Publish {
                 removed: vec![delete(digest)],
                 planned_at,
@@ -270,7 +273,8 @@ fn delete_image(trial: &mut Trial<'_>, root: Digest) -> Result<DeleteManifestRep
     })
 }
 
-/// Apply would refuse an immutable tag too, but only after other images are gone.
+/// Plans the deletion of a whole repository, and fails if any of its tags is immutable. Without this early check, the
+/// deletion would stop at the immutable tag after other images had already been deleted.
 fn plan_repository(view: &dyn MetadataView, name: &RepositoryName) -> Result<(Planner, LogIndex)> {
     if !query::repository_exists(view, name)? {
         return Err(unknown(name));
@@ -300,7 +304,7 @@ fn plan_repository(view: &dyn MetadataView, name: &RepositoryName) -> Result<(Pl
     Ok((planner, view.applied()))
 }
 
-/// Whether one of the manifests, or a tag of one, is newer than `at`.
+/// Returns true if any of the manifests was pushed or tagged after the log index `at`.
 fn has_changed(
     view: &dyn MetadataView,
     name: &RepositoryName,

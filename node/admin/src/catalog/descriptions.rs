@@ -10,7 +10,7 @@ use super::{Catalog, unknown};
 use crate::{Change, Principal, Result};
 
 impl Catalog {
-    /// Needs the role maintain. An empty text removes the description.
+    /// Sets a repository's description, or removes it if `text` is empty. Requires the role `maintain`.
     #[crate::boxed]
     pub async fn set_description(
         &self,

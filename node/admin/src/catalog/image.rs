@@ -1,4 +1,4 @@
-//! One image, index, chart or other artifact in detail.
+//! Describes a single image, index, chart or other artifact in detail.
 
 use std::collections::BTreeMap;
 
@@ -21,91 +21,93 @@ use super::summary::{self, HELM_CONFIG, IMAGE_CONFIGS, Loaded, Manifests};
 use crate::{AdminError, Principal, Result, deadline};
 
 const CONFIG_MAX_BYTES: u64 = 256 << 10;
-/// Of tags, platforms and attachments.
+/// The maximum length of an image's lists of tags, platforms and attachments.
 const LISTED_MAX: usize = 100;
 const FILES_MAX: usize = 8;
 const LAYERS_MAX: usize = 1000;
 
-/// A manifest and what belongs to it. One of more than 512 KiB has only its digest, type and tags here.
+/// The details of a manifest. If the manifest is larger than 512 KiB, only its digest, media type, tags and subject are
+/// filled in.
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct Image {
-    /// Of the manifest.
+    /// The digest of the manifest.
     pub digest: String,
-    /// The same.
+    /// The media type of the manifest.
     pub media_type: String,
-    /// Empty for a plain image or index.
+    /// The artifact type. Empty for an ordinary image or index.
     pub artifact_type: String,
-    /// Its kind and size.
+    /// The image's kind and total size.
     pub summary: Option<ImageSummary>,
-    /// The first 100 tags that point to it.
+    /// The first 100 tags that point to the manifest.
     pub tags: Vec<String>,
-    /// The manifest that it refers to.
+    /// The digest in the manifest's `subject` field, if it has one.
     pub subject: Option<String>,
-    /// Of the manifest.
+    /// The annotations of the manifest.
     pub annotations: BTreeMap<String, String>,
-    /// The first 100 manifests of an index.
+    /// For an index, the first 100 platform manifests that it lists.
     pub platforms: Vec<Platform>,
-    /// The first 1000.
+    /// The first 1000 layers of the manifest.
     pub layers: Vec<Layer>,
-    /// Of an image, if its config has at most 256 KiB and can be read now.
+    /// The config of a container image. Absent if the config blob is larger than 256 KiB or is currently unreadable.
     pub config: Option<ImageConfig>,
-    /// The same of a Helm chart.
+    /// The metadata of a Helm chart. Absent if the config blob is larger than 256 KiB or is currently unreadable.
     pub chart: Option<Chart>,
     /// The first 100 signatures, SBOMs and other referrers. They are not verified.
     pub attachments: Vec<Attachment>,
-    /// As it was pushed; `/v2/` serves it.
+    /// The manifest's text as it was pushed. It is not serialized, because API clients can fetch it from `/v2/`.
     #[serde(skip)]
     pub manifest: String,
 }
 
-/// A manifest of an index.
+/// A platform manifest that an index lists.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct Platform {
-    /// Such as `linux/amd64`; empty if the index names none.
+    /// The platform, such as `linux/amd64`. Empty if the index does not specify it.
     pub name: String,
-    /// Of the manifest.
+    /// The digest of the platform's manifest.
     pub digest: String,
-    /// Absent if the repository lacks it.
+    /// The total size of the platform's image. Absent if its manifest is not in the repository or is too large to
+    /// parse.
     pub size_bytes: Option<u64>,
 }
 
-/// A layer or file.
+/// A layer of an image, or a file of an artifact.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct Layer {
-    /// Of the blob.
+    /// The digest of the blob.
     pub digest: String,
-    /// The same.
+    /// The media type of the blob.
     pub media_type: String,
-    /// Compressed.
+    /// The size of the blob as it is stored, without decompressing it.
     pub size_bytes: u64,
-    /// The build step that made it, or its file name.
+    /// The build command that created the layer, or the name of an artifact's file.
     pub description: String,
 }
 
-/// A manifest about another one.
+/// A manifest that is attached to an image, such as a signature or an SBOM.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct Attachment {
-    /// Of that manifest.
+    /// The digest of the attached manifest.
     pub digest: String,
-    /// `signature`, `sbom`, `attestation` or `artifact`.
+    /// The kind of attachment: `signature`, `sbom`, `attestation` or `artifact`.
     pub kind: &'static str,
-    /// Its artifact type, or the type of its first layer.
+    /// The attachment's artifact type or, if it has none, the media type of its first layer.
     pub media_type: String,
-    /// Of its blobs.
+    /// The total size of the attachment's blobs.
     pub size_bytes: u64,
-    /// Its first eight layers.
+    /// The first eight layers of the attachment.
     pub files: Vec<Layer>,
 }
 
 impl Attachment {
-    /// Its kind, or `report`.
+    /// Returns `report` if the attachment is a scanner's report, and its `kind` otherwise.
     pub fn detailed_kind(&self) -> &'static str {
         summary::detailed_kind(self.kind, &self.media_type)
     }
 }
 
 impl Catalog {
-    /// `reference` is a tag or a digest.
+    /// Returns the details of an image. `reference` is a tag or a digest.
     #[crate::boxed]
     pub async fn image(&self, principal: &Principal, name: &str, reference: &str) -> Result<Image> {
         let (name, reference) = (RepositoryName::parse(name)?, Reference::parse(reference)?);
@@ -121,7 +123,8 @@ impl Catalog {
             (media_type == HELM_CONFIG || IMAGE_CONFIGS.contains(&media_type))
                 && config.size_bytes <= CONFIG_MAX_BYTES
         };
-        // The rest is worth showing while the config's holders are down.
+        // Errors are ignored, so that the other details are still shown when the nodes that store the config blob are
+        // down.
         if let Some(config) = config.filter(is_readable)
             && let Ok(Some(json)) =
                 tokio::time::timeout(crate::TIMEOUT, self.json(&name, &config)).await
@@ -140,7 +143,7 @@ impl Catalog {
         Ok(image)
     }
 
-    /// The length and the bytes of a blob, under the same permission as at `/v2/`.
+    /// Returns the length of a blob and a stream of its bytes. Requires the same permission as a pull through `/v2/`.
     #[crate::boxed]
     pub async fn file(
         &self,
@@ -181,7 +184,7 @@ impl Catalog {
     }
 }
 
-/// Everything that the state knows, and the config to read.
+/// Describes an image from the metadata alone. Also returns the descriptor of its config blob, for the caller to read.
 fn describe(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -260,7 +263,8 @@ fn is_attestation(child: &Descriptor) -> bool {
         .is_some_and(|kind| kind == "attestation-manifest")
 }
 
-/// Referrers, cosign's tags, and BuildKit's attestations inside an index.
+/// Lists the attachments of a manifest: its referrers, the manifests under cosign's tags, and the attestations that
+/// BuildKit puts inside an index.
 fn attachments(
     manifests: &mut Manifests<'_>,
     digest: &Digest,
@@ -268,7 +272,7 @@ fn attachments(
 ) -> Result<Vec<Attachment>> {
     let (view, name) = (manifests.view, manifests.name);
     let mut digests = Vec::new();
-    // One at a time: each comes with its annotations, which may be large.
+    // Read one referrer at a time to limit memory use, because each includes its annotations, which may be large.
     while digests.len() < LISTED_MAX
         && let Some(referrer) = query::referrers(view, name, digest, None, digests.last(), 1)?.pop()
     {

@@ -1,4 +1,4 @@
-//! The manifests of a repository, with or without a tag.
+//! Lists the manifests of a repository, both tagged and untagged.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,10 +21,12 @@ use crate::{Principal, Result};
 const TAGS_MAX: usize = 10;
 const ORDER_LIFETIME: Duration = Duration::from_secs(60);
 const DELETED_PAGE: usize = 1000;
-/// In all orders together, at 80 bytes each, unless one has more.
+/// The maximum total number of manifests in the cached sorted lists, at 80 bytes each. The newest list is cached even
+/// if it alone exceeds this limit.
 const ORDERED_MAX: usize = 200_000;
 
-/// The manifests of a repository by when they were pushed, with the deleted ones, which a restore puts back in their place.
+/// The manifests of a repository, sorted by when they were pushed. Deleted manifests are included, because they
+/// reappear at their old position if they are restored.
 struct Order {
     name: RepositoryName,
     manifests: Vec<(u64, Digest)>,
@@ -32,7 +34,8 @@ struct Order {
     made: Instant,
 }
 
-/// The state has manifests by digest, so the first page sorts all of them. The following ones go on in that order.
+/// A cache of sorted manifest lists, for pagination. Manifests are stored by digest, so the request for the first page
+/// must sort all of them. Requests for later pages reuse that list.
 #[derive(Default)]
 pub(super) struct Orders(Mutex<VecDeque<Arc<Order>>>);
 
@@ -76,7 +79,7 @@ impl Orders {
         });
         let (mut orders, mut left) = (lock(), ORDERED_MAX.saturating_sub(order.manifests.len()));
         orders.retain(|other| {
-            // The name and the allocations count, too.
+            // The 16 extra entries account for the memory of the list's name and allocations.
             let rest = left
                 .checked_sub(other.manifests.len() + 16)
                 .filter(|_| other.name != *name);
@@ -87,16 +90,19 @@ impl Orders {
     }
 }
 
-/// Pages continue after `REVISION:DIGEST`.
+/// Parses a pagination cursor of the form `REVISION:DIGEST`.
 fn position(after: &str) -> Result<(u64, Digest)> {
     let parsed = after
         .split_once(':')
         .and_then(|(index, digest)| Some((index.parse().ok()?, Digest::parse(digest).ok()?)));
-    Ok(parsed.ok_or_else(|| Invalid("after is not what a page returned".to_owned()))?)
+    let reason =
+        "the `after` parameter is not a valid cursor; use the `next` value of the previous page";
+    Ok(parsed.ok_or_else(|| Invalid(reason.to_owned()))?)
 }
 
 impl Catalog {
-    /// A page of manifests, newest first. With `untagged`, only those that no tag, index or subject needs.
+    /// Returns a page of manifests, newest first. If `untagged` is true, omits manifests that have a tag, belong to an
+    /// index or are attached to an existing image.
     #[crate::boxed]
     pub async fn manifests(
         &self,

@@ -1,4 +1,5 @@
-//! Repositories, tags and images for people: listing, inspecting, deleting and restoring, under the permissions of `/v2/`.
+//! Lists, inspects, deletes and restores repositories, tags and images. The same permissions apply as in the registry
+//! API (`/v2/`).
 
 mod changes;
 mod config;
@@ -33,11 +34,11 @@ pub use tags::{History, HistoryEntry, SORTED_MAX, TagOrder, TagView};
 use crate::cluster::Nodes;
 use crate::{Admin, AdminError, Principal, Result, blocking, deadline};
 
-/// Scans and parses under way at once, so that browsing cannot starve pulls.
+/// The maximum number of catalog queries that run at once, so that browsing cannot starve pulls.
 const READERS: usize = 2;
 const USAGES_MAX: usize = 4096;
 
-/// One node's catalog service. Clones share everything.
+/// The service that browses and changes repositories. Clones share the same caches and limits.
 #[derive(Clone)]
 pub struct Catalog {
     admin: Admin,
@@ -52,7 +53,7 @@ pub struct Catalog {
 crate::reviewed_by_admin!(Catalog);
 
 impl Catalog {
-    /// A service over the registry of this node.
+    /// Creates the service for this node's registry.
     pub fn new(admin: Admin, registry: Arc<Registry>) -> Catalog {
         Catalog {
             admin,
@@ -65,7 +66,7 @@ impl Catalog {
         }
     }
 
-    /// The same service, which also tells the state of tags.
+    /// Makes tag lists include each tag's policy status, such as its signatures and scan results.
     #[must_use]
     pub fn with_policies(self, policies: Arc<policy::Policies>) -> Catalog {
         Catalog {
@@ -74,7 +75,7 @@ impl Catalog {
         }
     }
 
-    /// The same service, whose usage includes the nodes' uploads, caches and trash.
+    /// Makes usage reports include the disk space that each node uses for uploads, its cache and its trash.
     #[must_use]
     pub fn with_nodes(self, nodes: Arc<dyn Nodes>) -> Catalog {
         Catalog {
@@ -83,7 +84,8 @@ impl Catalog {
         }
     }
 
-    /// Clients read at the configured level, as under `/v2/`; `clusterctl` reads linearizably.
+    /// Runs a metadata query on a blocking thread. The read is linearizable for operators. Other clients get the
+    /// configured read consistency, as they do under `/v2/`.
     async fn read<T: Send + 'static>(
         &self,
         principal: &Principal,
@@ -99,7 +101,9 @@ impl Catalog {
             .await?;
         let turn = tokio::time::timeout(crate::TIMEOUT, self.readers.clone().acquire_owned()).await;
         let turn = turn.map_err(|_| {
-            AdminError::Unavailable("this node is busy with other lists".to_owned())
+            AdminError::Unavailable(
+                "this node is busy with other list requests; try again later".to_owned(),
+            )
         })?;
         let admin = self.admin.clone();
         blocking(move || {

@@ -1,4 +1,4 @@
-//! Repositories with their sizes.
+//! Lists repositories with their sizes.
 
 use std::time::{Duration, Instant};
 
@@ -15,18 +15,19 @@ use super::{Catalog, unknown};
 use crate::{Principal, Result};
 
 const PAGE_MAX: usize = 1000;
-/// A size is summed when it is asked for. Above this many tags, manifests and blobs it is kept for a millisecond each.
+/// The size of a repository with at most this many objects (tags, manifests and blobs) is computed on every request.
+/// The size of a larger repository is cached for one millisecond per object, up to `USAGE_MAX_AGE`.
 const EXACT_OBJECTS_MAX: u64 = 500;
 const USAGE_MAX_AGE: Duration = Duration::from_secs(60);
 
-/// Which part of a list to return.
+/// The filter and pagination options of a list request.
 #[derive(Clone, Debug, Default)]
 pub struct Query {
-    /// Only names that contain this text, in any letter case.
+    /// Only names that contain this text are returned. The comparison ignores case.
     pub search: String,
-    /// Where the previous page ended.
+    /// The cursor that the previous page returned, or `None` for the first page.
     pub after: Option<String>,
-    /// From 1 to 1000.
+    /// The maximum number of entries in the page, from 1 to 1000.
     pub limit: usize,
 }
 
@@ -41,11 +42,12 @@ impl Query {
     }
 }
 
-/// A usage, and until when it is used.
+/// A repository's cached usage, and the time at which the cache entry expires.
 pub(super) type CachedUsage = (Usage, Instant);
 
 impl Catalog {
-    /// The repositories that the principal may pull. Those without a manifest are left out unless `all`.
+    /// Returns a page of the repositories that the principal may pull from. Repositories without manifests are included
+    /// only if `all` is true.
     #[crate::boxed]
     pub async fn repositories(
         &self,
@@ -57,7 +59,7 @@ impl Catalog {
             .await
     }
 
-    /// The repositories under a pattern that the principal owns.
+    /// Returns a page of the repositories that match `pattern`. The principal must be an owner of that pattern.
     #[crate::boxed]
     pub async fn repositories_of(
         &self,
@@ -105,7 +107,8 @@ impl Catalog {
         .await
     }
 
-    /// One repository. `clusterctl` always gets its current size.
+    /// Returns the details of one repository. Operators always get its current size, while other clients may get a
+    /// cached size.
     #[crate::boxed]
     pub async fn repository(&self, principal: &Principal, name: &str) -> Result<Repository> {
         let (catalog, name) = (self.clone(), RepositoryName::parse(name)?);

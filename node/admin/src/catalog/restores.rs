@@ -1,4 +1,4 @@
-//! Listing and restoring what was deleted, and rolling tags back.
+//! Lists and restores deleted images and tags, and rolls tags back.
 
 use metadata::command::{Command, RestoreManifest, RestoreTag};
 use metadata::ids::LogIndex;
@@ -20,16 +20,16 @@ const DELETED_PAGE: usize = 100;
 /// A page of the deleted manifests that can be restored.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct DeletedPage {
-    /// By digest.
+    /// The deleted manifests, sorted by digest.
     pub manifests: Vec<DeletedManifest>,
-    /// `after` for the next page; absent at the end.
+    /// The value to pass as `after` to get the next page. Absent on the last page.
     pub next: Option<String>,
-    /// Log time, to compare their times with.
+    /// The current time on the cluster's replicated clock (log time), which the manifests' timestamps also use.
     pub now_ms: u64,
 }
 
 impl Catalog {
-    /// Deleted manifests after the digest `after`.
+    /// Returns a page of a repository's deleted manifests, starting after the digest `after`.
     #[crate::boxed]
     pub async fn deleted(
         &self,
@@ -60,7 +60,8 @@ impl Catalog {
         .await
     }
 
-    /// [`Catalog::deleted`] from an opaque position. Only an administrator may leave out the repository.
+    /// Like [`Catalog::deleted`], but continues from an opaque cursor. An administrator may omit `name` to list all
+    /// repositories.
     #[crate::boxed]
     pub async fn deleted_from(
         &self,
@@ -91,7 +92,8 @@ impl Catalog {
         })
     }
 
-    /// Restores a manifest with the deleted manifests that it names, and returns the tags that point to it again.
+    /// Restores a deleted manifest and any deleted manifests that it lists. Returns the tags that were restored with
+    /// it.
     #[crate::boxed]
     pub async fn restore(
         &self,
@@ -109,7 +111,8 @@ impl Catalog {
         .await
     }
 
-    /// Points a tag to what it named at `revision`. If that was deleted, it is restored, which needs more permission.
+    /// Points a tag back to the image that it had at `revision`. If that image was deleted, it is restored too, which
+    /// requires the permission to restore images.
     #[crate::boxed]
     pub async fn roll_back(
         &self,
@@ -121,7 +124,7 @@ impl Catalog {
         self.restore_tag(principal, name, tag, Some(revision)).await
     }
 
-    /// [`Catalog::roll_back`]; without a revision, it brings a deleted tag back.
+    /// Rolls a tag back like [`Catalog::roll_back`]. If `revision` is `None`, restores a deleted tag instead.
     #[crate::boxed]
     pub async fn restore_tag(
         &self,
@@ -157,7 +160,8 @@ fn restore_tag(
     if before.is_some() && revision.is_none() {
         return Err(AdminError::Exists(format!("the tag {name}:{tag}")));
     }
-    // Without a revision, the newest change is the delete.
+    // When a deleted tag is restored, its newest history entry is the deletion, so read two entries to find its last
+    // digest.
     let (end, limit) = revision.map_or((None, 2), |revision| {
         (Some(LogIndex(revision.0.saturating_add(1))), 1)
     });

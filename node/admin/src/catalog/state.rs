@@ -1,4 +1,4 @@
-//! What the rules say about the tags of a page.
+//! Adds policy information to a page of tags: immutability, signatures, scan results and whether pulls are refused.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
@@ -21,21 +21,25 @@ use crate::Result;
 const ATTACHMENTS_MAX: usize = 16;
 const PLATFORMS_MAX: usize = 64;
 const VERDICTS_MAX: usize = 8192;
-/// A verdict also depends on the time, and on the signatures of the indexes above the image.
+/// How long the result of a rule check is cached. It must expire because it depends on things outside the cache key:
+/// the time, and the signatures of the indexes that list the image.
 const VERDICT_MAX_AGE: Duration = Duration::from_secs(10);
-/// For one page. Signatures may be at an upstream, or on a node that is down.
+/// The time limit for checking the rules for one page of tags. A check can be slow if the signatures are at an upstream
+/// registry or on a node that is down.
 const RULES_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The refusal, and whether a rule's key has signed it.
+/// The result of a rule check: the reason why pulls are refused, if they are, and whether a trusted key has signed the
+/// image (`None` if no signature rule applies).
 type Verdict = (Option<String>, Option<bool>);
 
 pub(super) struct States {
     pub(super) policies: Arc<Policies>,
-    /// By image, and a hash of the revisions that the verdict came from. Only for display.
+    /// Cached results of rule checks, keyed by the image's digest and a hash of the check's inputs. They are only
+    /// displayed, and never decide a real pull.
     verdicts: Cache<(Digest, u64), (Verdict, Instant)>,
 }
 
-/// A page that still needs its verdicts.
+/// A page of tags that has not yet been checked against the scan and signature rules.
 pub(super) struct Pending {
     name: RepositoryName,
     rules: Rules,
@@ -94,7 +98,8 @@ fn protections(reasons: &Reasons<'_>, tag: &Tag, digest: Digest) -> Result<TagSt
     Ok(state)
 }
 
-/// The image itself, or an index's platforms.
+/// Returns the manifests whose scan results apply to a tag: the tagged manifest and, for an index, its platform
+/// manifests.
 fn scanned_images(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -130,7 +135,7 @@ impl States {
         }
     }
 
-    /// Fills in all that the state knows.
+    /// Fills in the parts of each tag's status that need only metadata. Pass the result to `finish` to add the rest.
     pub(super) fn read(
         &self,
         view: &dyn MetadataView,
@@ -190,7 +195,7 @@ impl States {
         })
     }
 
-    /// Adds the verdicts of the scan and signature rules.
+    /// Checks each tag against the scan and signature rules, and adds the results to `tags`.
     pub(super) async fn finish(&self, pending: Pending, tags: &mut [ListedTag]) {
         let Pending { name, rules, rows } = pending;
         if !rules.have_effect() {

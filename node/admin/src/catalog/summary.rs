@@ -1,4 +1,4 @@
-//! What a manifest is and how large, within a budget of bytes to parse.
+//! Determines the kind and total size of an image, with a limit on the manifest bytes that one request may parse.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use proto::admin::ImageSummary;
 
 use crate::Result;
 
-/// Larger manifests are listed, but not described.
+/// The size of the largest manifest that is parsed. Larger manifests are listed without details.
 const MANIFEST_MAX_BYTES: u64 = 512 << 10;
 const BUDGET_BYTES: u64 = 32 << 20;
-/// What a lookup counts as, however small the manifest.
+/// The fixed cost that each manifest lookup deducts from a request's byte budget, in addition to the manifest's size.
 const READ_COST_BYTES: u64 = 2048;
 
 pub(super) const HELM_CONFIG: &str = "application/vnd.cncf.helm.config.v1+json";
@@ -62,7 +62,8 @@ impl<'v> Manifests<'v> {
         }))
     }
 
-    /// `None` if it is absent, or a part of it is too large to read.
+    /// Returns an image's kind, total size and platforms. Returns `None` if the manifest does not exist, or if it or
+    /// one of its children is too large to parse.
     pub(super) fn summary(&mut self, digest: &Digest) -> Result<Option<ImageSummary>> {
         let (mut summary, mut sizes) = (None, BTreeMap::new());
         let mut pending = vec![*digest];
@@ -94,7 +95,8 @@ impl<'v> Manifests<'v> {
     }
 }
 
-/// BuildKit lists attestations under the platform `unknown/unknown`.
+/// Returns the platform name of an index entry. Returns `None` for `unknown/unknown`, which BuildKit uses for
+/// attestations.
 pub(super) fn platform(child: &Descriptor) -> Option<String> {
     let platform = child
         .platform
@@ -119,7 +121,8 @@ pub(super) fn platform_name(os: &str, architecture: &str, variant: Option<&str>)
         .collect()
 }
 
-/// Tools mark what they push in different places: the artifact type, the config, a layer or a predicate annotation.
+/// Returns the kind of a manifest, such as `image` or `sbom`. Tools declare the kind in different places, so this
+/// checks the artifact type, the media types of the config and layers, and the predicate annotations.
 pub(super) fn kind(manifest: &Manifest) -> &'static str {
     if manifest.kind() == ManifestKind::Index {
         return "index";
@@ -176,7 +179,8 @@ pub(super) fn kind_of<'m>(
     }
 }
 
-/// `kind`, or `report` for that of a scanner, which the API has always called an artifact.
+/// Returns `report` if the media type is that of a scanner's report, and `kind` otherwise. For compatibility, the API's
+/// `kind` field calls such a report an `artifact`.
 pub(super) fn detailed_kind(kind: &'static str, media_type: &str) -> &'static str {
     if ["trivy.report", "sarif"]
         .iter()

@@ -16,7 +16,7 @@ use super::summary::Manifests;
 use super::{Catalog, Query, unknown};
 use crate::{AdminError, Principal, Result};
 
-/// Sorting by time reads every tag, so it is offered up to this many.
+/// The maximum number of tags that can be sorted by time. There is a limit because sorting reads every tag.
 pub const SORTED_MAX: usize = 5000;
 const HISTORY_PAGE: usize = 50;
 
@@ -24,50 +24,51 @@ const HISTORY_PAGE: usize = 50;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TagOrder {
-    /// By name.
+    /// Sorted by name.
     #[default]
     Name,
-    /// Newest first.
+    /// Sorted by when the tag was last set, newest first.
     Pushed,
 }
 
-/// How to list tags.
+/// The options for listing tags.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TagView {
-    /// By name or by time.
+    /// The order in which the tags are returned.
     pub order: TagOrder,
-    /// Leave out the tags of signatures and other attachments.
+    /// If true, the tags of signatures and other attachments are omitted.
     pub is_folded: bool,
-    /// Leave out what the rules say about each.
+    /// If true, each tag's policy status (signatures, scan results and so on) is omitted.
     pub is_plain: bool,
 }
 
 /// A page of a tag's changes.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct History {
-    /// Newest first.
+    /// The changes to the tag, newest first.
     pub changes: Vec<HistoryEntry>,
-    /// `before` for the next page; absent at the end.
+    /// The value to pass as `before` to get the next page. Absent on the last page.
     pub next: Option<u64>,
 }
 
 /// One change of a tag.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct HistoryEntry {
-    /// Names the change for a rollback.
+    /// The revision of this change, which can be given as the target of a rollback.
     pub revision: u64,
-    /// Absent if the tag was deleted.
+    /// The digest that the tag was set to. Absent if this change deleted the tag.
     pub digest: Option<String>,
-    /// When.
+    /// The time of the change, in Unix milliseconds.
     pub unix_ms: u64,
-    /// Who; empty if unknown, and for anonymous callers.
+    /// The account that made the change. Empty if it is unknown, or if the caller is anonymous.
     pub principal: String,
-    /// Of the image: `current`, `present`, `deleted` (it can be restored) or `gone`.
+    /// The state of the image: `current` (the tag points to it now), `present` (still stored), `deleted` (can be
+    /// restored) or `gone`.
     pub state: &'static str,
 }
 
 impl Catalog {
-    /// A page of tags, each with a summary of its image.
+    /// Returns a page of tags, each with a summary of its image.
     #[crate::boxed]
     pub async fn tags(
         &self,
@@ -88,7 +89,7 @@ impl Catalog {
         .await
     }
 
-    /// [`Catalog::tags`] with more options.
+    /// Returns a page of tags like [`Catalog::tags`], with the additional options of [`TagView`].
     #[crate::boxed]
     pub async fn tags_as(
         &self,
@@ -142,7 +143,7 @@ impl Catalog {
         Ok(page)
     }
 
-    /// The newest changes of a tag; none for one that never existed.
+    /// Returns the most recent changes to a tag. The list is empty if the tag never existed.
     #[crate::boxed]
     pub async fn tag_events(
         &self,
@@ -170,7 +171,7 @@ impl Catalog {
         Ok(events.collect())
     }
 
-    /// The changes of a tag before the revision `before`, whether it exists now or not.
+    /// Returns a page of the changes to a tag that precede the revision `before`. This also works for a deleted tag.
     #[crate::boxed]
     pub async fn history(
         &self,
@@ -229,7 +230,8 @@ impl Catalog {
     }
 }
 
-/// Only the suffixes that tools use: some pipelines tag an image with its own digest.
+/// Returns true for a tag under which cosign stores an attachment, such as `sha256-HEX.sig`. A known suffix is
+/// required, because some pipelines tag an ordinary image with its own digest.
 pub(crate) fn is_attached(tag: &str) -> bool {
     tag.starts_with("sha256-")
         && tag.split_once('.').is_some_and(|(digest, suffix)| {
@@ -237,7 +239,7 @@ pub(crate) fn is_attached(tag: &str) -> bool {
         })
 }
 
-/// Its pages continue after `REVISION:TAG`.
+/// Returns a page of tags, newest first. The pagination cursor has the form `REVISION:TAG`.
 fn newest(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -249,7 +251,8 @@ fn newest(
     };
     if more.is_some() {
         return Err(Invalid(format!(
-            "more than {SORTED_MAX} tags cannot be sorted by time; sort by name, or search"
+            "cannot sort more than {SORTED_MAX} tags by time; sort by name, or narrow the list \
+             with a search"
         ))
         .into());
     }
@@ -257,11 +260,16 @@ fn newest(
         let position = after
             .split_once(':')
             .and_then(|(index, tag)| Some((Reverse(index.parse().ok()?), tag)));
-        let position =
-            position.ok_or_else(|| Invalid("after is not what a page returned".to_owned()))?;
+        let position = position.ok_or_else(|| {
+            Invalid(
+                "the `after` parameter is not a valid cursor; use the `next` value of the \
+                 previous page"
+                    .to_owned(),
+            )
+        })?;
         tags.retain(|(tag, record)| (Reverse(record.index.0), tag.as_str()) > position);
     }
-    // Stable, so tags of one entry stay in name order.
+    // The sort is stable, so tags that were set by the same log entry stay sorted by name.
     tags.sort_by_key(|(_, record)| Reverse(record.index));
     let last = tags
         .get(query.limit() - 1)

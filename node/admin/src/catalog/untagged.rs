@@ -1,4 +1,4 @@
-//! Deleting all untagged images of some repositories.
+//! Deletes all untagged images in the repositories that match a pattern.
 
 use futures::{StreamExt as _, stream};
 use input::counted;
@@ -20,13 +20,14 @@ use crate::change::PROPOSALS_AT_ONCE;
 use crate::plan::{self, Action, Planner, Pulls};
 use crate::{AdminError, Principal, Result, blocking, deadline};
 
-/// No further repository is planned beyond this many manifests.
+/// Once a plan deletes this many manifests, the remaining repositories are left for a later request.
 const PLANNED_MAX: usize = 200_000;
 const IN_USE_MS: u64 = 7 * 86_400_000;
 
 #[derive(Default)]
 struct Doomed {
-    /// The manifests of one round do not list each other.
+    /// The manifests to delete, in batches. No manifest references another in the same batch, so a batch can be deleted
+    /// concurrently.
     rounds: Vec<(RepositoryName, Vec<Digest>)>,
     planned_at: LogIndex,
     has_more: bool,
@@ -49,7 +50,7 @@ fn plan(
     );
     for name in names {
         doomed.has_more = count >= PLANNED_MAX;
-        // A cache evicts by itself, and has many images that are pulled by digest.
+        // Pull-through caches are skipped: they have their own eviction, and many of their images are pulled by digest.
         if doomed.has_more || mirror::cache::is_cached(view, &name)? {
             continue;
         }
@@ -79,7 +80,8 @@ fn plan(
     Ok((doomed, planner, pulls))
 }
 
-/// A platform that stays may lose the signature of its index.
+/// Returns the pulls that the deletion may break: a platform manifest that is kept may rely on the signature of a
+/// deleted index.
 fn unsigned_platforms(view: &dyn MetadataView, doomed: &Doomed) -> Result<Pulls> {
     let mut gone = Vec::new();
     for (name, round) in &doomed.rounds {
@@ -94,13 +96,15 @@ fn unsigned_platforms(view: &dyn MetadataView, doomed: &Doomed) -> Result<Pulls>
     Pulls::without(view, gone)
 }
 
-/// By tag or by digest: a deployment often pins a digest while that still has its tag. The HEAD of a push alone does not count.
+/// Returns true if the image was pulled in the last week. Pulls by tag count too, because a deployment often pins a
+/// digest while the image is still tagged. An image that has only had HEAD requests, as during a push, is not in use.
 fn is_in_use(pull: LastPull, now_ms: u64) -> bool {
     pull.count > 0 && now_ms.saturating_sub(pull.unix_ms) < IN_USE_MS
 }
 
 impl Catalog {
-    /// Deletes the images that no tag, index or image set needs, with their platforms. They can be restored.
+    /// Deletes the images that no tag, index or image set references, along with their platform manifests. The deleted
+    /// images can be restored.
     #[crate::boxed]
     pub async fn delete_untagged(
         &self,
@@ -133,7 +137,8 @@ impl Catalog {
             .await
     }
 
-    /// Apply refuses a manifest that was pushed, tagged or listed since the plan.
+    /// Deletes the planned manifests. A manifest is skipped if it was pushed, tagged or added to an index after the
+    /// plan was made.
     async fn delete_doomed(&self, who: &str, doomed: Doomed) -> Result<DeleteUntaggedReply> {
         let mut reply = DeleteUntaggedReply {
             has_more: doomed.has_more,

@@ -1,4 +1,4 @@
-//! Where the space is: by reason, by repository and by node.
+//! Reports storage usage by category (tagged, untagged, deleted and so on), by repository and by node.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -17,7 +17,7 @@ use crate::{AdminError, Principal, Result, plan};
 const LISTED: usize = 100;
 const LISTED_MAX: usize = 10_000;
 
-/// A blob of several repositories, until all of them are read.
+/// A blob that several repositories share. It is charged to one of them after all of them have been read.
 struct Shared {
     part: Part,
     row: usize,
@@ -29,7 +29,7 @@ struct Shared {
 #[derive(Default)]
 struct Tally {
     rows: Vec<RepositoryUsage>,
-    /// With every copy.
+    /// The bytes stored in each category, counting every replica.
     stored: BTreeMap<Part, u64>,
     holders: BTreeMap<NodeId, u64>,
     shared: HashMap<u128, Shared>,
@@ -152,7 +152,8 @@ impl Tally {
         *self.stored.entry(part).or_default() += bytes * copies;
     }
 
-    /// In a report on everything, the nodes' own figures count instead of `copies`: they include the copies of uploads.
+    /// Adds the bytes of unfinished uploads to their repositories. A report on the whole registry does not add them to
+    /// `stored`, because it uses each node's own upload total, which includes replicas.
     fn add_uploads(&mut self, patterns: &[RepositoryPattern], locals: &Locals) {
         let rows = self.rows.iter().enumerate();
         let mut rows = BTreeMap::from_iter(rows.map(|(at, row)| (row.name.clone(), at)));
@@ -192,7 +193,8 @@ impl Tally {
         self.holders.get(&holder).copied().unwrap_or(0)
     }
 
-    /// `pattern` goes into the commands.
+    /// Returns the usage of each category, with a suggested command to free it. `pattern` is the repository pattern to
+    /// show in the commands.
     fn parts(&self, pattern: &str, nodes: &[NodeUsage]) -> Vec<UsagePart> {
         const NOW: &str = "clusterctl gc run --now";
         let mut all = sum(&self.rows);
@@ -285,7 +287,8 @@ fn is_everything(patterns: &[RepositoryPattern]) -> bool {
 }
 
 impl Catalog {
-    /// The space that the matching repositories take. An empty pattern is everything that the principal administers or owns.
+    /// Returns the storage usage of the repositories that match `pattern`. An empty pattern selects all repositories
+    /// that the principal administers or owns.
     #[crate::boxed]
     pub async fn usage(
         &self,
@@ -317,7 +320,7 @@ impl Catalog {
         let is_closed = |part: &&mut UsagePart| !matches!(&*part.name, "tagged" | "untagged");
         if !matches!(principal, Principal::Operator) {
             for part in report.parts.iter_mut().filter(is_closed) {
-                part.freed_by += " # by an operator";
+                part.freed_by += " # must be run by an operator";
             }
         }
         if !has_matches && report.repositories.is_empty() && !pattern.ends_with('*') {

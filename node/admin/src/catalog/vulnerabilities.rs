@@ -7,7 +7,8 @@ use super::{Catalog, Query};
 use crate::{Principal, Result};
 
 impl Catalog {
-    /// The images with findings that the principal may pull, worst first. `search` is a part of a repository name.
+    /// Returns the vulnerable images in the repositories that the principal may pull from, most severe first. `search`
+    /// filters by a substring of the repository name.
     #[crate::boxed]
     pub async fn vulnerabilities(
         &self,

@@ -1,6 +1,4 @@
-//! The reasons that keep an image, as far as the caller may know them.
-
-use std::time::Duration;
+//! Explains what protects an image from deletion, omitting the names of rules that the caller may not see.
 
 use metadata::imageset::ImageSets;
 use metadata::keep::{Deleter, Reason, Reasons};
@@ -14,11 +12,11 @@ use proto::admin::{ImageExplanation, KeepReason};
 use super::Question;
 use crate::{Governance, Principal, Result};
 
-/// Of each type.
+/// The maximum number of reasons of each type in one explanation.
 const REASONS_MAX: usize = 20;
 
 impl Question {
-    /// Owners see every rule that covers one of their repositories.
+    /// Returns true if the caller owns the repository, and may therefore see all rules that apply to it.
     fn may_see_rules(&self) -> bool {
         let authority = self.caller.authority();
         authority.is_ok_and(|authority| authority.owns(self.name.as_str()))
@@ -33,13 +31,14 @@ impl Question {
                 .is_some_and(|set| authority.sees::<ImageSets>(&set)))
     }
 
-    /// The kind and the name of a reason. The name is empty if the caller may not know it.
+    /// Returns the kind of a reason, and the name of the tag, manifest, rule or set behind it. The name is empty if the
+    /// caller may not see it.
     fn identify(&self, view: &dyn MetadataView, reason: &Reason) -> Result<(&'static str, String)> {
         Ok(match reason {
             Reason::Tag(tag) => ("tag", tag.to_string()),
             Reason::Index(index) => ("index", index.to_string()),
             Reason::Subject(subject) => ("subject", subject.to_string()),
-            // A refused push names the rule too.
+            // The rule's name is not secret, because the error for a refused push includes it too.
             Reason::Immutable { rule, .. } => ("immutable", rule.clone()),
             Reason::Set { name, .. } if self.may_see_set(view, name)? => ("imageset", name.clone()),
             Reason::Set { .. } => ("imageset", String::new()),
@@ -48,7 +47,8 @@ impl Question {
         })
     }
 
-    /// `kept_tag` is the tag that the reason keeps, if it is about one.
+    /// Describes one reason why the image is kept. `kept_tag` is the tag that is protected, or `None` if the reason
+    /// protects the manifest.
     fn describe(
         &self,
         view: &dyn MetadataView,
@@ -62,7 +62,7 @@ impl Question {
                     is_attached: true, ..
                 },
                 _,
-            ) => "the image that it is attached to".to_owned(),
+            ) => "the image that this artifact is attached to".to_owned(),
             (_, Some(tag)) => format!("the tag {tag}"),
             (_, None) => "it".to_owned(),
         };
@@ -75,8 +75,8 @@ impl Question {
         };
         let mut text = match reason {
             Reason::Tag(_) => format!("the tag {name} points to it"),
-            Reason::Index(_) => format!("the index {name} lists it"),
-            Reason::Subject(_) => format!("it is attached to {name}"),
+            Reason::Index(_) => format!("it is part of the index {name}"),
+            Reason::Subject(_) => format!("it is attached to the image {name}"),
             Reason::Immutable { tag, .. } => {
                 format!("the rule {name} makes the tag {tag} immutable")
             }
@@ -94,7 +94,7 @@ impl Question {
             Reason::Immutable { by_owner: true, .. } | Reason::Set { by_owner: true, .. }
         );
         if yields {
-            text += ", unless an administrator's retention rule deletes it";
+            text += ", but an administrator's retention rule can still delete it";
         }
         let stopped = Deleter::ALL
             .into_iter()
@@ -116,15 +116,15 @@ impl Question {
     ) -> Result<Vec<String>> {
         let is_paused = resource::get::<retention::Paused>(view, resource::SINGLETON)?.is_some();
         let run = if is_paused {
-            "retention is paused, but its next run"
+            "retention is paused, but once it is resumed, its next run"
         } else {
             "the next retention run"
         };
         let sentence = |what: String, why: &str| {
             if self.may_see_rules() {
-                format!("{run} deletes {what}: {why}")
+                format!("{run} will delete {what}: {why}")
             } else {
-                format!("{run} deletes {what}")
+                format!("{run} will delete {what}")
             }
         };
         let tags = first(tags, |(tag, _)| Some(tag) == self.reference.tag());
@@ -157,7 +157,8 @@ impl Governance {
         for reason in &of_tag {
             reply.reasons.push(question.describe(view, reason, tag)?);
         }
-        // It reads the whole repository, which a client without a login must not cause.
+        // Predicting the next retention run reads the whole repository, which is too expensive to offer to anonymous
+        // clients.
         let outlook = if question.caller.is_known() || matches!(question.caller, Principal::Anybody)
         {
             retention::outlook(view, name, digest, self.admin.now_ms())?
@@ -186,7 +187,8 @@ impl Governance {
         Ok(())
     }
 
-    /// When garbage collection deletes a manifest that nothing keeps.
+    /// Returns a sentence that says when garbage collection will delete an unreferenced manifest, or `None` if it will
+    /// not.
     fn collection(
         &self,
         view: &dyn MetadataView,
@@ -202,13 +204,14 @@ impl Governance {
         let (now, _) = query::time(view)?;
         Ok(due.map(|due| {
             let minutes = due.0.saturating_sub(now.0).div_ceil(60_000);
-            let left = humantime::format_duration(Duration::from_secs(minutes * 60));
-            format!("garbage collection deletes the untagged manifest in {left}")
+            let left = retention::duration_in_words(minutes.saturating_mul(60_000));
+            format!("garbage collection will delete this untagged manifest in {left}")
         }))
     }
 }
 
-/// The import patterns and sync rules that keep it from each other's pruning.
+/// Returns a reason for each import pattern and sync rule that selects the image. While one of them selects the image,
+/// the others do not prune it.
 fn selections(view: &dyn MetadataView, question: &Question) -> Result<Vec<KeepReason>> {
     let Some(image) = Image::find(view, &question.name, question.reference.clone())? else {
         return Ok(Vec::new());
@@ -217,7 +220,7 @@ fn selections(view: &dyn MetadataView, question: &Question) -> Result<Vec<KeepRe
         kind: "selection".to_owned(),
         keeps_tag: question.reference.tag().is_some(),
         text: format!(
-            "{} selects it, so no other prunes it",
+            "{} includes this image, so other imports and sync rules will not prune it",
             selection::describe(&name)
         ),
         stops: vec![Deleter::Pruning.name().to_owned()],
@@ -231,7 +234,8 @@ fn selections(view: &dyn MetadataView, question: &Question) -> Result<Vec<KeepRe
         .collect())
 }
 
-/// A manifest may have any number of tags. The one that was asked about is always shown.
+/// Truncates `items` to `REASONS_MAX`, since a manifest may have any number of tags. The requested tag is moved to the
+/// front so that it is always shown.
 fn first<T>(mut items: Vec<T>, is_asked: impl Fn(&T) -> bool) -> Vec<T> {
     items.sort_by_key(|item| !is_asked(item));
     items.truncate(REASONS_MAX);

@@ -1,4 +1,5 @@
-//! What a pull or a push of one principal would get, checked in the order of a real request.
+//! Predicts whether a principal's pull or push would be allowed. The checks run in the same order as for a real
+//! request.
 
 use access::{Permissions, Role, Subject};
 use metadata::apply::full_quota;
@@ -18,7 +19,8 @@ fn verdict(outcome: &str, reason: impl ToString) -> Result<RequestVerdict> {
     })
 }
 
-/// Whom the verdicts are about. An operator has no account, and so asks for whoever has the role.
+/// Returns the name of the account whose access is checked. It is empty for an operator who names no account; the
+/// results then apply to any account with the required role.
 pub(super) fn principal(question: &Question) -> String {
     let own = question
         .caller
@@ -36,25 +38,35 @@ impl Governance {
     fn judge_role(&self, question: &Question, needed: Role) -> Result<Decision> {
         let Question { caller, name, .. } = question;
         let who = principal(question);
+        let action = match needed {
+            Role::Pull => "pull from",
+            Role::Create => "push new images to",
+            _ => "overwrite tags in",
+        };
         let has = |is_allowed| Decision {
             is_allowed,
-            reason: format!(
-                "{who} {} the role {needed}",
-                if is_allowed { "has" } else { "lacks" }
-            ),
+            reason: if is_allowed {
+                format!("{who} has permission to {action} {name}")
+            } else {
+                format!("{who} may not {action} {name}, which requires the role {needed} or higher")
+            },
         };
         self.admin
             .look(|view| match (&question.subject, caller.session()) {
                 _ if !resource::is_login_required(view)? => Ok(Decision {
                     is_allowed: true,
-                    reason: "authentication is off".to_owned(),
+                    reason: "authentication is off, so no login is needed".to_owned(),
                 }),
                 (Some(subject), _) => {
                     let mut decision = self.admin.decide(view, (subject, &[]), needed, name)?;
                     if matches!(subject, Subject::User(_)) && subject.created(view)?.is_none() {
-                        decision.reason += &format!("; {subject} is no local account, and another login source may add groups");
+                        decision.reason += &format!(
+                            "; there is no local account {subject}, so any groups that it gets \
+                             from an external login were not checked"
+                        );
                     }
-                    // The reason names a grant, which may be another team's.
+                    // Only administrators see the full reason, because it names a grant that may belong to another
+                    // team.
                     let is_shown = caller.authorize().is_ok() || subject.is_disabled(view)?;
                     Ok(if is_shown {
                         decision
@@ -71,12 +83,16 @@ impl Governance {
                 }),
                 (None, None) => Ok(Decision {
                     is_allowed: true,
-                    reason: format!("with the role {needed}"),
+                    reason: format!(
+                        "for any account that has the role {needed} or a higher role on this \
+                         repository"
+                    ),
                 }),
             })
     }
 
-    /// The refusal of the scan and signature rules, with the principal's exemptions. The inner error: they could not be checked.
+    /// Returns the reason why the scan or signature rules refuse the pull, if they do, taking the principal's
+    /// exemptions into account. The inner result is an error if the rules could not be checked.
     async fn judge_rules(
         &self,
         question: &Question,
@@ -104,7 +120,7 @@ impl Governance {
         Ok(self.policies.refusal(pull, requester).await)
     }
 
-    /// `unreadable` is a blob of the image that no node can serve.
+    /// Predicts the outcome of a pull. `unreadable` is a blob of the image that no node can serve, if there is one.
     pub(super) async fn judge_pull(
         &self,
         question: &Question,
@@ -120,10 +136,11 @@ impl Governance {
             None if target.is_some() => {
                 return verdict(
                     "unknown",
-                    "it is not stored here, so a pull asks the upstream",
+                    "the image is not cached here, so a pull would request it from the upstream \
+                     registry",
                 );
             }
-            None => return verdict("refused", "it does not exist"),
+            None => return verdict("refused", "the image does not exist"),
         };
         let pull = Pull {
             repository: name,
@@ -140,7 +157,7 @@ impl Governance {
                 .await
                 .unwrap_or(false);
         let pending = if is_pending {
-            "; a scan is pending, and may change this"
+            "; a scan is pending, and its result may change whether the pull is allowed"
         } else {
             ""
         };
@@ -148,13 +165,16 @@ impl Governance {
             (Ok(Some(refusal)), _) => verdict("refused", format!("{refusal}{pending}")),
             (_, Some(blob)) if target.is_some() => verdict(
                 "unknown",
-                format!("the blob {blob} must come from the upstream"),
+                format!(
+                    "the blob {blob} is not available here, so a pull would fetch it from the \
+                     upstream registry"
+                ),
             ),
             (_, Some(blob)) => verdict(
                 "refused",
                 format!("no reachable node has an intact copy of the blob {blob}"),
             ),
-            // The error may name an upstream's address.
+            // Only administrators see the error, because it may contain the address of an upstream registry.
             (Err(error), None) if question.caller.authorize().is_ok() => verdict("unknown", error),
             (Err(_), None) => verdict(
                 "unknown",
@@ -162,7 +182,8 @@ impl Governance {
             ),
             (Ok(None), None) if target.is_some() && question.reference.tag().is_some() => verdict(
                 "unknown",
-                "the cached image is allowed, but a pull may ask the upstream where the tag points now",
+                "the cached image may be pulled, but the tag may now point to a different image \
+                 in the upstream registry",
             ),
             (Ok(None), None) => verdict("allowed", format!("{}{pending}", access.reason)),
         }
@@ -183,7 +204,7 @@ impl Governance {
         } else if let Err(refusal) = self.registry.check_pushable(name).await {
             return verdict("refused", AdminError::from(refusal));
         }
-        // A refused push shows the use of a quota, but only to those who may push.
+        // Show the quota's usage only to callers who may push, since a refused push would show it to them anyway.
         let may_push = question.caller.require(name, Role::Create).is_ok();
         let refusal = self.admin.look(|view| {
             let reasons = Reasons::of(view, name)?;
@@ -193,10 +214,12 @@ impl Governance {
             Ok(match (immutable.flatten(), full_quota(view, name)?) {
                 (Some(reason), _) => Some(format!("the tag is {reason}")),
                 (None, Some(full)) if may_push => Some(format!(
-                    "a new layer does not fit: {}",
+                    "there is no room for new layers: {}",
                     AdminError::from(full)
                 )),
-                (None, full) => full.map(|_| "a quota is full".to_owned()),
+                (None, full) => {
+                    full.map(|_| "a storage quota that covers this repository is full".to_owned())
+                }
             })
         })?;
         match refusal {

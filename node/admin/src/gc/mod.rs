@@ -1,4 +1,4 @@
-//! Garbage collection for administrators who log in.
+//! Lets logged-in administrators inspect, run and pause garbage collection.
 
 pub mod replies;
 
@@ -17,18 +17,18 @@ use crate::{Admin, Principal, Result};
 
 const PAGE: usize = 100;
 
-/// A page of a dry run.
+/// One page of the results of a garbage collection dry run.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct DryRun {
-    /// What will be collected, step by step, oldest first.
+    /// The objects that will be collected, grouped by collection step, oldest first.
     pub candidates: Vec<GcCandidate>,
-    /// `after` for the next page; absent at the end.
+    /// The value to pass as `after` to get the next page. Absent on the last page.
     pub next: Option<String>,
-    /// Log time, to compare `due_ms` with.
+    /// The current time on the cluster's replicated clock (log time), which each candidate's `due_ms` also uses.
     pub now_ms: u64,
 }
 
-/// One node's service. Clones share everything.
+/// The service that administers garbage collection. Clones share the same state.
 #[derive(Clone)]
 pub struct GarbageCollection {
     admin: Admin,
@@ -37,7 +37,7 @@ pub struct GarbageCollection {
 }
 
 impl GarbageCollection {
-    /// A service over the registry of this node.
+    /// Creates the service for this node's registry.
     pub fn new(admin: Admin, registry: Arc<Registry>, nodes: Arc<dyn Nodes>) -> GarbageCollection {
         GarbageCollection {
             admin,
@@ -46,21 +46,24 @@ impl GarbageCollection {
         }
     }
 
-    /// Totals of the cluster, and the settings and rounds of this node.
+    /// Returns the cluster's garbage collection totals, along with this node's settings and its most recent round.
     #[crate::boxed]
     pub async fn status(&self, principal: &Principal) -> Result<GcStatusReply> {
         principal.authorize()?;
         Ok(replies::status_reply(self.registry.gc_status().await?))
     }
 
-    /// Changes nothing.
+    /// Returns a page of the objects that garbage collection will remove, without changing anything.
     #[crate::boxed]
     pub async fn dry_run(&self, principal: &Principal, after: Option<&str>) -> Result<DryRun> {
         principal.authorize()?;
-        let after = after
-            .map(hex::decode)
-            .transpose()
-            .map_err(|_| Invalid("after is not what a page returned".to_owned()))?;
+        let after = after.map(hex::decode).transpose().map_err(|_| {
+            Invalid(
+                "the `after` parameter is not a valid cursor; use the `next` value of the \
+                 previous page"
+                    .to_owned(),
+            )
+        })?;
         let listed = self.registry.gc_candidates(after.as_deref(), PAGE).await?;
         Ok(DryRun {
             candidates: listed.items.into_iter().map(replies::candidate).collect(),
@@ -69,7 +72,7 @@ impl GarbageCollection {
         })
     }
 
-    /// Collects what is due now.
+    /// Runs one round of garbage collection on the leader now.
     #[crate::boxed]
     pub async fn run(&self, principal: &Principal) -> Result<GcRound> {
         principal.authorize()?;
@@ -85,21 +88,21 @@ impl GarbageCollection {
         self.admin.tracked(run).await
     }
 
-    /// Pauses collection on every node, for a reason.
+    /// Pauses garbage collection on every node, and records `reason` for status reports.
     #[crate::boxed]
     pub async fn pause(&self, principal: &Principal, reason: &str) -> Result<()> {
         principal.authorize()?;
         Ok(self.registry.gc_pause(reason, principal.name()).await?)
     }
 
-    /// Lets collection continue.
+    /// Resumes garbage collection after a pause.
     #[crate::boxed]
     pub async fn resume(&self, principal: &Principal) -> Result<()> {
         principal.authorize()?;
         Ok(self.registry.gc_resume(principal.name()).await?)
     }
 
-    /// Why a blob or manifest is kept, or when it went, in sentences.
+    /// Returns sentences that explain why a blob or manifest is kept, or when it was deleted.
     #[crate::boxed]
     pub async fn explain(&self, principal: &Principal, digest: &str) -> Result<Vec<String>> {
         principal.authorize()?;

@@ -1,4 +1,4 @@
-//! Garbage collection as the messages that gRPC, REST and the UI share.
+//! Converts garbage collection results to the protobuf messages that gRPC, REST and the UI share.
 
 use metadata::ids::LogTime;
 use metadata::query::{DeletedManifest, Due, DueStep};
@@ -6,7 +6,7 @@ use oci::RepositoryName;
 use proto::admin as wire;
 use registry::gc::{Candidate, GcRound, GcStatus, Local};
 
-/// The state of garbage collection.
+/// Converts the garbage collection status to its protobuf message.
 pub fn status_reply(status: GcStatus) -> wire::GcStatusReply {
     let heads = &status.cluster.heads;
     let since = |head: Option<LogTime>| head.map(|since| since.0);
@@ -65,7 +65,7 @@ pub fn status_reply(status: GcStatus) -> wire::GcStatusReply {
     }
 }
 
-/// What a round did.
+/// Converts the result of a garbage collection round to its protobuf message.
 pub fn round_reply(round: GcRound) -> wire::GcRound {
     wire::GcRound {
         collected_manifests: round.collected_manifests,
@@ -85,27 +85,39 @@ pub fn round_reply(round: GcRound) -> wire::GcRound {
     }
 }
 
-/// What it is, what happens to it next, and why.
+/// Returns three labels for a dry run: the kind of object, what happens to it next, and the reason.
 fn step_words(step: DueStep) -> (&'static str, &'static str, &'static str) {
     match step {
-        DueStep::PurgeManifest => ("deleted manifest", "purged", "deleted, can be restored"),
+        DueStep::PurgeManifest => (
+            "deleted manifest",
+            "purged",
+            "the manifest was deleted, but can still be restored",
+        ),
         DueStep::DeleteHeldBlob => (
             "blob",
             "deleted",
-            "only deleted manifests name it, which can be restored",
+            "only deleted manifests use this blob, and they can still be restored",
         ),
-        DueStep::RemoveLink => ("link", "removed", "no manifest of the repository names it"),
-        DueStep::CondemnBlob => ("unlinked blob", "condemned", "no repository links it"),
+        DueStep::RemoveLink => (
+            "link",
+            "removed",
+            "no manifest in the repository uses this blob",
+        ),
+        DueStep::CondemnBlob => (
+            "unlinked blob",
+            "condemned",
+            "no repository contains this blob",
+        ),
         DueStep::DeleteBlob => (
             "condemned blob",
             "deleted",
-            "condemned, no repository links it",
+            "no repository contains this blob, and it is scheduled for deletion",
         ),
-        DueStep::RemoveRepository => ("repository", "removed", "it has no content"),
+        DueStep::RemoveRepository => ("repository", "removed", "the repository is empty"),
     }
 }
 
-/// A line of a dry run.
+/// Converts an object that a dry run found to its protobuf message.
 pub fn candidate(candidate: Candidate) -> wire::GcCandidate {
     match candidate {
         Candidate::Untagged { unneeded, due_at } => wire::GcCandidate {
@@ -115,9 +127,9 @@ pub fn candidate(candidate: Candidate) -> wire::GcCandidate {
             size_bytes: unneeded.size_bytes,
             next_step: "deleted".to_owned(),
             reason: if unneeded.lost_subject {
-                "its subject was deleted".to_owned()
+                "the image that this artifact is attached to was deleted".to_owned()
             } else {
-                "untagged, and needed by nothing".to_owned()
+                "the manifest is untagged, and nothing references it".to_owned()
             },
             due_ms: due_at.0,
             copies: 0,
@@ -147,7 +159,8 @@ fn due_candidate(due: &Due) -> wire::GcCandidate {
     }
 }
 
-/// A manifest that can be restored for `undelete_ms` after its deletion.
+/// Converts a deleted manifest to its protobuf message. `undelete_ms` is how long after its deletion a manifest can be
+/// restored.
 pub fn deleted_manifest(
     (repository, deleted): (RepositoryName, DeletedManifest),
     undelete_ms: u64,

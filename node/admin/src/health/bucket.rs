@@ -1,4 +1,4 @@
-//! Warnings about the bucket, from what its leader has recorded.
+//! Health warnings about the object storage bucket, based on observations that the leader has recorded.
 
 use metadata::bucket::{History, Versions};
 use metadata::resource::{self, SINGLETON};
@@ -7,7 +7,8 @@ use metadata::view::MetadataView;
 use crate::Result;
 
 const DAY_MS: u64 = 86_400_000;
-/// A lifecycle rule that keeps versions longer keeps over half a million of the owner object.
+/// The age of old object versions above which `health` warns. Every heartbeat adds a version of `argosy/owner`, so over
+/// half a million accumulate in this time.
 const VERSION_AGE_MAX_MS: u64 = 35 * DAY_MS;
 
 pub(super) fn warnings(view: &dyn MetadataView, now_ms: u64) -> Result<Vec<String>> {
@@ -21,12 +22,15 @@ pub(super) fn warnings(view: &dyn MetadataView, now_ms: u64) -> Result<Vec<Strin
         .is_some_and(|one| now_ms.abs_diff(one.body.rolled_back_unix_ms) < DAY_MS);
     let lines = [
         piles_up.then_some(
-            "the bucket has versioning, and every heartbeat adds a version of argosy/owner; turn it off, or add a lifecycle rule \
-             that expires noncurrent versions. This warning ends once a version has expired",
+            "the bucket has versioning enabled, so old versions of the object argosy/owner pile \
+             up: the cluster rewrites it at every heartbeat. Turn versioning off, or add a \
+             lifecycle rule that expires noncurrent versions. This warning ends once a version \
+             has expired",
         ),
         went_back.then_some(
-            "the bucket went back in time within the last day, as after its restore or a failover to a replica; what it lost is \
-             written again from the nodes, or reported as lost",
+            "the bucket went back in time to an older state within the last 24 hours, perhaps \
+             because it was restored or failed over to a replica. The nodes upload the missing \
+             data again, and any data that no node has is reported as lost",
         ),
     ];
     Ok(lines.into_iter().flatten().map(str::to_owned).collect())

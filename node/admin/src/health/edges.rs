@@ -1,4 +1,4 @@
-//! The edges' part of the verdict. They may be absent for as long as the operator allows.
+//! Health checks for edge nodes, which may be offline for a configured time before that counts as a problem.
 
 use input::show_duration;
 use proto::admin::{EdgeSummary, Member, StatusReply};
@@ -8,17 +8,19 @@ pub(super) fn summary(own: &StatusReply, all: &[&StatusReply]) -> Option<EdgeSum
     EdgeSummary::of(own.members.iter().map(|one| (one, status(one.id))))
 }
 
-/// Whether the node is an edge that is cut off or catching up, within the time that it may be absent.
+/// Returns true if the node is an edge that is disconnected or catching up, and has not yet exceeded its allowed time
+/// offline.
 pub(super) fn is_returning(own: &StatusReply, id: u64) -> bool {
     let mut members = own.members.iter();
     members.any(|one| one.id == id && one.absent_ms.is_some() && own.tolerates_absence(one))
 }
 
-/// The end of the line for an unreachable member; empty unless it is an edge that had time to return.
+/// Returns a suffix for an "unreachable" message that says how long an edge has been offline. It is empty for other
+/// members, and if edges are allowed no time offline.
 pub(super) fn overdue(own: &StatusReply, member: &Member) -> String {
     match member.absent_ms.filter(|_| own.max_edge_absence_ms > 0) {
         Some(absent_ms) => format!(
-            ": this edge has been absent for {}, and may be for {}",
+            ": this edge has been absent for {}, and the allowed absence is {}",
             show_duration(absent_ms / 1000 * 1000),
             show_duration(own.max_edge_absence_ms)
         ),
@@ -59,7 +61,7 @@ mod tests {
 
     #[test]
     fn an_edge_fails_health_only_once_it_has_been_absent_for_too_long() {
-        let overdue = "node 2 is unreachable: this edge has been absent for 2h, and may be for 1h";
+        let overdue = "node 2 is unreachable: this edge has been absent for 2h, and the allowed absence is 1h";
         let unready = "node 2 is not ready: behind";
         for (limit_ms, absent_ms, is_ready, problem) in [
             (0, None, None, "node 2 is unreachable"),

@@ -1,4 +1,4 @@
-//! One node's findings, from its own state, so that they need no quorum.
+//! Collects one node's health problems and warnings. Only local state is read, so this works without a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,8 @@ use crate::{Admin, Result, backups, blocking, skipped};
 const IMAGES_SHOWN: usize = 20;
 
 impl Admin {
-    /// Broken images, skipped ones, unsatisfiable rules, cut links, unreadable secrets and the jobs.
+    /// Returns the status of this node's background jobs and the problems that it sees, such as broken or skipped
+    /// images, unsatisfiable placement rules, network failures and unreadable secrets.
     #[crate::boxed]
     pub async fn findings(&self, registry: &Registry) -> Result<Findings> {
         let (admin, loss) = (self.clone(), registry.lost_blobs(None, true).await?);
@@ -22,30 +23,57 @@ impl Admin {
         super::survival::note_links(&mut findings, self.log.node_id(), registry).await;
         blocking(move || {
             let jobs = admin.work.jobs().list().into_iter();
-            findings.jobs = jobs.map(|job| job_status(admin.log.node_id(), job)).collect();
+            findings.jobs = jobs
+                .map(|job| job_status(admin.log.node_id(), job))
+                .collect();
             note_loss(&mut findings, &loss);
-            findings.cluster_problems.extend(admin.unsatisfiable_rules()?);
+            findings
+                .cluster_problems
+                .extend(admin.unsatisfiable_rules()?);
             if let Some(reason) = admin.look(|view| Ok(metadata::query::gc(view)?))?.paused {
-                findings.cluster_warnings.push(format!("garbage collection is paused: {reason}"));
+                findings
+                    .cluster_warnings
+                    .push(format!("garbage collection is paused: {reason}"));
             }
-            findings.cluster_warnings.extend(admin.look(crate::retention_pause::is_paused)?.then(|| {
-                "retention is paused since a restore; check `clusterctl retention run --dry-run`, then run `retention resume`".to_owned()
-            }));
-            findings.cluster_warnings.extend(admin.look(|view| Ok(policy::scan::stale_database(view, admin.now_ms())?))?);
-            findings.cluster_warnings.extend(admin.look(|view| super::bucket::warnings(view, admin.now_ms()))?);
-            findings.cluster_warnings.extend(admin.look(|view| Ok(super::tokens::warnings(view, admin.now_ms())?))?);
+            findings
+                .cluster_warnings
+                .extend(admin.look(crate::retention_pause::is_paused)?.then(|| {
+                    "retention is paused because the cluster was restored; check what it would \
+                     delete with `clusterctl retention run --dry-run`, then run `clusterctl \
+                     retention resume`"
+                        .to_owned()
+                }));
+            findings.cluster_warnings.extend(
+                admin.look(|view| Ok(policy::scan::stale_database(view, admin.now_ms())?))?,
+            );
+            findings
+                .cluster_warnings
+                .extend(admin.look(|view| super::bucket::warnings(view, admin.now_ms()))?);
+            findings
+                .cluster_warnings
+                .extend(admin.look(|view| Ok(super::tokens::warnings(view, admin.now_ms())?))?);
             admin.look(|view| crate::imagesets::note_findings(view, &mut findings))?;
             let upgrade = admin.look(crate::upgrade::status)?;
             findings.cluster_warnings.extend(upgrade.is_held.then(|| {
-                format!("the upgrade is held at feature level {}; `clusterctl upgrade finalize` ends that", upgrade.feature_level)
+                format!(
+                    "the upgrade is held at feature level {}, so newer features stay off; run \
+                     `clusterctl upgrade finalize` to complete the upgrade",
+                    upgrade.feature_level
+                )
             }));
             backups::note_overdue(&mut findings, &admin.look(backups::status)?, admin.now_ms());
             for source in admin.look(skipped::list)? {
                 note_skipped(&mut findings, &source);
             }
-            findings.problems.extend(admin.unreadable_secrets()?.iter().map(|name| {
-                format!("the stored secret {name} is encrypted with another cluster secret; set its upstream, rule, webhook or schedule again")
-            }));
+            findings
+                .problems
+                .extend(admin.unreadable_secrets()?.iter().map(|name| {
+                    format!(
+                        "cannot decrypt the stored secret {name}, because it is encrypted with \
+                         another cluster secret; enter the credentials again for the upstream, \
+                         sync rule, webhook or backup schedule that uses it"
+                    )
+                }));
             Ok(findings)
         })
         .await
@@ -75,7 +103,8 @@ fn job_status(node: NodeId, job: runtime::JobStatus) -> JobStatus {
 }
 
 fn note_loss(findings: &mut Findings, loss: &LossPage) {
-    // Only its holder knows that a copy is damaged.
+    // Corrupt copies are reported as a problem of this node, because only the node that stores a copy knows that it is
+    // corrupt.
     for (lines, is_local) in [
         (&mut findings.problems, true),
         (&mut findings.cluster_problems, false),
@@ -126,7 +155,8 @@ fn note_skipped(findings: &mut Findings, skipped: &SkippedImages) {
     );
     if skipped.is_paused {
         warnings.push(format!(
-            "{source} is paused since a restore, recovery or copy; `sync run` resumes it"
+            "{source} is paused because the cluster was restored, recovered or copied; resume it \
+             with `clusterctl sync run NAME`"
         ));
     }
 }

@@ -1,4 +1,5 @@
-//! The health verdict: each node reports its findings with its status, and any node combines them.
+//! Determines the cluster's health. Each node includes its own problems in its status, and any node can combine the
+//! statuses into one report.
 
 mod bucket;
 mod edges;

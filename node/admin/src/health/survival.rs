@@ -1,4 +1,4 @@
-//! Whether the cluster survives the loss of a region, and which of its nodes cannot reach each other.
+//! Checks whether the cluster would survive the loss of a region, and which of its nodes cannot reach each other.
 
 use metadata::ids::NodeId;
 use metadata::placement::{Goal, Topology};
@@ -10,7 +10,8 @@ use registry::Registry;
 use crate::{Admin, Result};
 
 impl Admin {
-    /// `None` unless the voters and spares are in several regions.
+    /// Assesses whether the cluster would survive the loss of any one region. Returns `None` unless the voters and
+    /// spares span at least two regions.
     #[crate::boxed]
     pub async fn survival(
         &self,
@@ -55,7 +56,8 @@ impl Admin {
     }
 }
 
-/// What only this node has heard or is doing.
+/// Adds warnings about the broken network links that this node knows of, and a warning if it is still verifying its
+/// blobs after rejoining.
 pub(super) async fn note_links(findings: &mut Findings, node: NodeId, registry: &Registry) {
     let pairs = registry.connectivity().cut_pairs().into_iter();
     let warnings = &mut findings.warnings;
@@ -63,18 +65,22 @@ pub(super) async fn note_links(findings: &mut Findings, node: NodeId, registry: 
         format!("nodes {one} and {other} are both running, and cannot reach each other")
     }));
     warnings.extend(registry.blocked_peers().into_iter().flatten().map(|peer| {
-        format!("the link from node {node} to node {peer} passes pings but no data, and counts as cut; check its MTU in both directions")
+        format!(
+            "the link from node {node} to node {peer} passes pings but no data, so it is treated \
+             as down; check its MTU in both directions"
+        )
     }));
-    warnings.extend(
-        registry.awaits_offer().await.then(|| {
-            format!("node {node} has rejoined, and is verifying the blobs that it has kept")
-        }),
-    );
+    warnings.extend(registry.awaits_offer().await.then(|| {
+        format!("node {node} has rejoined, and is verifying the blobs that are still on its disk")
+    }));
 }
 
-/// An operator who has chosen `zone` has accepted the risks.
+/// Returns warnings about the risks of losing a region. If the operator has chosen to survive only the loss of a zone,
+/// the risks that follow from this choice are omitted.
 pub(super) fn warnings(survival: &Survival) -> Vec<String> {
-    let choose = "this cluster has several regions and no survival goal; choose one with `clusterctl placement goal zone` or `region`";
+    let choose = "this cluster has several regions and no survival goal; run `clusterctl placement goal \
+         region` if it must survive the loss of a whole region, or `clusterctl placement goal \
+         zone` if surviving the loss of one zone is enough";
     let risks = survival
         .risks
         .iter()

@@ -1,4 +1,4 @@
-//! Tokens whose expiry is about to stop a pipeline.
+//! Warns of access tokens that are still in use and are about to expire.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -10,12 +10,13 @@ use proto::resource::AccessToken;
 
 const DAY_MS: u64 = 86_400_000;
 const NOTICE_MS: u64 = 14 * DAY_MS;
-/// Whoever chose a shorter lifetime renews by routine.
+/// Tokens with a lifetime up to this long cause no warning, because their users are expected to renew them routinely.
 const SHORT_LIVED_MS: u64 = 30 * DAY_MS;
 const IN_USE_MS: u64 = 7 * DAY_MS;
 const TOKENS_NAMED: usize = 10;
 
-/// The long-lived tokens that were used this week, and that expire within two weeks or have expired. The earliest comes first.
+/// Returns the long-lived tokens that were used in the last week and that have expired or will expire within two weeks,
+/// sorted by expiry time.
 pub fn expiring_tokens(
     view: &dyn MetadataView,
     now_ms: u64,
@@ -38,7 +39,8 @@ pub fn expiring_tokens(
     Ok(expiring)
 }
 
-/// A token from before version 0.5.0 has only its audit event. Without that, it counts as long-lived.
+/// Returns the time at which a token was issued. Tokens from before version 0.5.0 do not store it, so it is read from
+/// the audit log. Returns 0 if the event is gone, which makes the token count as long-lived.
 fn issued_ms(view: &dyn MetadataView, token: &Stored<AccessToken>) -> Result<u64, ViewError> {
     if token.body.issued_unix_ms > 0 {
         return Ok(token.body.issued_unix_ms);
@@ -53,10 +55,14 @@ pub(super) fn warnings(view: &dyn MetadataView, now_ms: u64) -> Result<Vec<Strin
     let named = expiring.iter().take(TOKENS_NAMED).map(|token| {
         let (id, owner, end_ms) = (&token.name, &token.body.owner, token.body.expires_unix_ms);
         let end = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(end_ms));
-        let verb = if end_ms > now_ms { "expires" } else { "expired" };
+        let verb = if end_ms > now_ms {
+            "expires"
+        } else {
+            "expired"
+        };
         format!(
-            "a token of {owner} that was used this week {verb} at {end}; replace it with `clusterctl token create {owner}`, \
-             and then run `token revoke {id}`"
+            "a token of {owner} that was used this week {verb} at {end}; replace it with \
+             `clusterctl token create {owner}`, and then run `clusterctl token revoke {id}`"
         )
     });
     let others = expiring.get(TOKENS_NAMED).map(|_| {

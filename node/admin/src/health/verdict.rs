@@ -1,4 +1,4 @@
-//! From the nodes' statuses to one verdict.
+//! Combines the statuses of all nodes into one health report.
 
 use std::collections::HashSet;
 
@@ -8,16 +8,16 @@ use proto::status::{absent_line, differing, differing_replication};
 
 use super::edges;
 
-/// `others` are the members that responded to the node whose status is `own`.
+/// Builds the health report from this node's status (`own`) and the statuses of the other members that responded.
 pub(crate) fn verdict(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     if !own.is_removed {
         return combine(own, others);
     }
-    // The members refuse it, which would read as an outage.
+    // The members refuse requests from a removed node, so its normal report would wrongly show an outage.
     let id = own.node_id;
     HealthVerdict {
         problems: vec![format!(
-            "node {id} was removed from the cluster; ask a member"
+            "node {id} was removed from the cluster; ask a member of the cluster instead"
         )],
         ..HealthVerdict::default()
     }
@@ -70,11 +70,12 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
             job.name, job.state, job.node_id, job.last_error
         ));
     }
-    // Not a problem: every push leaves a copy missing for a moment.
+    // Missing copies are only a warning, because every push leaves a blob under-replicated for a moment.
     let missing = speaker.totals.unwrap_or_default().missing_copies;
-    warnings.extend(
-        (missing > 0).then(|| format!("{} missing", plural(missing, "copy is", "copies are"))),
-    );
+    warnings.extend((missing > 0).then(|| {
+        let copies = plural(missing, "blob copy is", "blob copies are");
+        format!("{copies} missing and waiting to be replicated")
+    }));
     deduplicate(&mut problems);
     deduplicate(&mut warnings);
     HealthVerdict {
@@ -88,7 +89,8 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     }
 }
 
-/// The statuses with the cluster ID of `own`. After a recovery, another cluster can respond at a member's address.
+/// Returns the statuses that have the same cluster ID as `own`. After a recovery, a node of another cluster may respond
+/// at a member's address.
 pub(crate) fn same_cluster<'a>(
     own: &'a StatusReply,
     others: &'a [StatusReply],
@@ -97,7 +99,7 @@ pub(crate) fn same_cluster<'a>(
     all.filter(|status| status.cluster_id == own.cluster_id)
 }
 
-/// The node whose view of the cluster is reported.
+/// Chooses the node whose status supplies the cluster-wide part of the report.
 pub(crate) fn speaker<'a>(own: &'a StatusReply, others: &'a [StatusReply]) -> &'a StatusReply {
     same_cluster(own, others)
         .filter(|status| status.findings.is_some())
@@ -105,20 +107,23 @@ pub(crate) fn speaker<'a>(own: &'a StatusReply, others: &'a [StatusReply]) -> &'
         .unwrap_or(own)
 }
 
-/// Ranks the nodes that could speak for the cluster. A node with cut links can have the newest state, and still miss its peers.
+/// Returns a sort key for how reliable a node's view of the cluster is. Leadership and quorum contact rank above the
+/// applied index, because a partitioned node can have the newest state and still fail to reach its peers.
 fn authority(status: &StatusReply) -> (bool, bool, u64) {
     let has_quorum = status.reaches_quorum();
     let is_leader = has_quorum && status.leader_id == Some(status.node_id);
     (is_leader, has_quorum, status.applied_index)
 }
 
-/// A node cannot tell a lost majority from being cut off, and a needless recovery splits the cluster.
+/// Returns a warning if most voters did not respond. This node cannot tell whether they are down or it is partitioned
+/// from them, and an unnecessary recovery would split the cluster.
 fn unseen_quorum(own: &StatusReply, all: &[&StatusReply]) -> Option<String> {
     let voters = &own.voter_sets.last()?.nodes;
     let is_silent = |id: &&u64| all.iter().all(|status| status.node_id != **id);
     (voters.iter().filter(is_silent).count() > voters.len() / 2).then(|| {
         format!(
-            "node {} may only be cut off from the other voters; ask one of them before you recover the cluster",
+            "node {} may only be cut off from the other voters, which may still have a quorum; \
+             run `clusterctl health` against one of them before you recover the cluster",
             own.node_id
         )
     })
@@ -135,7 +140,8 @@ fn is_edge(own: &StatusReply, id: u64) -> bool {
         .any(|member| member.id == id && member.is_edge())
 }
 
-/// A node with shorter timeouts calls elections that the others do not need.
+/// Returns warnings if the nodes have different Raft timeouts, because a node with shorter timeouts starts unnecessary
+/// elections.
 fn differing_timeouts(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
     let nodes = all
         .iter()
@@ -155,8 +161,9 @@ fn absent_members(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
         let successor = others.find(|other| other.id > id && other.grpc_address == *address);
         match (successor.filter(|_| !address.is_empty()), &*member.refusal) {
             (Some(new), _) => format!(
-                "node {id} is gone: {address} has rejoined as node {}, as after a replaced disk; autopilot or \
-                 `clusterctl member remove {id}` completes the replacement",
+                "node {id} is gone: {address} has rejoined as node {}, perhaps because its disk \
+                 was replaced. Autopilot removes the old node if it is enabled; otherwise run \
+                 `clusterctl member remove {id}`",
                 new.id
             ),
             (None, "") => absent_line(id, "") + &edges::overdue(own, member),
@@ -176,7 +183,8 @@ fn absent_members(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
     problems
 }
 
-/// Behind a load balancer, a client fails only on some nodes then. Edges may have names of their own.
+/// Returns warnings if the nodes differ in their TLS host names, cluster secrets or CAs. Behind a load balancer, such a
+/// difference makes clients fail intermittently. Edges are allowed to have their own host names.
 fn differing_trust(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
     let hosts = all.iter().filter(|status| !is_edge(own, status.node_id));
     let hosts = hosts.filter_map(|status| {
@@ -191,7 +199,8 @@ fn differing_trust(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
         .filter(|status| status.authorities != own.authorities);
     lines.extend(others.map(|status| {
         format!(
-            "nodes {} and {} differ in their cluster secrets or CAs, as during a rotation; see `clusterctl certs status`",
+            "nodes {} and {} differ in their cluster secrets or CAs, which is expected only \
+             during a rotation; see `clusterctl certs status`",
             own.node_id, status.node_id
         )
     }));
@@ -280,7 +289,7 @@ mod tests {
         assert!(!verdict.healthy);
         assert_eq!(
             verdict.problems,
-            ["node 1 was removed from the cluster; ask a member"]
+            ["node 1 was removed from the cluster; ask a member of the cluster instead"]
         );
     }
 

@@ -1,4 +1,4 @@
-//! Access that opens to more people than a change names.
+//! Warns when a change to permissions gives access to more people than it appears to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +13,13 @@ use super::Planner;
 use crate::Result;
 use crate::teams::Authority;
 
-/// Who gains something by a change.
+/// The accounts that gain permissions through a change.
 #[derive(Default)]
 struct Gains {
     robots: BTreeSet<String>,
-    /// Any robot may be in a group.
+    /// True if a group gains permissions. All robots must then be checked, since any of them may be a member.
     is_for_a_group: bool,
-    /// Each with the patterns that they come to own.
+    /// The new owners, each with the repository patterns that they will own.
     owners: BTreeMap<Subject, Vec<RepositoryPattern>>,
 }
 
@@ -37,7 +37,8 @@ impl Gains {
     }
 }
 
-/// Warns of write access for anonymous clients, and of owners who can leave their team with a robot's tokens.
+/// Adds warnings if the change gives anonymous clients write access, or lets a team's owners use a robot's tokens to
+/// reach repositories outside the team.
 pub(crate) fn note_access(
     [view, after]: [&dyn MetadataView; 2],
     authority: &Authority,
@@ -94,7 +95,8 @@ fn anonymous_write(rule: &Rule) -> Option<String> {
     ))
 }
 
-/// A team's robot with its grants outside the team. What every account has is no way out.
+/// Returns a robot's team and the robot's grants on repositories outside that team, or `None` if it has no team. Grants
+/// that apply to every account are ignored, because they give the team's owners no extra access.
 fn beyond_team(
     view: &dyn MetadataView,
     robot: &str,
@@ -174,7 +176,8 @@ fn note_robots(
     Ok(())
 }
 
-/// An owner must not learn the patterns of other teams.
+/// Describes a grant for a warning. The name is omitted unless the caller owns the grant's repositories, so that owners
+/// do not learn other teams' patterns.
 fn shown(authority: &Authority, rule: &Rule) -> String {
     if authority.owns(rule.repositories.as_str()) {
         format!("the grant {}", rule.name())

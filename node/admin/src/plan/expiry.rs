@@ -1,4 +1,4 @@
-//! What retention will do after a change of rules or image sets.
+//! Predicts what retention will delete after a change to rules or image sets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,18 +9,21 @@ use policy::{Policies, Rules, retention};
 use super::{Action, Planner, Pulls, image};
 use crate::Result;
 
-/// An owner's set, and the administrator's rule that overrides it.
+/// The names of an owner's image set and of an administrator's retention rule that may delete the set's images.
 type Conflict = (String, String);
 
-/// Collects over all repositories of a change, because a set may move from one to another.
+/// Collects the effects of a change on retention. It spans all affected repositories, because an image set may move
+/// from one repository to another.
 pub(super) struct Expiry<'a> {
     states: [&'a dyn MetadataView; 2],
     now_ms: u64,
     /// The conflicts that exist before the change.
     known: BTreeSet<Conflict>,
-    /// Those after it, each with an image at risk, and whether the next run deletes that.
+    /// The conflicts that exist after the change. Each has an example of an image at risk, and a flag that is true if
+    /// the next retention run deletes that image.
     conflicts: BTreeMap<Conflict, (bool, String)>,
-    /// What the next run deletes where that may unsign a platform.
+    /// The tags and manifests that the next retention run deletes, in repositories where this may leave a platform
+    /// manifest without its signed index.
     unsigning: Vec<(RepositoryName, Reference)>,
 }
 
@@ -35,7 +38,8 @@ impl<'a> Expiry<'a> {
         }
     }
 
-    /// Plans the next run only where a set yields to it, or a signature is required.
+    /// Adds the effects in one repository. The next retention run is simulated only if it may override an image set, or
+    /// if the repository requires signatures.
     pub(super) fn add(&mut self, name: &RepositoryName) -> Result<()> {
         let [view, after] = self.states;
         let known = retention::overruled(view, name)?.into_iter();
@@ -68,7 +72,8 @@ impl<'a> Expiry<'a> {
         Ok(())
     }
 
-    /// Lists what the next run deletes. Unless the rules change, that is only what it would not have deleted anyway.
+    /// Adds the deletions of the next retention run to the plan. If `rules_change` is false, omits deletions that would
+    /// also happen without the change.
     pub(super) fn forecast(
         &self,
         name: &RepositoryName,
@@ -94,8 +99,11 @@ impl<'a> Expiry<'a> {
         Ok(())
     }
 
-    /// A known conflict is only a note until it takes an image, or a set that changes daily could never be strict.
-    /// Returns the pulls to check as after the next run.
+    /// Reports the conflicts between image sets and retention rules, and returns the pulls that the next retention run
+    /// may break.
+    ///
+    /// An existing conflict is a note rather than a warning until an image is due for deletion. Otherwise a set that is
+    /// updated daily could never be applied with `--strict`.
     pub(super) fn finish(self, policies: &Policies, planner: &mut Planner) -> Result<Pulls> {
         let [view, after] = self.states;
         for (conflict, (is_due, image)) in &self.conflicts {

@@ -1,6 +1,7 @@
-//! Plans: the effect of a change, worked out before it is made. See decision 55.
+//! Plans, which describe the effects of a change before it is made. See decision 55.
 //!
-//! An operation fills a [`Planner`], and proposes nothing until the caller's [`Review`] has admitted the plan.
+//! An operation records its effects in a [`Planner`]. It proposes nothing to the log until the caller's [`Review`] has
+//! accepted the plan.
 
 mod access;
 mod expiry;
@@ -25,15 +26,16 @@ const EFFECTS_MAX: usize = 100;
 const CHANGES_MAX: usize = 10_000;
 const WARNINGS_MAX: usize = 100;
 
-/// What happens to a tag or manifest.
+/// The kind of effect that a change has on a tag or manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     Refuse,
-    /// Of a digest that an image set names.
+    /// Pulls will be refused for an image that an image set lists by digest.
     RefuseImage,
     DeleteTag,
     DeleteImage,
-    /// A forecast of the next retention run. It is no part of the plan's ID, which every push would change otherwise.
+    /// The next retention run is expected to delete the target. This effect is not hashed into the plan's ID, because
+    /// otherwise every push would change the ID.
     Expire,
     Unprotect,
     MoveTag,
@@ -61,13 +63,14 @@ impl Action {
     }
 }
 
-/// A plan in the making. Its memory is bounded, however many effects it counts.
+/// Builds a plan. It counts all effects but stores only a limited number of them, so its memory use is bounded.
 pub(crate) struct Planner {
     plan: Plan,
     hasher: Hasher,
     warned: BTreeSet<String>,
     unlisted_warnings: u64,
-    /// See [`crate::change::Proposal::notes_dropped_fields`].
+    /// If true, the plan does not warn about fields that a replaced resource loses. See
+    /// [`crate::change::Proposal::notes_dropped_fields`].
     pub(crate) notes_dropped_fields: bool,
 }
 
@@ -84,7 +87,7 @@ impl Default for Planner {
 }
 
 impl Planner {
-    /// Makes the plan's ID depend on `parts`.
+    /// Adds `parts` to the hash that becomes the plan's ID.
     pub(crate) fn bind(&mut self, parts: &[&[u8]]) {
         for part in parts {
             self.hasher.update(&(part.len() as u64).to_be_bytes());
@@ -92,7 +95,7 @@ impl Planner {
         }
     }
 
-    /// Effects that are not listed. True if the first of them is among the first of its kind.
+    /// Counts `more` effects without listing them. Returns true if the plan still has room to list the first of them.
     pub(crate) fn count(&mut self, action: Action, more: u64) -> bool {
         if more == 0 {
             return false;
@@ -106,12 +109,12 @@ impl Planner {
         *count - more < EFFECTS_MAX as u64
     }
 
-    /// `target` is `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+    /// Adds an effect to the plan. `target` is `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
     pub(crate) fn effect(&mut self, action: Action, target: String, reason: &str) {
         self.record(action, target, [None, None], reason);
     }
 
-    /// A tag that is created, moved or deleted, with its digests before and after.
+    /// Records that a tag is created, moved or deleted. `digests` holds the tag's digest before and after the change.
     pub(crate) fn moved(&mut self, name: &RepositoryName, tag: &Tag, digests: [Option<Digest>; 2]) {
         let action = match digests {
             [None, _] => Action::CreateTag,
@@ -148,7 +151,8 @@ impl Planner {
         }
     }
 
-    /// The caller binds the values, which `change` may have cut.
+    /// Records a change to a resource. The values in `change` may be truncated, so the caller must hash the full values
+    /// with `bind`.
     pub(crate) fn change(&mut self, change: ResourceChange) {
         self.bind(&[&change.kind, &change.name, &change.action].map(String::as_bytes));
         self.plan.changed += 1;
@@ -194,13 +198,13 @@ impl Planner {
     }
 }
 
-/// "3 images, such as X"; `None` for an empty list.
+/// Summarizes a list of images as "3 images, such as X". Returns `None` if the list is empty.
 pub(crate) fn some_images(images: &[String]) -> Option<String> {
     let count = counted(images.len() as u64, "image");
     Some(format!("{count}, such as {}", images.first()?))
 }
 
-/// `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
+/// Formats an image's name as `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
 pub(crate) fn image(name: &RepositoryName, reference: &Reference) -> String {
     match reference {
         Reference::Tag(tag) => format!("{name}:{tag}"),

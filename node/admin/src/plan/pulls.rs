@@ -1,4 +1,5 @@
-//! The pulls that a change makes refused or allowed. The code that serves a pull is asked of the state before and after.
+//! Finds the pulls that a change would block or unblock, by running the real pull checks on the state before and after
+//! the change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,18 +16,19 @@ use tokio::time::{Instant, timeout_at};
 use super::{Action, Planner, counted, image};
 use crate::{AdminError, Result};
 
-/// About 30 MiB.
+/// The maximum number of pulls that one plan checks. This many take about 30 MiB of memory.
 const CHECKED_MAX: usize = 100_000;
-/// Signatures may be on a node that is down, and that must not hold up the change.
+/// The time limit for checking all pulls of a plan. Signatures may be stored on a node that is down, which must not
+/// block the change.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A repository with its rules before and after.
+/// A repository, with its scan and signature rules before and after the change.
 struct Ruled {
     name: RepositoryName,
     rules: [Arc<Rules>; 2],
 }
 
-/// A tag, or a digest that a set names.
+/// One pull to check: either a tag, or a digest that is listed in an image set.
 struct Check {
     repository: Arc<Ruled>,
     reference: Reference,
@@ -34,28 +36,30 @@ struct Check {
     after: Digest,
 }
 
-/// The pulls whose verdict may change. They are collected from a view, and checked after it is released.
+/// The pulls that a change may block or unblock. They are collected while a metadata view is held, and checked after it
+/// is released.
 #[derive(Default)]
 pub(crate) struct Pulls {
     checks: Vec<Check>,
     unchecked: u64,
-    /// Of a trial. Empty if only the rules change.
+    /// The metadata writes of the simulated change. Empty if only the rules change.
     changes: Changes,
-    /// The changes are those of the next retention run, so they have warnings but no effects.
+    /// True if `changes` is a prediction of the next retention run. Refused pulls then cause warnings, but are not
+    /// listed as effects of the plan.
     pub(super) is_forecast: bool,
-    /// The repositories that a release takes its blobs from.
+    /// The source repositories of the blobs that a release copies.
     pub(crate) lenders: BTreeSet<RepositoryName>,
 }
 
-/// A repository in which a trial has changed something.
+/// A repository whose tags or manifests the simulated change modifies.
 struct Touched {
     ruled: Arc<Ruled>,
-    /// The tags and digests that sets name, each with one such set.
+    /// Maps each tag or digest that is listed in an image set to the name of one such set.
     in_sets: BTreeMap<String, String>,
     moved: BTreeSet<Tag>,
-    /// Manifests whose signatures or indexes have changed. That reaches the platforms below them too.
+    /// The manifests whose signatures or parent indexes have changed. Their child manifests are affected too.
     resigned: BTreeSet<Digest>,
-    /// New manifests. The indexes above them now stand for them.
+    /// The manifests that the change adds. They can affect whether the indexes that list them may be pulled.
     added: Vec<Digest>,
 }
 
@@ -77,7 +81,7 @@ impl Touched {
         })
     }
 
-    /// The manifests whose verdict may depend on what has changed.
+    /// Returns the manifests whose pulls the change may indirectly block or unblock.
     fn neighbours(&self, after: &dyn MetadataView) -> Result<BTreeSet<Digest>> {
         let name = &self.ruled.name;
         let mut found = BTreeSet::new();
@@ -94,7 +98,8 @@ impl Touched {
 }
 
 impl Pulls {
-    /// For a trial's changes of content. Also lists the tags that move, and warns of deletes that an image set would miss.
+    /// Collects the pulls that a simulated change to tags and manifests affects. Also adds the changed tags to the
+    /// plan, and warns if a deleted image is listed in an image set.
     pub(crate) fn of_trial(
         view: &dyn MetadataView,
         changes: Changes,
@@ -113,7 +118,8 @@ impl Pulls {
         })
     }
 
-    /// For deletes that are too many for a trial, and whose effects the caller lists.
+    /// Collects the pulls that are affected by deleting `gone`. Use it when there are too many deletions to simulate as
+    /// commands. The caller must add the deletions to the plan.
     pub(crate) fn without(
         view: &dyn MetadataView,
         gone: Vec<(RepositoryName, Reference)>,
@@ -121,7 +127,8 @@ impl Pulls {
         Pulls::of_changes(view, difference::without(view, gone)?, |_, _, _, _| ())
     }
 
-    /// `visit` sees each tag and manifest that changes, with its digests before and after, and a set that names it.
+    /// Collects the pulls that `changes` affects. Calls `visit` for each changed tag or manifest, with its old and new
+    /// digests and the name of an image set that lists it, if any.
     fn of_changes(
         view: &dyn MetadataView,
         changes: Changes,
@@ -212,7 +219,8 @@ impl Pulls {
         Ok(())
     }
 
-    /// Every tag of a repository whose rules change, and every digest that a set names there.
+    /// Adds checks for a repository whose rules change: one for every tag, and one for every digest that is listed in
+    /// an image set.
     pub(super) fn add_repository(
         &mut self,
         view: &dyn MetadataView,
@@ -227,7 +235,7 @@ impl Pulls {
             name: name.clone(),
             rules,
         });
-        // They come first, because they are known to be deployed.
+        // Check the images in image sets first, because they are known to be deployed.
         let named = imageset::named(after, name)?;
         for digest in
             BTreeSet::from_iter(named.iter().filter_map(|(reference, _)| reference.digest()))
@@ -262,7 +270,8 @@ impl Pulls {
         }
     }
 
-    /// Adds the effects, and warns of refusals.
+    /// Checks the collected pulls, and adds those that become blocked or unblocked to the plan. Blocked pulls also
+    /// cause a warning.
     pub(crate) async fn note(self, policies: &Policies, planner: &mut Planner) {
         let deadline = Instant::now() + TIMEOUT;
         let assumed = (!self.changes.is_empty())
@@ -327,7 +336,8 @@ impl Pulls {
             )]);
         }
         if is_late {
-            // How far the checks came differs from run to run, and such a plan could never be confirmed.
+            // After a timeout, leave the results out of the plan's ID. The number of finished checks varies between
+            // runs, so the ID would never match when the user confirms it.
             planner.hasher = unbound;
             planner.bind(&[b"timeout"]);
         }
@@ -335,7 +345,8 @@ impl Pulls {
 }
 
 impl Check {
-    /// A tag that a trial leaves in place has lost a signature, so its digest is what must be signed again.
+    /// Returns the image's name for a warning. If a tag is refused because its image lost a signature, the name
+    /// includes the digest, which the user must sign again.
     fn example(&self, is_trial: bool) -> String {
         let image = image(&self.repository.name, &self.reference);
         if is_trial && self.reference.tag().is_some() && self.before == Some(self.after) {
@@ -345,7 +356,8 @@ impl Check {
         }
     }
 
-    /// The first is `None` where the tag does not exist yet.
+    /// Returns the outcome of the pull before and after the change. The first value is `None` if the tag does not exist
+    /// yet.
     async fn verdicts(&self, states: [&Policies; 2]) -> (Option<Forecast>, Forecast) {
         let Ruled { name, rules } = &*self.repository;
         let verdict = async |side: usize, digest| {
@@ -360,14 +372,14 @@ impl Check {
     }
 }
 
-/// What becomes unpullable.
+/// The kind of reference that cannot be pulled after the change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Refused {
-    /// A tag that can be pulled now.
+    /// A tag that could be pulled before the change.
     Working,
-    /// A tag that is new or moves, and cannot be pulled now either.
+    /// A tag that the change creates or moves, and that could not be pulled before either.
     Published,
-    /// A digest that a set names.
+    /// A digest that is listed in an image set.
     Deployed,
 }
 

@@ -1,4 +1,4 @@
-//! Whether a quota will stop pushes, by the steps that count it.
+//! Predicts whether a quota will block pushes, by simulating the commands that count its usage.
 
 use std::collections::BTreeSet;
 
@@ -16,10 +16,11 @@ use oci::RepositoryName;
 use super::Planner;
 use crate::Result;
 
-/// Each counts 500 links, and all of them need about 60 MiB.
+/// The maximum number of `CountQuota` commands that a plan simulates. Each counts 500 blobs, and together they use
+/// about 60 MiB of memory.
 const STEPS_MAX: usize = 400;
 
-/// `names` are the repositories that the quota in `put` covers.
+/// Adds a warning if the quota in `put` would already be full. `names` are the repositories that the quota covers.
 pub(super) fn note_quota(
     [view, after]: [&dyn MetadataView; 2],
     put: &PutResource,
@@ -38,7 +39,7 @@ pub(super) fn note_quota(
     if is_preview {
         let size = ByteSize(most_bytes).display().iec();
         planner.note([format!(
-            "the repositories of {rule} hold at most {size} now"
+            "the repositories that match {rule} currently hold at most {size}"
         )]);
     }
     if most_bytes < quota.body.limit_bytes {
@@ -53,7 +54,7 @@ pub(super) fn note_quota(
     Ok(())
 }
 
-/// Warns of each quota whose last bytes a change of content takes in one of `names`.
+/// Adds a warning for each quota on the repositories `names` that becomes full through the change.
 pub(crate) fn note_filled_quotas(
     [view, after]: [&dyn MetadataView; 2],
     names: BTreeSet<&RepositoryName>,

@@ -1,4 +1,4 @@
-//! The caller's conditions on a plan, and the one gate that checks them.
+//! Checks a plan against the caller's conditions, such as `--dry-run` and `--strict`, before the change is made.
 
 use std::sync::Arc;
 
@@ -10,46 +10,49 @@ use runtime::DryRun;
 
 use crate::{AdminError, Result};
 
-/// What the caller demands of a plan. By default, nothing.
+/// The conditions under which a planned change may proceed. By default, every change proceeds.
 #[derive(Clone, Debug, Default)]
 pub struct ReviewOptions {
-    /// Stop at the plan.
+    /// If true, the plan is computed but the change is not made.
     pub dry_run: bool,
-    /// Stop if it has a warning.
+    /// If true, the change is not made if its plan has a warning.
     pub strict: bool,
-    /// Stop unless it has this ID; empty: any.
+    /// If not empty, the change is made only if its plan has this ID.
     pub plan_id: String,
-    /// Stop unless it only adds resources, so that a person can confirm it.
+    /// If true, the change is held for a person to confirm, unless it only creates resources and has no other effects
+    /// or warnings.
     pub asks: bool,
-    /// About the request itself. They join those of the plan.
+    /// Warnings about the request itself, which are appended to the plan's warnings.
     pub warnings: Vec<String>,
-    /// Why the request is invalid. It is raised at the gate, so that a refused caller learns of their refusal instead.
+    /// The reason why the request is invalid, if it is. This error is delayed until the plan is reviewed, so that an
+    /// unauthorized caller gets the permission error instead.
     pub objection: Option<String>,
 }
 
-/// Why a change stopped at its plan.
+/// The reason why a change was planned but not made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Held {
-    /// [`ReviewOptions::dry_run`].
+    /// The caller requested a dry run with [`ReviewOptions::dry_run`].
     #[error("dry run: nothing was changed")]
     DryRun,
-    /// [`ReviewOptions::asks`].
+    /// The plan needs a person's confirmation, as requested with [`ReviewOptions::asks`].
     #[error("nothing was changed, because the plan is not confirmed")]
     Unconfirmed,
-    /// [`ReviewOptions::strict`].
+    /// The plan has warnings, and [`ReviewOptions::strict`] is set.
     #[error("nothing was changed, because the plan has warnings")]
     Warnings,
-    /// [`ReviewOptions::plan_id`].
+    /// The plan's ID differs from [`ReviewOptions::plan_id`].
     #[error("nothing was changed, because the plan is not the one that was confirmed")]
     Changed,
 }
 
-/// One request's options, and afterwards its plan. The default admits everything and keeps nothing.
+/// Holds one request's review options, and stores its plan once that is computed. The default value accepts every
+/// change and stores no plan.
 #[derive(Clone, Debug, Default)]
 pub struct Review {
     options: Arc<ReviewOptions>,
     outcome: Option<Arc<Mutex<Outcome>>>,
-    /// Ends when the gate admits a change.
+    /// Blocks the request's proposals to the log until its plan is accepted.
     dry_run: DryRun,
 }
 
@@ -59,15 +62,15 @@ struct Outcome {
     held: Option<Held>,
 }
 
-/// A service whose changes have plans.
+/// A service that computes a plan for each change, so that the change can be reviewed before it is made.
 pub trait Reviewed {
-    /// The same service for one request, whose changes pass through `review`.
+    /// Returns a copy of the service for one request. The copy submits the plans of its changes to `review`.
     #[must_use]
     fn reviewed(&self, review: &Review) -> Self;
 }
 
 impl Review {
-    /// For one request.
+    /// Creates the review for one request.
     pub fn new(options: ReviewOptions) -> Review {
         Review {
             options: Arc::new(options),
@@ -76,8 +79,9 @@ impl Review {
         }
     }
 
-    /// Runs the request's handler. If the review could stop the change, the log refuses the handler's proposals until the gate
-    /// has admitted a plan. So a handler that forgets the review fails, and changes nothing.
+    /// Runs the request's handler. If the options could stop the change, the handler's proposals to the log are refused
+    /// until its plan has been accepted. A handler that forgets to submit a plan therefore fails without changing
+    /// anything.
     pub fn guard<F: Future>(&self, handler: F) -> impl Future<Output = F::Output> + use<F> {
         if self.may_hold() {
             Either::Left(self.dry_run.run(handler))
@@ -86,7 +90,7 @@ impl Review {
         }
     }
 
-    /// Lets a form that has no plan make its change. Refuses a dry run.
+    /// Allows the change of a web form that computes no plan. Returns an error if the caller requested a dry run.
     pub fn proceed_without_plan(&self) -> Result<()> {
         if self.options.dry_run {
             return Err(Invalid("this form has no preview".to_owned()).into());
@@ -95,26 +99,27 @@ impl Review {
         Ok(())
     }
 
-    /// Fails unless the operation has reached the gate. Call it before reporting the success of an operation with a plan.
+    /// Returns an error if the operation has not submitted a plan. Call this before reporting the success of an
+    /// operation that should have one.
     pub fn require_plan(&self) -> Result<()> {
         if self.outcome().is_some_and(|outcome| outcome.plan.is_some()) {
             return Ok(());
         }
-        let reason = "the operation ended without a plan";
+        let reason = "the operation finished without submitting a plan of its changes for review";
         Err(AdminError::Internal(reason.to_owned()))
     }
 
-    /// As they were given.
+    /// Returns the options that this review was created with.
     pub fn options(&self) -> &ReviewOptions {
         &self.options
     }
 
-    /// `None` until the operation has reached the gate.
+    /// Returns the operation's plan, or `None` if it has not submitted one yet.
     pub fn plan(&self) -> Option<Plan> {
         self.outcome()?.plan.clone()
     }
 
-    /// `None` unless the gate has stopped the operation.
+    /// Returns the reason why the review stopped the operation, or `None` if it did not.
     pub fn held(&self) -> Option<Held> {
         self.outcome()?.held
     }
@@ -123,12 +128,13 @@ impl Review {
         Some(self.outcome.as_ref()?.lock())
     }
 
-    /// Whether somebody may read the plan before anything changes.
+    /// Returns true if the plan may be shown to the user before anything changes.
     pub(crate) fn is_preview(&self) -> bool {
         self.options.dry_run || self.options.asks
     }
 
-    /// False if every plan is admitted, so that an operation need not work one out in advance.
+    /// Returns true if the options could stop the change. If not, the operation does not need to compute its plan in
+    /// advance.
     pub(crate) fn may_hold(&self) -> bool {
         let options = &*self.options;
         self.is_preview()
@@ -137,7 +143,10 @@ impl Review {
             || options.objection.is_some()
     }
 
-    /// The gate. `is_own_dry_run`: the operation will change nothing, and has a reply of its own for that.
+    /// Stores the plan, and returns an error if the options do not let the change proceed.
+    ///
+    /// Set `is_own_dry_run` if the operation handles a dry run itself. It may then continue in order to build its
+    /// response, but must change nothing.
     pub(crate) fn admit(&self, mut plan: Plan, is_own_dry_run: bool) -> Result<()> {
         let options = &*self.options;
         if let Some(objection) = &options.objection {

@@ -1,4 +1,4 @@
-//! The effect of changed rules and image sets on the images that exist.
+//! Computes how changes to rules and image sets affect the existing images.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ const KINDS: [&str; 6] = [
 ];
 const TAGS_AT_ONCE: usize = 10_000;
 
-/// The kind and name of each changed rule, and whether it exists afterwards.
+/// Returns the kind and name of each changed rule, and whether the rule exists after the change.
 fn rules(change: &ChangeResources) -> impl Iterator<Item = (&str, &str, bool)> {
     let puts = change
         .puts
@@ -44,7 +44,7 @@ fn rules(change: &ChangeResources) -> impl Iterator<Item = (&str, &str, bool)> {
         .filter(|(kind, ..)| KINDS.contains(kind))
 }
 
-/// Whether [`note_rules`] has anything to do.
+/// Returns true if the change includes a rule or image set that [`note_rules`] must examine.
 pub(crate) fn concerns_images(change: &ChangeResources) -> bool {
     rules(change).next().is_some()
 }
@@ -67,7 +67,7 @@ pub(crate) fn each_tag(
     }
 }
 
-/// What the changed rules of one repository bear on.
+/// The kinds of policy that a change affects in one repository.
 #[derive(Default)]
 struct Touched {
     immutability: bool,
@@ -76,8 +76,10 @@ struct Touched {
     pulls: bool,
 }
 
-/// Returns the pulls to check now, and those after the next retention run. Only a preview forecasts that run, because that takes as
-/// long as its dry run.
+/// Adds the effects of changed rules to the plan. Returns two sets of pulls to check: those affected immediately, and
+/// those affected after the next retention run.
+///
+/// Only a preview lists that run's deletions, because computing them is as slow as a retention dry run.
 pub(crate) fn note_rules(
     view: &dyn MetadataView,
     governance: &Governance,
@@ -111,7 +113,8 @@ pub(crate) fn note_rules(
     Ok([pulls, expiry.finish(&governance.policies, planner)?])
 }
 
-/// The repositories that the changed rules and sets bear on. Also warns of each rule that misses what it names.
+/// Returns the repositories that the changed rules and image sets affect. Also warns of each rule with a pattern that
+/// matches nothing.
 fn touched(
     [view, after]: [&dyn MetadataView; 2],
     change: &ChangeResources,
@@ -176,7 +179,8 @@ fn note_immutability(
     })
 }
 
-/// A phrase for each pattern of a rule that matches nothing. `names` are the repositories that it covers.
+/// Returns a warning phrase for each of a rule's patterns that matches nothing. `names` are the repositories that the
+/// rule covers.
 fn unmatched(
     view: &dyn MetadataView,
     kind: &str,
@@ -198,7 +202,7 @@ fn unmatched(
     {
         let mut is_matched = names.is_empty() && !pattern.contains(".*");
         for name in names {
-            // No rule covers cosign's tags.
+            // Ignore cosign's attachment tags, because rules never apply to them.
             let is_wanted = |tag: &str| {
                 glob_matches(pattern, tag)
                     && Tag::parse(tag).is_ok_and(|tag| tag.attachment().is_none())
@@ -219,7 +223,8 @@ fn unmatched(
     Ok(phrases)
 }
 
-/// The usual mistakes: a regular expression, and a namespace without its star.
+/// Suggests a correction for a pattern that matches nothing. It recognizes two common mistakes: writing a regular
+/// expression, and omitting `/*` after a namespace.
 pub(crate) fn hint(pattern: &str) -> String {
     if pattern.contains(".*") {
         format!(
