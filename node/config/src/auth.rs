@@ -1,4 +1,4 @@
-//! `[auth]`, `[ldap]` and `[token_server]`.
+//! The configuration sections for authentication: `[auth]`, `[ldap]` and `[token_server]`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,25 +10,26 @@ use super::RawConfig;
 use super::check::{ConfigError, invalid};
 use super::values::{self, file};
 
-/// `[auth]`
+/// The `[auth]` section of the configuration: how clients log in.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AuthSection {
-    /// What `WWW-Authenticate` asks for.
+    /// The authentication scheme that the `WWW-Authenticate` header asks clients to use.
     #[serde(deserialize_with = "values::choice")]
     pub challenge: Challenge,
     /// How long a bearer token is valid.
     #[serde(deserialize_with = "values::millis")]
     pub token_lifetime_ms: u64,
-    /// For each principal on this node; 0: unlimited.
+    /// The maximum number of requests per second that each principal may send to this node, or 0 for no limit.
     pub requests_per_second: u32,
-    /// Users with bcrypt hashes; empty: none.
+    /// The path of an htpasswd file with bcrypt hashes. An empty path disables htpasswd logins.
     pub htpasswd_file: PathBuf,
-    /// Their role on every repository, besides their grants; `none`: only grants.
+    /// The role that htpasswd users have on every repository, in addition to their grants. With `none`, only their
+    /// grants apply.
     pub htpasswd_role: String,
-    /// Further CAs for OIDC issuers.
+    /// A file with additional CA certificates to trust when connecting to OIDC issuers.
     pub oidc_ca_file: PathBuf,
-    /// The first password of the user `admin`; empty: none is created.
+    /// A file with the initial password of the user `admin`. If the path is empty, that user is not created.
     pub admin_password_file: PathBuf,
 }
 
@@ -46,40 +47,41 @@ impl Default for AuthSection {
     }
 }
 
-/// How a client is asked to log in. Both kinds of credentials are always accepted.
+/// The authentication scheme that clients are asked to use. Bearer tokens and passwords are both accepted with either
+/// scheme.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Challenge {
     /// The Docker token flow.
     Bearer,
-    /// A password with every request. Clients then cannot pull anonymously.
+    /// HTTP Basic authentication, which sends the password with every request. Clients then cannot pull anonymously.
     Basic,
 }
 
-/// `[ldap]`
+/// The `[ldap]` section of the configuration: logins through an LDAP directory.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LdapSection {
-    /// `ldaps://HOST` or `ldap://HOST`; empty: no LDAP.
+    /// The server's URL, as `ldaps://HOST` or `ldap://HOST`. An empty URL disables LDAP.
     pub url: String,
     /// Upgrade an `ldap://` connection to TLS.
     #[serde(deserialize_with = "values::flag")]
     pub starttls: bool,
-    /// CAs instead of the system's.
+    /// A file with the CA certificates to trust instead of the system's CAs.
     pub ca_file: PathBuf,
-    /// The account that searches; empty: anonymous.
+    /// The DN of the account that is used to search the directory. If it is empty, searches are anonymous.
     pub bind_dn: String,
-    /// Its password.
+    /// A file with the password of the `bind_dn` account.
     pub bind_password_file: PathBuf,
-    /// Where users are.
+    /// The base DN of the search for users.
     pub user_base: String,
-    /// Finds one user by `{user}`.
+    /// The LDAP filter that finds a user. `{user}` stands for the login name.
     pub user_filter: String,
-    /// Where groups are; empty: no groups.
+    /// The base DN of the search for groups. If it is empty, groups are not looked up.
     pub group_base: String,
-    /// Finds a user's groups by `{dn}` or `{user}`.
+    /// The LDAP filter that finds a user's groups. `{dn}` stands for the user's DN, and `{user}` for the login name.
     pub group_filter: String,
-    /// For one whole login.
+    /// The timeout for all LDAP requests of one login together.
     #[serde(deserialize_with = "values::millis")]
     pub timeout_ms: u64,
     /// How long a successful login is remembered.
@@ -105,25 +107,26 @@ impl Default for LdapSection {
     }
 }
 
-/// `[token_server]`
+/// The `[token_server]` section of the configuration: an external server that issues bearer tokens.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TokenServerSection {
-    /// Where clients get tokens; empty: from the nodes.
+    /// The URL at which clients request tokens. If it is empty, the nodes issue tokens themselves.
     pub realm: String,
     /// The tokens' audience.
     pub service: String,
     /// The tokens' issuer.
     pub issuer: String,
-    /// Certificates that sign tokens, or issue the certificates that do.
+    /// A file with the token server's signing certificates, or with the CA certificates that issued them.
     pub certificates_file: PathBuf,
-    /// Keys that sign tokens.
+    /// A JWKS file with the public keys that verify the token server's signatures.
     pub jwks_file: PathBuf,
 }
 
 pub(super) fn check(raw: &RawConfig) -> Result<AccessOptions, ConfigError> {
     let auth = &raw.auth;
-    // Docker takes any token to last a minute, and a signing key outlives its rotation by a day.
+    // The lower limit exists because Docker assumes that every token lasts at least a minute. The upper limit exists
+    // because a signing key is only kept for a day after it was rotated.
     if !(60_000..=12 * 3_600_000).contains(&auth.token_lifetime_ms) {
         return invalid(
             "auth",
@@ -177,7 +180,8 @@ pub(super) fn check(raw: &RawConfig) -> Result<AccessOptions, ConfigError> {
     }
 }
 
-/// A section that is filled in only partly is an error: the registry must not start open by mistake.
+/// Validates the `[ldap]` section, and returns `None` if it is not set. An incomplete section is an error, so that the
+/// registry does not start without authentication by mistake.
 fn ldap(section: &LdapSection) -> Result<Option<LdapOptions>, ConfigError> {
     if *section == LdapSection::default() {
         return Ok(None);
@@ -246,7 +250,7 @@ fn token_server(section: &TokenServerSection) -> Result<Option<TokenServerOption
     if *section == TokenServerSection::default() {
         return Ok(None);
     }
-    // They are quoted in a header.
+    // These values appear as quoted strings in an HTTP header.
     let is_plain = |c: char| (' '..='~').contains(&c) && !"\"\\".contains(c);
     for (key, text) in [
         ("realm", &section.realm),
@@ -257,7 +261,8 @@ fn token_server(section: &TokenServerSection) -> Result<Option<TokenServerOption
             return invalid(
                 "token_server",
                 key,
-                "is required, in ASCII without quotes or backslashes",
+                "is required, and may contain only ASCII characters other than quotes and \
+                 backslashes",
             );
         }
     }

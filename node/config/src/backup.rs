@@ -1,4 +1,4 @@
-//! `[backup]`
+//! The configuration of scheduled backups.
 
 use proto::resource::BackupSchedule;
 use serde::{Deserialize, Serialize};
@@ -6,16 +6,16 @@ use serde::{Deserialize, Serialize};
 use super::check::{ConfigError, invalid};
 use super::values;
 
-/// `[backup]`: the schedule, unless `clusterctl backup schedule set` has stored one.
+/// The `[backup]` section of the configuration. A schedule stored with `clusterctl backup schedule set` overrides it.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BackupSection {
-    /// The backup store; empty: no backups.
+    /// The URL or directory of the backup store. If it is empty, no backups are scheduled.
     pub to: String,
-    /// Between the starts of two backups.
+    /// The time from the start of one backup to the start of the next.
     #[serde(deserialize_with = "values::period")]
     pub interval_ms: u64,
-    /// Older backups are deleted.
+    /// The number of backups to keep. Older backups are deleted.
     pub keep: u64,
 }
 
@@ -30,7 +30,7 @@ impl Default for BackupSection {
 }
 
 impl BackupSection {
-    /// The schedule that the section asks for, if it names a store.
+    /// Returns the configured backup schedule, or `None` if no backup store is set.
     pub fn schedule(&self) -> Option<BackupSchedule> {
         (!self.to.is_empty()).then(|| BackupSchedule {
             store: self.to.trim().to_owned(),

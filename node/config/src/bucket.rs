@@ -1,4 +1,4 @@
-//! `[bucket]`
+//! The configuration of the object storage bucket that holds the blobs.
 
 use std::path::PathBuf;
 
@@ -8,38 +8,39 @@ use serde::{Deserialize, Serialize};
 use super::check::{ConfigError, invalid};
 use super::values::{self, Secret};
 
-/// `[bucket]`
+/// The `[bucket]` section of the configuration: object storage for blobs.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BucketSection {
-    /// `s3://`, `gs://` or `az://` with the bucket and a prefix; empty: blobs stay on the nodes.
+    /// The URL of the bucket and a key prefix, starting with `s3://`, `gs://` or `az://`. If it is empty, blobs stay on
+    /// the nodes' disks.
     pub url: String,
-    /// The server, if it is not the provider's own.
+    /// The URL of the storage server. If it is empty, the cloud provider's default endpoint is used.
     pub endpoint: String,
-    /// S3 only.
+    /// The bucket's region. It only applies to S3.
     pub region: String,
-    /// For Azure, the storage account.
+    /// The access key ID for S3, or the name of the storage account for Azure.
     pub access_key_id: String,
-    /// For Azure, the account key.
+    /// The secret access key for S3, or the account key for Azure.
     pub secret_access_key: Secret,
-    /// CAs besides the public ones.
+    /// A file with CA certificates to trust in addition to the public CAs.
     pub ca_file: PathBuf,
-    /// Further settings, as `KEY=VALUE`.
+    /// Additional settings for the storage client, each as `KEY=VALUE`.
     #[serde(deserialize_with = "values::list")]
     pub options: Vec<Secret>,
     /// Send clients to presigned URLs for blobs that are not cached.
     #[serde(deserialize_with = "values::flag")]
     pub redirect: bool,
-    /// Between two renewals of the cluster's lease on the prefix.
+    /// The interval at which the cluster renews its lease on the bucket's prefix.
     #[serde(deserialize_with = "values::millis")]
     pub heartbeat_ms: u64,
     /// Keep tags, manifests and accounts in the bucket too.
     #[serde(deserialize_with = "values::flag")]
     pub metadata: bool,
-    /// A scrub reads every object, instead of comparing only its size.
+    /// True if a scrub downloads and verifies every object. Otherwise it only compares sizes.
     #[serde(deserialize_with = "values::flag")]
     pub scrub_content: bool,
-    /// What scheduled scrubs may download in 30 days; 0: no limit.
+    /// The maximum number of bytes that scheduled scrubs may download in 30 days, or 0 for no limit.
     #[serde(deserialize_with = "values::bytes")]
     pub scrub_bytes_per_month: u64,
 }
@@ -64,7 +65,7 @@ impl Default for BucketSection {
 }
 
 impl BucketSection {
-    /// `None` without a bucket.
+    /// Validates the section and converts it to `BucketOptions`. Returns `None` if no bucket is configured.
     pub fn options(&self) -> Result<Option<BucketOptions>, ConfigError> {
         if *self == BucketSection::default() {
             return Ok(None);
@@ -115,7 +116,7 @@ impl BucketSection {
         }
         for option in &self.options {
             let Some((key, value)) = option.0.split_once('=') else {
-                return invalid("bucket", "options", "each must be KEY=VALUE");
+                return invalid("bucket", "options", "each entry must be KEY=VALUE");
             };
             settings.push((key.trim().to_lowercase(), value.trim().to_owned()));
         }

@@ -225,14 +225,17 @@ fn check_copies(raw: &RawConfig, nodes: u32) -> Result<(u32, u32), ConfigError> 
             } else {
                 "copies"
             },
-            format!("{copies} copies need {copies} nodes, there are {nodes}"),
+            format!("{copies} copies need {copies} nodes, but the cluster has only {nodes}"),
         );
     }
     if write_copies > copies {
         return invalid(
             "replication",
             "write_copies",
-            format!("{write_copies} is more than the {copies} copies"),
+            format!(
+                "{write_copies} is more than the {copies} copies that are kept of each blob; \
+                 lower it, or raise replication.copies"
+            ),
         );
     }
     if section.allow_weak_durability || !is_size_known {
@@ -240,8 +243,9 @@ fn check_copies(raw: &RawConfig, nodes: u32) -> Result<(u32, u32), ConfigError> 
     }
     if write_copies <= losses {
         let message = format!(
-            "{write_copies} copies do not survive the {losses} lost nodes that consensus survives; \
-             use at least {}, or set replication.allow_weak_durability = true",
+            "the cluster tolerates {losses} lost nodes, but a blob with only {write_copies} \
+             copies could be lost with them; use at least {}, or set \
+             replication.allow_weak_durability = true",
             losses + 1
         );
         return invalid("replication", "write_copies", message);
@@ -306,8 +310,9 @@ fn check_times(raw: &RawConfig) -> Result<(), ConfigError> {
     let shortest_ms = 3 * raw.raft.tick_ms.max(1_000);
     let longest_ms = metadata::apply::MAX_TICKET_TTL_MS / 2;
     if !(shortest_ms..=longest_ms).contains(&raw.registry.upload_ttl_ms) {
-        let message =
-            format!("must be from {shortest_ms} (with this raft.tick_ms) to {longest_ms}");
+        let message = format!(
+            "must be from {shortest_ms} to {longest_ms}; the lower limit depends on raft.tick_ms"
+        );
         return invalid("registry", "upload_ttl_ms", message);
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! `cluster.enroll` and `[kubernetes]`.
+//! The configuration of automatic cluster membership: `cluster.enroll` and the `[kubernetes]` section.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,17 +6,19 @@ use super::RawConfig;
 use super::check::{ConfigError, invalid};
 use super::values::file;
 
-/// `[kubernetes]`
+/// The `[kubernetes]` section of the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct KubernetesSection {
-    /// Pods beyond its replicas leave the cluster; empty: none.
+    /// The name of the StatefulSet that runs the nodes. If it is set, pods leave the cluster when the StatefulSet is
+    /// scaled down.
     pub stateful_set: String,
-    /// The machine whose zone label is the default of `node.zone`; empty: none.
+    /// The name of the Kubernetes node that runs this pod. If it is set, that node's zone label is the default for
+    /// `node.zone`.
     pub node_name: String,
 }
 
-/// Returns the addresses of the other listed members.
+/// Validates the enrolment and Kubernetes settings. Returns the gRPC addresses of the other nodes in `cluster.members`.
 pub(super) fn check(raw: &RawConfig) -> Result<Vec<String>, ConfigError> {
     for (key, name) in [
         ("stateful_set", &raw.kubernetes.stateful_set),

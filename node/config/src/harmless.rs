@@ -1,14 +1,16 @@
-//! The settings as a debug bundle shows them. Any text may be a secret, unless its key is listed here.
+//! Redacts a node's settings for a debug bundle. Every string value is treated as a secret unless its key is listed in
+//! this module.
 
 use toml::{Table, Value};
 
 use super::RawConfig;
 
 const HIDDEN: &str = "(hidden)";
-/// Shorter texts also occur in messages by chance.
+/// The minimum length of a secret that is removed from messages. Shorter strings would also match unrelated text.
 const SECRET_MIN_BYTES: usize = 6;
 
-/// Addresses, names that `status` shows anyway, and choices among fixed words. So is every path, whose key ends in `_file`.
+/// The keys whose values are safe to show: addresses, names that `clusterctl status` shows anyway, and enum values.
+/// Paths, whose keys end in `_file`, are shown too.
 const HARMLESS: &[&str] = &[
     "acme.challenge",
     "acme.domains",
@@ -43,7 +45,7 @@ const HARMLESS: &[&str] = &[
     "tls.hosts",
 ];
 
-/// Shown without their logins, queries and paths.
+/// The keys whose values are URLs. They are shown without their credentials, queries and paths.
 const URLS: &[&str] = &[
     "acme.directory_url",
     "backup.to",
@@ -56,10 +58,10 @@ const URLS: &[&str] = &[
     "telemetry.otlp_endpoint",
 ];
 
-/// One node's settings, and the texts that were left out of them.
+/// A node's redacted settings, together with the secret values that were removed from them.
 #[derive(Clone, Debug, Default)]
 pub struct Harmless {
-    /// As TOML.
+    /// The redacted settings in TOML format.
     pub settings: String,
     hidden: Vec<String>,
 }
@@ -71,7 +73,7 @@ impl Harmless {
             [raw, &RawConfig::default()].map(|raw| Table::try_from(raw).unwrap_or_default());
         let (mut harmless, mut all) = (Harmless::default(), Value::Table(own));
         harmless.hide("", &mut all, Some(&Value::Table(defaults)));
-        // They are hidden when they are serialised.
+        // `Secret` values are already redacted when they are serialised, so read their real values from `raw`.
         let endpoints = raw.notifications.endpoints.iter();
         let secrets = endpoints.flat_map(|one| one.headers.iter().chain([&one.url]));
         let own = [&raw.bucket.secret_access_key, &raw.mirror.password];
@@ -112,7 +114,8 @@ impl Harmless {
         }
     }
 
-    /// Also what follows the name in `--token=VALUE` or `Header: Bearer VALUE`. A flag alone is no secret.
+    /// Remembers `text` as a secret to remove from messages. For `--token=VALUE` or `Header: Bearer VALUE`, the value
+    /// alone is remembered too. A flag without a value is not a secret.
     fn note(&mut self, text: &str) {
         let value = text.split_once(['=', ':']).map(|(_, value)| value.trim());
         let parts = [Some(text), value, text.split(' ').next_back()]
@@ -127,7 +130,8 @@ impl Harmless {
             .extend(parts.filter(is_secret).map(str::to_owned));
     }
 
-    /// A message without the hidden settings, and without the secrets of URLs and arguments.
+    /// Returns `text` with the values of hidden settings redacted, as well as secrets in URLs and command-line
+    /// arguments.
     pub fn scrub(&self, text: &str) -> String {
         let without = |text: String, secret: &String| text.replace(secret, HIDDEN);
         input::scrubbed(&self.hidden.iter().fold(text.to_owned(), without))

@@ -1,47 +1,50 @@
-//! `[limits]`.
+//! The configuration of size limits and timeouts for HTTP requests.
 
 use serde::{Deserialize, Serialize};
 
 use super::values;
 
-/// `[limits]`
+/// The `[limits]` section of the configuration.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsSection {
-    /// Largest manifest; larger ones get 413. At most 8 MiB.
+    /// The maximum size of a manifest, which can be set to at most 8 MiB. Larger manifests are refused with 413.
     #[serde(deserialize_with = "values::bytes")]
     pub manifest_max_bytes: u64,
-    /// Largest blob; an upload that outgrows it ends with 413. 0: no limit.
+    /// The maximum size of a blob, or 0 for no limit. An upload that exceeds it fails with 413.
     #[serde(deserialize_with = "values::bytes")]
     pub blob_max_bytes: u64,
-    /// Largest page of a list; larger wishes are clamped.
+    /// The maximum number of entries on one page of a list. A request for more gets this many.
     pub page_max: usize,
-    /// Memory for pages of lists that nobody changed since they were made; 0: none is kept.
+    /// The size of the in-memory cache of list responses, or 0 to disable it. A cached page is used until its list
+    /// changes.
     #[serde(deserialize_with = "values::bytes")]
     pub list_cache_bytes: usize,
-    /// Memory for everything buffered on behalf of requests; beyond it they wait, then get 429.
+    /// The total memory that requests may use for buffers. When it is exhausted, requests wait and eventually get 429.
     #[serde(deserialize_with = "values::bytes")]
     pub request_memory_bytes: usize,
-    /// Open upload sessions with bytes on this node; more get 429.
+    /// The maximum number of open uploads that store data on this node. Further uploads get 429.
     pub uploads_max: usize,
-    /// HTTP connections; more get 503. Fewer when the limit of file descriptors is low.
+    /// The maximum number of HTTP connections. Further connections get 503. The limit is reduced if the process may
+    /// open only a few file descriptors.
     pub connections_max: usize,
-    /// Names and values of the headers of a request, in bytes; more get 431.
+    /// The maximum total size of a request's header names and values. Requests that exceed it get 431.
     #[serde(deserialize_with = "values::bytes")]
     pub header_max_bytes: usize,
-    /// A request's head must arrive within this time.
+    /// The timeout for receiving a request's headers.
     #[serde(deserialize_with = "values::millis")]
     pub header_timeout_ms: u64,
-    /// How long a request waits for consensus before 503.
+    /// How long a request waits for consensus before it fails with 503.
     #[serde(deserialize_with = "values::millis")]
     pub request_deadline_ms: u64,
-    /// A body that brings no byte for this long is cut off.
+    /// How long a request body may deliver no data before the request is aborted.
     #[serde(deserialize_with = "values::millis")]
     pub body_idle_ms: u64,
-    /// A stopping node is not ready, but still accepts, for this long: load balancers need to notice.
+    /// How long a stopping node keeps accepting requests after it reports that it is not ready, so that load balancers
+    /// can notice.
     #[serde(deserialize_with = "values::millis")]
     pub stop_notice_ms: u64,
-    /// How long a stopping node then waits for requests and uploads in flight.
+    /// How long a stopping node waits for requests and uploads in flight, after `stop_notice_ms` has passed.
     #[serde(deserialize_with = "values::millis")]
     pub drain_ms: u64,
 }

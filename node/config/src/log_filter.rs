@@ -1,4 +1,5 @@
-//! `telemetry.level`. A filter takes any unknown word for the name of a module, so a typo would silence every log.
+//! Validates the log filter in `telemetry.level`. `EnvFilter` treats any unknown word as a module name, so without this
+//! check a misspelt level would silence all logs.
 
 use tracing_subscriber::EnvFilter;
 
@@ -25,10 +26,12 @@ const CRATES: &[&str] = &[
     "rustls",
 ];
 
-/// The filter with standard level names. Without a general level, warnings of all other modules stay on.
+/// Returns the filter with standard level names. If it only names modules, `warn` is added as the level of all other
+/// modules.
 ///
 /// # Errors
-/// What is wrong with it.
+///
+/// Returns a description of the problem if the filter is invalid.
 pub fn normalized(filter: &str) -> Result<String, String> {
     let directives = filter
         .split(',')
@@ -45,13 +48,14 @@ pub fn normalized(filter: &str) -> Result<String, String> {
         };
         directives.insert(0, general.to_owned());
     }
-    // Filters may still name the HTTP server as the module that it was in 0.4.0.
+    // Keep accepting `node::http`, which was the HTTP server's module path in version 0.4.0.
     let filter = directives.join(",").replace("node::http", "node_http");
     EnvFilter::try_new(&filter).map_err(|error| error.to_string())?;
     Ok(filter)
 }
 
-/// Beside a general level an unknown word silences nothing, and may be any library's name.
+/// Normalises one directive of a filter. An unknown word is only accepted as a crate name if the filter also has a
+/// default level (`has_level`), because a typo then cannot silence all logs.
 fn directive(text: &str, has_level: bool) -> Result<String, String> {
     if let Some(level) = level(text) {
         return Ok(level.to_owned());

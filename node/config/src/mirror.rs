@@ -1,4 +1,4 @@
-//! `[mirror]`
+//! The configuration of the pull-through cache.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,30 +11,30 @@ use serde::{Deserialize, Serialize};
 use super::check::{ConfigError, invalid};
 use super::values;
 
-/// `[mirror]`
+/// The `[mirror]` section of the configuration: credential helpers and this node's default upstream registry.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct MirrorSection {
     /// `NAME=PROGRAM` for each credential helper that upstreams and sync rules may use.
     #[serde(deserialize_with = "values::list")]
     pub credential_helpers: Vec<String>,
-    /// A default upstream of this node; empty: none.
+    /// The URL of this node's default upstream registry. If it is empty, none is configured.
     pub url: String,
-    /// The prefix of its cached repositories.
+    /// The name prefix under which the upstream's repositories are cached.
     pub name: String,
-    /// The login there.
+    /// The user name for logging in to the upstream.
     pub username: String,
-    /// Its password.
+    /// The password or token for logging in to the upstream.
     pub password: values::Secret,
-    /// One of `credential_helpers`, instead of a login.
+    /// The name of an entry in `credential_helpers` to use instead of a user name and password.
     pub credential_helper: String,
-    /// How long a tag is served without a check.
+    /// How long a cached tag is served before it is checked against the upstream again.
     #[serde(deserialize_with = "values::millis")]
     pub ttl_ms: u64,
-    /// Evicts what was not pulled for this long; 0: never.
+    /// Cached images that were not pulled for this long are evicted. With 0, idle images are kept.
     #[serde(deserialize_with = "values::period")]
     pub max_idle_ms: u64,
-    /// Evicts above this size; 0: no limit.
+    /// The cache size above which images are evicted, or 0 for no limit.
     #[serde(deserialize_with = "values::bytes")]
     pub max_bytes: u64,
 }
@@ -56,7 +56,7 @@ impl Default for MirrorSection {
 }
 
 impl MirrorSection {
-    /// The credential helpers by name.
+    /// Parses `credential_helpers` into a map from each helper's name to its program.
     pub fn helpers(&self) -> Result<BTreeMap<String, PathBuf>, ConfigError> {
         let helper = |text: &String| match text.split_once('=') {
             Some((name, program)) if !name.is_empty() && !program.is_empty() => {
@@ -71,7 +71,7 @@ impl MirrorSection {
         self.credential_helpers.iter().map(helper).collect()
     }
 
-    /// The default upstream, if one is set.
+    /// Validates and returns the default upstream, or `None` if `url` is empty.
     pub fn upstream(&self) -> Result<Option<Configured>, ConfigError> {
         if !self.helpers()?.contains_key(&self.credential_helper)
             && !self.credential_helper.is_empty()

@@ -1,4 +1,4 @@
-//! `[notifications]`
+//! Webhooks that are defined in the configuration file.
 
 use proto::admin::AddWebhookRequest;
 use serde::{Deserialize, Serialize};
@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use super::check::{ConfigError, invalid};
 use super::values::Secret;
 
-/// Sets the webhooks of the configuration apart from those that somebody added.
+/// The name prefix that distinguishes webhooks defined in the configuration from webhooks added through the API.
 pub const WEBHOOK_PREFIX: &str = "config-";
 
-/// `[notifications]`
+/// The `[notifications]` section of the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NotificationsSection {
@@ -21,18 +21,18 @@ pub struct NotificationsSection {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Endpoint {
-    /// The webhook is named `config-NAME`.
+    /// The endpoint's name. The resulting webhook is called `config-NAME`.
     pub name: String,
-    /// Where events are posted.
+    /// The URL to which events are posted.
     pub url: Secret,
-    /// `Name: value`.
+    /// HTTP headers to send with each request, each as `Name: value`.
     pub headers: Vec<Secret>,
-    /// Patterns; empty: the default ones.
+    /// Patterns for the event actions to send, such as `tag.*`. An empty list selects the default actions.
     pub actions: Vec<String>,
 }
 
 impl NotificationsSection {
-    /// A webhook for each endpoint.
+    /// Validates the endpoints, and returns a request to add a webhook for each of them.
     pub fn webhooks(&self) -> Result<Vec<AddWebhookRequest>, ConfigError> {
         let mut requests: Vec<AddWebhookRequest> = Vec::new();
         for endpoint in &self.endpoints {
@@ -63,7 +63,7 @@ impl NotificationsSection {
                 return invalid(
                     "notifications",
                     "endpoints",
-                    format!("two are named {:?}", endpoint.name),
+                    format!("two endpoints are named {:?}", endpoint.name),
                 );
             }
             requests.push(request);

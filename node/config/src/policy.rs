@@ -1,4 +1,5 @@
-//! `[retention]` and `[scan]`. The rules themselves are in the replicated state.
+//! The `[retention]` and `[scan]` sections of the configuration. The retention and scan rules themselves are in the
+//! replicated state.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,14 +11,15 @@ use serde::{Deserialize, Serialize};
 use super::check::{ConfigError, invalid};
 use super::{RawConfig, values};
 
-/// `[retention]`
+/// The `[retention]` section of the configuration.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RetentionSection {
-    /// Between two runs of the rules while this node leads; 0: only on request.
+    /// The interval at which this node applies the retention rules while it is the leader. With 0, they only run on
+    /// request.
     #[serde(deserialize_with = "values::millis")]
     pub interval_ms: u64,
-    /// Between two log entries that record this node's pulls.
+    /// The interval at which this node writes the pulls that it has served to the Raft log.
     #[serde(deserialize_with = "values::millis")]
     pub pull_interval_ms: u64,
 }
@@ -31,23 +33,24 @@ impl Default for RetentionSection {
     }
 }
 
-/// `[scan]`
+/// The `[scan]` section of the configuration: vulnerability scanning with Trivy.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ScanSection {
-    /// The program; empty: no scans while this node leads.
+    /// The path or name of the Trivy executable. If it is empty, no scans run while this node is the leader.
     pub trivy: PathBuf,
-    /// Added to `trivy image`.
+    /// Extra command-line arguments for `trivy image`.
     #[serde(deserialize_with = "values::list")]
     pub arguments: Vec<String>,
-    /// Trivy's database in this registry, as `REPOSITORY:TAG`; empty: Trivy downloads it.
+    /// The location of Trivy's vulnerability database in this registry, as `REPOSITORY:TAG`. If it is empty, Trivy
+    /// downloads the database.
     pub database: String,
-    /// For one image.
+    /// The timeout for scanning one image.
     #[serde(deserialize_with = "values::millis")]
     pub timeout_ms: u64,
-    /// Images at once.
+    /// The number of images that are scanned concurrently.
     pub parallel: usize,
-    /// Larger images fail.
+    /// The maximum size of an image to scan. The scan of a larger image fails.
     #[serde(deserialize_with = "values::bytes")]
     pub image_max_bytes: u64,
 }
@@ -65,7 +68,7 @@ impl Default for ScanSection {
     }
 }
 
-/// The options of retention and scanning.
+/// Validates the `[retention]` and `[scan]` sections and converts them to `policy::Options`.
 pub fn options(raw: &RawConfig) -> Result<policy::Options, ConfigError> {
     let scan = &raw.scan;
     let parts = scan.database.split_once(':');
@@ -91,7 +94,7 @@ pub fn options(raw: &RawConfig) -> Result<policy::Options, ConfigError> {
             "must be from 1 ms to 1 hour",
         );
     }
-    // Trivy runs in another directory.
+    // Paths must be absolute, because Trivy runs in a different working directory.
     let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
     Ok(policy::Options {
         retention_interval: Duration::from_millis(raw.retention.interval_ms),

@@ -4,7 +4,8 @@ use toml::{Table, Value};
 
 use super::RawConfig;
 
-/// Besides `[tls]` and `[acme]`. A token can set nothing else, such as a command to run.
+/// The settings that a join token may carry in addition to `[tls]` and `[acme]`. The list is fixed so that a token
+/// cannot set anything dangerous, such as a command to run.
 const PASSED: [&str; 4] = [
     "registry.read_level",
     "http.external_url",
@@ -49,7 +50,8 @@ pub fn set(table: &mut Table, section: &str, key: &str, value: impl Into<Value>)
     }
 }
 
-/// Other sections may hold secrets or name files, so only their names are included.
+/// Encodes the non-default settings that a join token carries, as TOML. Other customised sections may contain secrets
+/// or file paths, so only their names are included.
 pub fn encode(raw: &RawConfig) -> String {
     let [own, defaults] =
         [raw, &RawConfig::default()].map(|raw| Table::try_from(raw).unwrap_or_default());
@@ -68,7 +70,8 @@ pub fn encode(raw: &RawConfig) -> String {
     passed.to_string()
 }
 
-/// The settings, and the names of the sections that were left out.
+/// Parses the output of [`encode`]. Returns the settings and the names of the sections that were left out, or `None` if
+/// the text is invalid.
 pub fn decode(text: &str) -> Option<(Table, String)> {
     input::Limits::SMALL.check_toml(text).ok()?;
     let (given, mut passed): (Table, _) = (text.parse().ok()?, Table::new());

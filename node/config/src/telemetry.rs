@@ -1,28 +1,28 @@
-//! `[telemetry]`.
+//! The configuration of logs, metrics and traces.
 
 use serde::{Deserialize, Serialize};
 
 use super::check::{ConfigError, invalid};
 use super::{log_filter, values};
 
-/// `[telemetry]`
+/// The `[telemetry]` section of the configuration.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TelemetrySection {
-    /// `human` or `json`.
+    /// The log format: `human` or `json`.
     #[serde(deserialize_with = "values::choice")]
     pub format: LogFormat,
-    /// `error`, `warn`, `info`, `debug`, `trace`, or a filter such as `info,consensus=debug`.
+    /// The log level (`error`, `warn`, `info`, `debug` or `trace`), or a filter such as `info,consensus=debug`.
     pub level: String,
     /// Which requests the access log shows.
     #[serde(deserialize_with = "values::choice")]
     pub access_log: AccessLog,
-    /// Serve `/metrics` here instead of on `http.listen`; empty: not.
+    /// A separate listen address for `/metrics`. If it is empty, metrics are served on `http.listen`.
     #[serde(deserialize_with = "values::listen")]
     pub metrics_listen: String,
-    /// The base URL of an OTLP collector; empty: as the `OTEL_*` variables say.
+    /// The base URL of an OTLP collector. If it is empty, the `OTEL_*` environment variables apply.
     pub otlp_endpoint: String,
-    /// `http/protobuf` or `grpc`; empty: as the variables say.
+    /// The OTLP protocol: `http/protobuf` or `grpc`. If it is empty, the `OTEL_*` environment variables apply.
     pub otlp_protocol: String,
     /// The share of new traces that are recorded, unless `OTEL_TRACES_SAMPLER` is set.
     pub trace_sample_ratio: f64,
@@ -77,20 +77,20 @@ impl TelemetrySection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AccessLog {
-    /// None.
+    /// No requests are logged.
     Off,
-    /// While authentication is on: manifests, logins and refusals.
+    /// Manifest requests, logins and refused requests are logged, but only while authentication is on.
     Auto,
-    /// Every request under `/v2/`.
+    /// Every request under `/v2/` is logged.
     All,
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Human,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }

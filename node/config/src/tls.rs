@@ -1,4 +1,4 @@
-//! `[tls]` and `[acme]`.
+//! The configuration of HTTPS: the `[tls]` and `[acme]` sections.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -10,42 +10,45 @@ use super::RawConfig;
 use super::check::{ConfigError, invalid};
 use super::values::{self, file};
 
-/// `[tls]`
+/// The `[tls]` section of the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsSection {
-    /// Names and addresses for a certificate from the cluster's own CA; empty: none.
+    /// The DNS names and IP addresses for which the cluster's own CA issues a certificate. If the list is empty, that
+    /// CA is not used.
     #[serde(deserialize_with = "values::list")]
     pub hosts: Vec<String>,
-    /// The HTTP port's certificate, then its chain; empty: plain HTTP, or ACME.
+    /// A PEM file with the HTTP port's certificate, followed by its chain. If the path is empty, the node uses the
+    /// cluster's CA, ACME or plain HTTP.
     pub certificate_file: PathBuf,
-    /// Its key.
+    /// A PEM file with the certificate's private key.
     pub key_file: PathBuf,
-    /// The CAs of client certificates; empty: none is requested.
+    /// A file with the CAs that issue client certificates. If the path is empty, clients are not asked for a
+    /// certificate.
     pub client_ca_file: PathBuf,
     /// Refuse clients without a certificate.
     #[serde(deserialize_with = "values::flag")]
     pub client_certificate_required: bool,
-    /// A client certificate logs in as the user that its CN names.
+    /// True if a client certificate authenticates the client as the user named in its common name (CN).
     #[serde(deserialize_with = "values::flag")]
     pub client_certificate_login: bool,
 }
 
-/// `[acme]`
+/// The `[acme]` section of the configuration: certificates from an ACME CA such as Let's Encrypt.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AcmeSection {
-    /// The certificate's names; empty: no ACME.
+    /// The DNS names to order a certificate for. An empty list disables ACME.
     #[serde(deserialize_with = "values::list")]
     pub domains: Vec<String>,
     /// Agree to the CA's terms of service.
     #[serde(deserialize_with = "values::flag")]
     pub accept_terms: bool,
-    /// The account's contact.
+    /// The contact address of the ACME account.
     pub email: String,
-    /// The CA's directory.
+    /// The URL of the CA's ACME directory.
     pub directory_url: String,
-    /// The CA of the directory's own certificate, instead of the system's.
+    /// A file with the root certificate to trust when connecting to the ACME server, instead of the system's roots.
     pub ca_file: PathBuf,
     /// How control of the domains is proved.
     #[serde(deserialize_with = "values::choice")]
@@ -65,13 +68,13 @@ impl Default for AcmeSection {
     }
 }
 
-/// `acme.challenge`
+/// The type of ACME challenge, as set by `acme.challenge`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum AcmeChallenge {
-    /// Port 443 must reach a node's HTTP port.
+    /// The TLS-ALPN-01 challenge. Port 443 of each domain must be routed to a node's HTTP port.
     #[serde(rename = "tls-alpn-01")]
     TlsAlpn,
-    /// Port 80 must reach a node's HTTP port.
+    /// The HTTP-01 challenge. Port 80 of each domain must be routed to a node's HTTP port.
     #[serde(rename = "http-01")]
     Http,
 }
@@ -107,7 +110,7 @@ pub(super) fn check(raw: &RawConfig, advertised: &str) -> Result<Option<TlsOptio
             return invalid(
                 "tls",
                 "certificate_file",
-                "is required with the other keys of [tls]",
+                "is required when other keys of [tls] are set",
             );
         }
         (Some(_), None, None) => {
@@ -132,7 +135,8 @@ pub(super) fn check(raw: &RawConfig, advertised: &str) -> Result<Option<TlsOptio
 }
 
 impl TlsSection {
-    /// `hosts` in a form that nodes can compare. The certificate also names the node's own address, which differs.
+    /// Returns `hosts` as a sorted, comma-separated list that can be compared between nodes. Their certificates cannot
+    /// be compared instead, because each also contains its node's own address.
     pub fn host_list(&self) -> String {
         let hosts = BTreeSet::from_iter(self.hosts.iter().map(|host| normalized(host)));
         Vec::from_iter(hosts).join(",")
@@ -150,7 +154,8 @@ fn is_name(name: &str) -> bool {
         })
 }
 
-/// Adds this node's own address and loopback, so that it can be reached past the balancer.
+/// Validates the configured host names. Adds this node's own address and the loopback address, so that clients can also
+/// connect without the load balancer.
 fn hosts(given: &[String], advertised: &str) -> Result<Vec<String>, ConfigError> {
     let is_host = |host: &String| is_name(host) || host.parse::<std::net::IpAddr>().is_ok();
     let mut hosts = Vec::from_iter(given.iter().map(|host| normalized(host)));

@@ -1,4 +1,5 @@
-//! Reads values as people type them: with units, in any letter case, and as comma lists in variables.
+//! Lenient deserialisers for configuration values. They accept units, any letter case, and comma-separated lists from
+//! environment variables.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +7,7 @@ use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
 use toml::Value;
 
-/// Text that `config show` and logs leave out.
+/// A string that appears as `(hidden)` in logs and in the output of `argosy config show`.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Secret(pub String);
 
@@ -30,7 +31,7 @@ impl std::str::FromStr for Secret {
     }
 }
 
-/// Milliseconds, or a duration such as `"24h"` or `"1m 30s"`.
+/// Deserialises a number of milliseconds, or a duration such as `"24h"` or `"1m 30s"`.
 pub(super) fn millis<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     number(
         deserializer,
@@ -45,7 +46,8 @@ pub(super) fn millis<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, 
     )
 }
 
-/// [`millis`] for a time after which something is deleted.
+/// Like [`millis`], but refuses the unit `M`, which could mean months or minutes. Use it for periods after which data
+/// is deleted.
 pub(super) fn period<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let value = Value::deserialize(deserializer)?;
     if let Some(Err(error @ input::DurationError::Ambiguous)) = value.as_str().map(input::period) {
@@ -54,7 +56,7 @@ pub(super) fn period<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, 
     millis(value).map_err(|error| D::Error::custom(error.message()))
 }
 
-/// Bytes, or a size such as `"10GiB"` or `"500 MB"`.
+/// Deserialises a number of bytes, or a size such as `"10GiB"` or `"500 MB"`.
 pub(super) fn bytes<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
@@ -77,13 +79,13 @@ fn number<'de, D: Deserializer<'de>, T: TryFrom<u64>>(
         Value::String(text) => text.trim().parse().ok().or_else(|| with_unit(text.trim())),
         _ => None,
     };
-    // `config show` writes it as TOML again.
+    // The number must fit in an `i64`, because `config show` writes it back as a TOML integer.
     let number = number.filter(|number| i64::try_from(*number).is_ok());
     let number = number.and_then(|number| T::try_from(number).ok());
     number.ok_or_else(|| D::Error::custom(format!("expected {expected}, not {value}")))
 }
 
-/// `true`, `yes`, `on` or `1`, and their opposites.
+/// Deserialises a boolean from `true`/`false`, `yes`/`no`, `on`/`off` or `1`/`0`.
 pub(super) fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
     let value = Value::deserialize(deserializer)?;
     let text = value
@@ -98,7 +100,7 @@ pub(super) fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D
     }
 }
 
-/// One of the lower-case names of an enum.
+/// Deserialises an enum from the name of a variant, ignoring letter case.
 pub(super) fn choice<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     deserializer: D,
 ) -> Result<T, D::Error> {
@@ -106,7 +108,7 @@ pub(super) fn choice<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     T::deserialize(serde::de::value::StringDeserializer::new(name))
 }
 
-/// An empty path means no file.
+/// Returns the path, or `None` if it is empty.
 pub(super) fn file(path: &Path) -> Option<PathBuf> {
     (!path.as_os_str().is_empty()).then(|| path.to_owned())
 }
@@ -120,7 +122,7 @@ pub(super) fn is_url(text: &str, schemes: &[&str]) -> bool {
     })
 }
 
-/// An address; `:5000` means all of the machine's.
+/// Deserialises a listen address. An address without a host, such as `:5000`, gets the host `0.0.0.0`.
 pub(super) fn listen<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let text = String::deserialize(deserializer)?;
     let text = text.trim();
@@ -128,7 +130,7 @@ pub(super) fn listen<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Strin
     Ok(format!("{host}{text}"))
 }
 
-/// A list, or a string of items separated by commas.
+/// Deserialises a list from either a TOML array or a comma-separated string.
 pub(super) fn list<'de, D: Deserializer<'de>, T: DeserializeOwned + std::str::FromStr>(
     deserializer: D,
 ) -> Result<Vec<T>, D::Error>

@@ -1,4 +1,4 @@
-//! `[ui]`, `[oidc]` and `http.cors_origins`.
+//! The configuration for browsers: the `[ui]` and `[oidc]` sections, and `http.cors_origins`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use super::check::{ConfigError, invalid};
 use super::{RawConfig, values};
 
-/// `[ui]`
+/// The `[ui]` section of the configuration.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct UiSection {
-    /// Serve `/ui/`.
+    /// True if the node serves the web UI at `/ui/`.
     #[serde(deserialize_with = "values::flag")]
     pub enabled: bool,
     /// How long a browser stays logged in.
@@ -30,24 +30,24 @@ impl Default for UiSection {
     }
 }
 
-/// `[oidc]`
+/// The `[oidc]` section of the configuration: single sign-on for the web UI.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct OidcSection {
-    /// The provider for single sign-on; empty: none.
+    /// The issuer URL of the OIDC provider. An empty URL disables single sign-on.
     pub issuer: String,
-    /// This registry at the provider.
+    /// This registry's client ID at the OIDC provider.
     pub client_id: String,
-    /// Its secret; empty: a public client.
+    /// A file with the client secret. If the path is empty, the registry acts as a public client.
     pub client_secret_file: PathBuf,
-    /// Requested besides `openid`.
+    /// The scopes to request in addition to `openid`.
     #[serde(deserialize_with = "values::list")]
     pub scopes: Vec<String>,
     /// The claim with the user's name.
     pub user_claim: String,
-    /// The claim with their groups.
+    /// The claim that lists the user's groups.
     pub groups_claim: String,
-    /// The longest life of their personal tokens.
+    /// The maximum lifetime of the personal tokens of single sign-on users.
     #[serde(deserialize_with = "values::millis")]
     pub token_max_lifetime_ms: u64,
 }
@@ -67,7 +67,8 @@ impl Default for OidcSection {
 }
 
 pub(super) fn check(raw: &RawConfig) -> Result<(), ConfigError> {
-    // A signing key outlives its rotation by a day.
+    // A session cannot last longer than a day, because the key that signed it is only kept for a day after it was
+    // rotated.
     if !(60_000..=24 * 3_600_000).contains(&raw.ui.session_lifetime_ms) {
         return invalid(
             "ui",
@@ -103,7 +104,8 @@ pub(super) fn check(raw: &RawConfig) -> Result<(), ConfigError> {
     }
 }
 
-/// A section that is filled in only partly is an error: the registry must not start open by mistake.
+/// Validates the `[oidc]` section, and returns `None` if it is not set. An incomplete section is an error, so that the
+/// registry does not start without authentication by mistake.
 pub(super) fn sso(raw: &RawConfig) -> Result<Option<SsoOptions>, ConfigError> {
     let section = &raw.oidc;
     if *section == OidcSection::default() {
@@ -119,7 +121,7 @@ pub(super) fn sso(raw: &RawConfig) -> Result<Option<SsoOptions>, ConfigError> {
         return invalid(
             "oidc",
             "issuer",
-            "needs ui.enabled, because users log in there",
+            "needs ui.enabled = true, because single sign-on users log in through the web UI",
         );
     }
     Ok(Some(SsoOptions {

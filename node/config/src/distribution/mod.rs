@@ -13,14 +13,16 @@ use toml::Value;
 use self::settings::{Setting, Settings};
 use super::{ConfigError, Source};
 
-/// Set by Argosy's images. Only there is a file or a directory at that registry's usual paths meant for Argosy.
+/// An environment variable that Argosy's container images set. The default configuration and storage paths of Docker's
+/// registry are only used inside these images, because elsewhere they may belong to another registry.
 const IMAGE_VARIABLE: &str = "ARGOSY_IN_CONTAINER";
 const IMAGE_FILES: [&str; 2] = [
     "/etc/distribution/config.yml",
     "/etc/docker/registry/config.yml",
 ];
 const IMAGE_ROOT: &str = "/var/lib/registry";
-/// Ignoring a setting here could expose the registry or hide its data.
+/// Key prefixes under which an unsupported setting is an error, because ignoring it could expose the registry or hide
+/// its data.
 const CRITICAL: [&str; 7] = [
     "auth",
     "storage",
@@ -30,7 +32,7 @@ const CRITICAL: [&str; 7] = [
     "http.net",
     "validation.manifests.urls.deny",
 ];
-/// They tune what Argosy does not have, or always does.
+/// Key prefixes of settings that are ignored without a warning. They tune features that Argosy lacks or always enables.
 const HARMLESS: [&str; 13] = [
     "version",
     "log.fields",
@@ -47,12 +49,12 @@ const HARMLESS: [&str; 13] = [
     "storage.redirect",
 ];
 
-/// What that registry's settings mean here.
+/// The result of translating the settings of Docker's registry into Argosy's settings.
 #[derive(Default)]
 pub(super) struct Translation {
-    /// `section.key`, its value and its origin. Empty if there are no such settings.
+    /// The translated settings, each with its name (`section.key`), value and origin.
     pub(super) values: Vec<(&'static str, Value, Source)>,
-    /// Its storage directory.
+    /// The storage directory of Docker's registry, and where that path was configured.
     pub(super) root: Option<(PathBuf, Source)>,
     pub(super) warnings: Vec<String>,
     pub(super) is_in_image: bool,
@@ -123,7 +125,8 @@ impl Translator {
                     "is outside its section; check the indentation",
                 ));
             }
-            // An empty section says nothing, but an empty driver or scheme is a choice.
+            // Empty sections are ignored. An empty storage driver or authentication scheme is not, because naming it
+            // selects it.
             let is_unknown_scheme =
                 is_under(&["auth."]) && !is_under(&["auth.htpasswd.", "auth.token."]);
             if is_under(&HARMLESS)
@@ -161,7 +164,7 @@ impl Translator {
         Ok(self.out)
     }
 
-    /// An empty value is none.
+    /// Removes a setting and returns it. Returns `None` if it is missing or its value is empty.
     fn take(&mut self, key: &str) -> Option<Setting> {
         self.settings
             .0
@@ -184,7 +187,8 @@ impl Translator {
         }
     }
 
-    /// Copies settings that mean the same. True if there was any.
+    /// Copies settings that have a direct equivalent, given as pairs of Docker's key and Argosy's key. Returns true if
+    /// any of them was set.
     fn copy(&mut self, pairs: &[(&str, &'static str)]) -> bool {
         let before = self.out.values.len();
         for (theirs, ours) in pairs {
@@ -215,7 +219,7 @@ impl Translator {
         self.take(key).into_iter().chain(items).collect()
     }
 
-    /// Drops a setting whose value asks for what Argosy does anyway.
+    /// Accepts and discards the setting `key` if it has one of `values`, which describe Argosy's built-in behaviour.
     fn accept(&mut self, key: &str, values: &[&str]) {
         if self
             .settings
@@ -244,7 +248,7 @@ impl Translator {
     }
 }
 
-/// The value is left out: it may be a secret.
+/// Builds the error for a refused setting. The error omits the setting's value, which may be a secret.
 fn refuse(key: &str, setting: &Setting, message: &str) -> ConfigError {
     ConfigError::Override {
         origin: setting.name(key),

@@ -1,4 +1,5 @@
-//! The translation, section by section. Whatever a method does not take is reported afterwards.
+//! Translates each configuration section of Docker's registry. The methods remove the settings that they handle, and
+//! the remaining settings are then reported as unsupported.
 
 use toml::{Table, Value};
 
@@ -7,7 +8,7 @@ use crate::{ConfigError, Source};
 
 type Outcome = Result<(), ConfigError>;
 
-/// They tune that registry's own S3 client.
+/// Settings that are ignored because they only tune the S3 client of Docker's registry.
 const S3_TUNING: [&str; 6] = [
     "chunksize",
     "multipartcopychunksize",
@@ -58,7 +59,8 @@ impl Translator {
         }
     }
 
-    /// Go listens on IPv6 too if an address has no host.
+    /// Copies a listen address. An address without a host becomes `[::]:PORT`, because Docker's registry then listens
+    /// on IPv6 too.
     fn copy_address(&mut self, theirs: &str, ours: &'static str) {
         if let Some(address) = self.take(theirs) {
             let host = if address.text.starts_with(':') {
@@ -79,12 +81,13 @@ impl Translator {
         self.accept("http.net", &["tcp"]);
         match self.take("http.host") {
             Some(host) if host.text.contains("://") => {
-                // Its path, if any, is the prefix.
+                // Keep only the scheme and host. A path in this URL only repeats `http.prefix`.
                 let origin = Vec::from_iter(host.text.splitn(4, '/').take(3)).join("/");
                 self.set("http.external_url", origin, &host);
             }
             Some(host) => self.out.warnings.push(format!(
-                "{} has no scheme and is ignored, as by Docker's registry; URLs name the host of each request",
+                "{} has no scheme and is ignored, as Docker's registry does too; URLs in \
+                 responses use the host name of the request instead",
                 host.name("http.host")
             )),
             None => {}
@@ -134,7 +137,8 @@ impl Translator {
                 return Err(refuse(
                     "http.tls.clientcas",
                     second,
-                    "may name one file; concatenate the certificates",
+                    "lists several files, but only one is supported; concatenate the certificates \
+                     into one file",
                 ));
             }
         }
@@ -144,7 +148,7 @@ impl Translator {
         ]) {
             let hosts = self.list("http.tls.letsencrypt.hosts");
             self.imply("acme.domains", texts(&hosts));
-            // That registry accepts them unasked.
+            // Docker's registry accepts the CA's terms of service without asking.
             self.imply("acme.accept_terms", true);
         }
         Ok(())
@@ -158,7 +162,8 @@ impl Translator {
         self.accept("auth", &["htpasswd", "token", "none"]);
         self.accept("auth.none", &[""]);
         if let Some(scheme) = self.take("auth") {
-            let message = "names no known scheme; use htpasswd, token or none, or unset it if it is a client's login";
+            let message = "names no known scheme; use htpasswd, token or none. If the value is a registry \
+                 client's credentials, unset it for this server";
             return Err(refuse("auth", &scheme, message));
         }
         if htpasswd {
@@ -185,7 +190,8 @@ impl Translator {
         Ok(())
     }
 
-    /// GitLab's fork of the registry can keep its tags in PostgreSQL, and those on disk are then stale.
+    /// Refuses a configuration that enables the database of GitLab's registry fork. That fork then keeps its tags in
+    /// PostgreSQL, so the tags on disk are stale.
     pub(super) fn database(&mut self) -> Outcome {
         self.accept("database.enabled", &["false", "no", "off", ""]);
         let message = "means that the tags are in GitLab's database and not in the storage; copy the images with `clusterctl sync`";
@@ -253,12 +259,14 @@ impl Translator {
                 &bucket,
             );
         }
-        // Off unless asked for: clients often cannot reach the bucket under the name that the registry uses.
+        // Redirects stay off unless they are enabled explicitly, because clients often cannot reach the bucket at the
+        // address that the registry uses.
         if let Some((is_disabled, setting)) = self.flag("storage.redirect.disable")? {
             self.set("bucket.redirect", !is_disabled, &setting);
         }
         self.imply("storage.import_from", "bucket");
-        let warning = "the bucket holds only blobs; tags and manifests are in node.data_dir, which must be on a volume that lasts";
+        let warning = "the bucket holds only blobs; tags and manifests are in node.data_dir, which must be \
+             on a persistent volume";
         self.out.warnings.push(warning.to_owned());
         Ok(())
     }
@@ -287,7 +295,7 @@ impl Translator {
         if let Some(first) = options.first() {
             self.set("bucket.options", texts(&options), first);
         }
-        // It sends no storage class, and so does Argosy.
+        // With `none`, Docker's registry sends no storage class. Argosy sends none either.
         self.accept("storage.s3.storageclass", &["none"]);
         for (key, same) in [
             ("v4auth", "true"),
@@ -305,7 +313,8 @@ impl Translator {
         Ok(())
     }
 
-    /// Returns the option that puts the bucket's name into the host name, if that is wanted.
+    /// Translates the S3 endpoint. Returns the bucket option for virtual-hosted-style requests if they are both
+    /// configured and possible.
     fn s3_endpoint(&mut self) -> Result<Option<Setting>, ConfigError> {
         let is_secure = self.flag("storage.s3.secure")?.is_none_or(|(flag, _)| flag);
         let wanted = self
@@ -324,7 +333,8 @@ impl Translator {
             .0
             .get("storage.s3.bucket")
             .map_or("", |bucket| &bucket.text);
-        // No wildcard covers `minio`, an IP address, or a name with dots.
+        // The bucket cannot be a subdomain if the endpoint is an IP address or a bare name such as `minio`, or if the
+        // bucket's name contains dots.
         let name = host.split([':', '/']).next().unwrap_or_default();
         let is_possible = name.contains('.')
             && name.parse::<std::net::Ipv4Addr>().is_err()
@@ -340,7 +350,8 @@ impl Translator {
             wanted => {
                 self.out.warnings.extend(wanted.map(|(_, setting)| {
                     format!(
-                        "{} is ignored: this endpoint and bucket make no valid host name",
+                        "{} is ignored: the bucket's name cannot be used as a subdomain of this \
+                         endpoint, so path-style requests are used",
                         setting.name("storage.s3.forcepathstyle")
                     )
                 }));
@@ -369,10 +380,11 @@ impl Translator {
             );
             self.imply("mirror.credential_helper", "exec");
         }
-        // As there: no pushes, and every pull of a tag is checked.
+        // Behave like Docker's registry in proxy mode: refuse pushes, and check the upstream on every pull of a tag.
         self.set("registry.read_only", true, &url);
         self.imply("mirror.ttl_ms", 0);
-        // Its old cache would become pushed repositories, which are never refreshed.
+        // Do not import the old proxy cache. Its images would count as pushed, and would never be refreshed from the
+        // upstream.
         self.out
             .values
             .retain(|(key, ..)| *key != "storage.import_from");
@@ -402,11 +414,12 @@ impl Translator {
                         )
                     });
             let headers: Vec<String> = headers.collect();
-            // Delivery is retried until it succeeds.
+            // These settings are ignored, because Argosy retries a delivery until it succeeds.
             ["timeout", "threshold", "backoff"]
                 .iter()
                 .for_each(|tuning| drop(self.take(&key(tuning))));
-            // The usual way to ask for manifests alone.
+            // Operators usually ignore media types in order to get only manifest events, so any such list turns blob
+            // events off.
             let types = [
                 self.list(&key("ignoredmediatypes")),
                 self.list(&key("ignore.mediatypes")),

@@ -1,4 +1,4 @@
-//! The YAML file and the `REGISTRY_*` variables, as one flat map with dotted keys.
+//! Reads the YAML file and the `REGISTRY_*` variables of Docker's registry into one flat map with dotted keys.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -9,13 +9,15 @@ use yaml_serde::Value;
 use super::yaml::{LIMITS, variable, yaml};
 use crate::{ConfigError, Source};
 
-/// Compose passes an unset variable as an empty one, which must not open the registry or move it off its volume.
+/// Settings that an empty environment variable may not clear. Docker Compose passes an unset variable as an empty
+/// string, and that must not turn authentication off or change the storage directory.
 const GUARDS: [&str; 3] = [
     "auth",
     "http.tls.clientcas",
     "storage.filesystem.rootdirectory",
 ];
-/// Variables outside these are somebody else's, such as `REGISTRY_USER`.
+/// The configuration sections of Docker's registry. Other `REGISTRY_*` variables, such as `REGISTRY_USER`, belong to
+/// other programs and are ignored.
 const SECTIONS: [&str; 16] = [
     "log",
     "loglevel",
@@ -42,7 +44,7 @@ pub(super) struct Setting {
 }
 
 impl Setting {
-    /// As the operator wrote it.
+    /// Returns the setting's name for messages: either its key and file, or the name of its environment variable.
     pub(super) fn name(&self, key: &str) -> String {
         match &self.source {
             Source::File(path) => format!("{key} in {}", path.display()),
@@ -71,7 +73,8 @@ impl Settings {
     }
 
     pub(super) fn parse(&mut self, text: &str, source: &Source) -> Result<(), String> {
-        const EXPECTED: &str = "expected the YAML of Docker's registry, in one document; pass a TOML file with --config";
+        const EXPECTED: &str = "expected the YAML of Docker's registry (config.yml) as a single document; to use a \
+             TOML file, pass it with --config";
         let document = yaml(text.trim_start_matches('\u{feff}'));
         let mut document = document.map_err(|reason| format!("{EXPECTED} ({reason})"))?;
         document.apply_merge().map_err(|error| error.to_string())?;
@@ -106,7 +109,8 @@ impl Settings {
         }
     }
 
-    /// In order of their names, so that `REGISTRY_STORAGE` comes before its parameters. Returns a warning.
+    /// Applies one `REGISTRY_*` variable, and returns a warning for the operator if there is one. The caller must pass
+    /// variables in alphabetical order, so that `REGISTRY_STORAGE` comes before its parameters.
     pub(super) fn read_variable(
         &mut self,
         name: &str,
@@ -116,7 +120,8 @@ impl Settings {
             return Ok(None);
         };
         let key = key.to_lowercase().replace('_', ".");
-        // Kubernetes sets these for every service whose name starts with "registry-".
+        // Kubernetes sets variables of this form for every service whose name starts with "registry-". They are not
+        // settings.
         let is_foreign = ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT_"]
             .iter()
             .any(|part| name.contains(part))
@@ -124,7 +129,8 @@ impl Settings {
             || text.starts_with("udp://");
         if is_login(&key, text) {
             return Ok(Some(format!(
-                "{name} is taken for a client's login and ignored; it does not turn authentication on"
+                "{name} is ignored because it looks like a client's login, not a server setting; \
+                 it does not turn authentication on"
             )));
         } else if (is_foreign && key != "auth")
             || !SECTIONS.contains(&key.split('.').next().unwrap_or_default())
@@ -149,7 +155,7 @@ impl Settings {
                 message: format!("is empty, and would clear {guard}; unset it{remedy}"),
             });
         }
-        // A password may look like YAML.
+        // Never parse a secret as a YAML mapping or list, because a password may look like one by chance.
         let is_secret = ["password", "key", "secret"]
             .iter()
             .any(|end| key.ends_with(end));
@@ -168,9 +174,9 @@ impl Settings {
             )),
         }
         let opens = name == "REGISTRY_AUTH" && self.chooses("auth", "none");
-        Ok(guard
-            .filter(|_| opens)
-            .map(|guard| format!("{name} turns off the authentication of {guard}")))
+        Ok(guard.filter(|_| opens).map(|guard| {
+            format!("{name} turns off the authentication that is configured by {guard}")
+        }))
     }
 
     pub(super) fn take_all(&mut self, prefix: &str) -> Vec<(String, Setting)> {
@@ -179,7 +185,8 @@ impl Settings {
             .collect()
     }
 
-    /// Whether a driver or scheme is named, by itself or by its parameters.
+    /// Returns true if the storage driver or authentication scheme `name` is selected, either directly or by setting
+    /// one of its parameters.
     pub(super) fn chooses(&self, section: &str, name: &str) -> bool {
         let (key, prefix) = (format!("{section}.{name}"), format!("{section}.{name}."));
         self.0
@@ -192,7 +199,8 @@ impl Settings {
     }
 }
 
-/// What Podman and CI jobs keep under these names. A misspelt scheme consists of words, and a mapping is meant for the registry.
+/// Returns true if a `REGISTRY_AUTH*` variable seems to hold a client's credentials, since Podman and CI jobs use the
+/// same names. Plain words (perhaps a misspelt scheme) and mappings of settings do not count as credentials.
 fn is_login(key: &str, text: &str) -> bool {
     match key {
         "auth" => {

@@ -1,4 +1,4 @@
-//! YAML as Docker's registry reads it, within limits.
+//! Parses YAML as leniently as Docker's registry does, with limits on the document's size and depth.
 
 use std::fmt;
 
@@ -8,9 +8,11 @@ use serde::de::{
 };
 use yaml_serde::{Mapping, Value};
 
-/// The parser's time grows with the square of their nesting, before it reports any depth.
+/// The maximum number of opening brackets in a document. They are counted before parsing, because the parser takes
+/// quadratic time on nested brackets before the depth limit applies.
 const BRACKETS_MAX: usize = 1000;
-/// A flattened key repeats those above it.
+/// The size limits for a YAML document. Depth and key length are kept low because each flattened key repeats all of its
+/// parent keys.
 pub(super) const LIMITS: Limits = Limits {
     depth: 16,
     key_bytes: 256,
@@ -32,20 +34,22 @@ pub(super) fn yaml(text: &str) -> Result<Value, String> {
         .map_err(|error| error.to_string())
 }
 
-/// A variable is YAML too, so quotes and a trailing newline are no part of its value.
+/// Returns the value of an environment variable. Docker's registry parses variables as YAML, so quotes and a trailing
+/// newline are removed.
 pub(super) fn variable(text: &str, is_secret: bool) -> String {
     let is_quoted = text.trim_start().starts_with(['"', '\'']);
     match yaml(text) {
-        // In a password, ` #` starts no comment.
+        // An unquoted secret is taken literally, so that ` #` in a password does not start a YAML comment.
         Ok(Value::String(value)) if is_quoted || !is_secret => value,
         _ => text.trim().to_owned(),
     }
 }
 
-/// Takes repeated keys, and drops tags.
+/// A YAML value whose deserialiser accepts duplicate keys and ignores YAML tags.
 struct Lenient(Value);
 
-/// The later value wins, and sections add up. A second driver or scheme replaces the first.
+/// Inserts a key that may already exist. Two mappings are merged, and otherwise the later value wins. A second
+/// `storage` or `auth` section replaces the first instead of being merged.
 fn insert(mapping: &mut Mapping, key: Value, value: Value) {
     let is_choice = key == "storage" || key == "auth";
     match (mapping.get_mut(&key), value) {
@@ -78,7 +82,7 @@ impl<'de> Visitor<'de> for Builder {
         Ok(value.into())
     }
 
-    /// A long numeric password.
+    /// Converts an integer that is too large for `u64`, such as a long numeric password, to a string.
     fn visit_u128<E>(self, value: u128) -> Result<Value, E> {
         Ok(value.to_string().into())
     }
