@@ -1,10 +1,11 @@
-//! Settings for `object_store`, which panics at its first request if one of them does not fit a header or a URL.
+//! Validates settings for the `object_store` crate, which panics on its first request if a setting is not valid in an
+//! HTTP header or URL.
 
 use std::str::FromStr;
 
 use url::Url;
 
-/// A setting that cannot be used. The value is left out: it may be a secret.
+/// The error for an invalid setting. It omits the value, which may be a secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the setting {name} {problem}")]
 pub struct SettingError {
@@ -12,9 +13,13 @@ pub struct SettingError {
     problem: &'static str,
 }
 
-/// A store's URL that holds a login or settings. The URL is left out: they may be secrets.
+/// The error for an object store URL that contains credentials or query parameters. It omits the URL, which may contain
+/// secrets.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a store's URL takes no login and no settings; use the provider's variables")]
+#[error(
+    "a store's URL takes no login and no query parameters; set them in the provider's environment \
+     variables, such as AWS_ACCESS_KEY_ID"
+)]
 pub struct LoginInUrl;
 
 /// The URL schemes of Amazon S3, Google Cloud Storage and Azure Blob Storage.
@@ -26,10 +31,10 @@ pub fn is_bucket_url(url: &str) -> bool {
         .is_some_and(|(scheme, _)| SCHEMES.contains(&scheme))
 }
 
-/// The directory that a store's URL names, if it is one.
+/// Returns the local directory if `url` is a plain path or a `file://` URL, and `None` otherwise.
 pub fn directory_of(url: &str) -> Option<&str> {
     match url.split_once("://") {
-        // A bucket's URL that lacks a slash must not become a local directory.
+        // A mistyped bucket URL such as `s3:/bucket` must not be treated as a local directory.
         None => match url.split_once(':') {
             Some((scheme, _)) if SCHEMES.contains(&scheme) => None,
             _ => Some(url),
@@ -39,11 +44,12 @@ pub fn directory_of(url: &str) -> Option<&str> {
     }
 }
 
-/// Refuses a login in a store's URL before it is stored, or repeated in the library's error.
+/// Refuses an object store URL that contains credentials or query parameters, so that they are neither stored nor
+/// repeated in an error of `object_store`.
 pub fn require_no_login(url: &str) -> Result<(), LoginInUrl> {
     let (_, path) = url.split_once("://").unwrap_or_default();
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-    // Azure's `CONTAINER@ACCOUNT` is no login.
+    // An `@` without a colon is allowed, because Azure URLs can have the form `CONTAINER@ACCOUNT`.
     let has_login = bucket.contains(':') && (bucket.contains('@') || prefix.contains('@'));
     let has_settings = path
         .split_once('?')
@@ -54,7 +60,8 @@ pub fn require_no_login(url: &str) -> Result<(), LoginInUrl> {
     Ok(())
 }
 
-/// The process's variables for the provider of a URL scheme, by the names of their settings.
+/// Returns the environment variables for the cloud provider of `scheme`, such as `AWS_*`. Their names are converted to
+/// lower case to match the keys of `object_store`.
 pub fn variables(scheme: &str) -> Vec<(String, String)> {
     let (prefix, other) = match scheme {
         "gs" => ("GOOGLE_", "SERVICE_ACCOUNT"),
@@ -66,12 +73,14 @@ pub fn variables(scheme: &str) -> Vec<(String, String)> {
         .filter(|(name, _)| name.starts_with(prefix) || name == other)
         .map(|(name, value)| (name.to_ascii_lowercase(), value))
         .collect();
-    // A later one wins: GOOGLE_SERVICE_ACCOUNT over SERVICE_ACCOUNT, and IDENTITY_ENDPOINT over AZURE_MSI_ENDPOINT.
+    // Later entries override earlier ones. This order prefers GOOGLE_SERVICE_ACCOUNT to SERVICE_ACCOUNT, and
+    // IDENTITY_ENDPOINT to AZURE_MSI_ENDPOINT.
     found.sort_by_key(|(name, _)| (name != "service_account", name.clone()));
     found
 }
 
-/// The last value of each known key, trimmed, since secrets that come from files often end in a newline.
+/// Validates the settings and returns the last non-empty value of each known key. Values are trimmed, because secrets
+/// read from files often end in a newline.
 pub fn settings<K: FromStr + AsRef<str>>(
     given: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Vec<(K, String)>, SettingError> {

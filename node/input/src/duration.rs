@@ -1,24 +1,25 @@
-//! Durations as people type them.
+//! Parses and formats human-readable durations.
 
 use std::time::Duration;
 
-/// Why a text is not a duration.
+/// An error from parsing a duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
-    /// It has no number, or an unknown unit.
+    /// The text lacks a number or has an unknown unit.
     #[error("expected a duration such as 12h or 30d")]
     Malformed,
-    /// It has the unit `M`.
+    /// The text uses the unit `M`, which could mean months or minutes.
     #[error("the unit M may mean months or minutes; write 6months or 6min")]
     Ambiguous,
 }
 
-/// A timeout or interval such as `30s` or `1h 30m`, in any letter case: `M` is minutes.
+/// Parses a timeout or interval such as `30s` or `1h 30m`. Letter case is ignored, so `M` means minutes.
 pub fn duration(text: &str) -> Result<Duration, DurationError> {
     humantime::parse_duration(&text.trim().to_lowercase()).map_err(|_| DurationError::Malformed)
 }
 
-/// A [`duration`] after which something is deleted or expires. Other tools read `M` as months, so it is refused.
+/// Parses a [`duration`] after which something is deleted or expires. The unit `M` is refused, because other tools read
+/// it as months.
 pub fn period(text: &str) -> Result<Duration, DurationError> {
     let parsed = duration(text)?;
     if text
@@ -30,7 +31,7 @@ pub fn period(text: &str) -> Result<Duration, DurationError> {
     Ok(parsed)
 }
 
-/// Milliseconds as [`duration`] reads them back, such as `3d 12h`.
+/// Formats milliseconds as text that [`duration`] can parse, such as `3d 12h`.
 pub fn show_duration(ms: u64) -> String {
     const DAY_MS: u64 = 86_400_000;
     let rest = humantime::format_duration(Duration::from_millis(ms % DAY_MS));

@@ -1,8 +1,9 @@
-//! Guards for text from outside: limits before it is parsed, and escapes before it is printed.
+//! Handles untrusted text: checks its size before it is parsed, and escapes it before it is printed.
 //!
-//! A release build aborts on a panic or a stack overflow, so these checks run before the library that would fail.
+//! A release build aborts on a panic or a stack overflow, so input is checked before it reaches a library that could
+//! crash on it.
 //!
-//! This crate must not know tasks, clocks or anything about clusters.
+//! This crate must not depend on tasks, clocks or cluster logic.
 
 pub mod cloud;
 mod duration;

@@ -1,47 +1,49 @@
-//! Bounds on the shape of a document.
+//! Limits on the size and nesting of JSON, TOML and YAML documents.
 
 use serde::de::DeserializeOwned;
 
-/// Upper bounds for one document. Parsers need memory for each value, however short its text is.
+/// The limits for one document. Limiting its length is not enough, because a parser allocates memory for every value,
+/// however short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Its length, and that of its strings once aliases are expanded.
+    /// The maximum length of the document. It also limits the total length of its strings after YAML aliases are
+    /// expanded.
     pub bytes: usize,
-    /// Lists and tables within each other.
+    /// The maximum nesting depth of lists and tables.
     pub depth: usize,
-    /// The length of one key.
+    /// The maximum length of one key.
     pub key_bytes: usize,
-    /// Scalars, lists and tables.
+    /// The maximum total number of scalars, lists and tables.
     pub values: usize,
-    /// Tables alone: each allocates about a kilobyte.
+    /// The maximum number of tables. They have their own limit because each allocates about a kilobyte.
     pub tables: usize,
 }
 
-/// Why a document is refused.
+/// The reason why a document was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum InputError {
-    /// [`Limits::bytes`].
+    /// The document exceeds [`Limits::bytes`].
     #[error("the document is larger than {0} bytes")]
     TooLarge(usize),
-    /// [`Limits::depth`].
+    /// The document exceeds [`Limits::depth`].
     #[error("the document is nested deeper than {0} levels")]
     TooDeep(usize),
-    /// [`Limits::key_bytes`].
+    /// A key exceeds [`Limits::key_bytes`].
     #[error("a key is longer than {0} bytes")]
     KeyTooLong(usize),
-    /// [`Limits::values`].
+    /// The document exceeds [`Limits::values`].
     #[error("the document has more than {0} values")]
     TooManyValues(usize),
-    /// [`Limits::tables`].
+    /// The document exceeds [`Limits::tables`].
     #[error("the document has more than {0} tables")]
     TooManyTables(usize),
-    /// It is within the limits, and malformed.
+    /// The document is within the limits, but its JSON is malformed.
     #[error(transparent)]
     Json(#[from] serde_json::Error),
 }
 
 impl Limits {
-    /// For configuration files, signatures and the short replies of other servers.
+    /// The limits for small documents: configuration files, signatures and short responses from other servers.
     pub const SMALL: Limits = Limits {
         bytes: 1 << 20,
         depth: 32,
@@ -50,13 +52,14 @@ impl Limits {
         tables: 5_000,
     };
 
-    /// Parses JSON that is within the limits.
+    /// Checks a JSON document against the limits, and then parses it.
     pub fn json<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, InputError> {
         self.check_json(bytes)?;
         Ok(serde_json::from_slice(bytes)?)
     }
 
-    /// For JSON that something else parses. Syntax errors are left to that parser.
+    /// Checks a JSON document against the limits without building it. Syntax errors are ignored, because the caller's
+    /// parser reports them.
     pub fn check_json(&self, bytes: &[u8]) -> Result<(), InputError> {
         self.check_length(bytes.len())?;
         self.measure(&mut serde_json::Deserializer::from_slice(bytes))

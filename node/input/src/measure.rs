@@ -1,4 +1,4 @@
-//! Walks a document of any serde format without building it.
+//! Checks a document of any serde format against the limits, without building it in memory.
 
 use std::fmt;
 
@@ -10,7 +10,8 @@ use serde::de::{
 use crate::limits::{InputError, Limits, at_most};
 
 impl Limits {
-    /// Stops at the first excess, also within the expansion of a YAML alias. Syntax errors are left to the parser.
+    /// Walks the document and fails as soon as it exceeds a limit, even while a YAML alias is being expanded. Syntax
+    /// errors are ignored, because the caller's parser reports them.
     pub fn measure<'de>(&self, document: impl Deserializer<'de>) -> Result<(), InputError> {
         let mut tally = Tally::default();
         drop(document.deserialize_any(Meter {
@@ -123,7 +124,7 @@ impl<'de> Visitor<'de> for Meter<'_> {
         Ok(())
     }
 
-    /// A tagged YAML value.
+    /// Measures a tagged YAML value, which serde presents as an enum.
     fn visit_enum<A: EnumAccess<'de>>(mut self, tagged: A) -> Result<(), A::Error> {
         let ((), value) = tagged.variant_seed(self.child(true))?;
         value.newtype_variant_seed(self)

@@ -1,14 +1,15 @@
-//! The members of a JSON object as they are written: in order, with repeated names, and with the digits of numbers.
+//! Reads the members of a JSON object exactly as written, preserving their order, duplicate names and the formatting of
+//! numbers.
 
 use std::fmt;
 
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// Each name with its value.
+/// The members of a JSON object, each as its name and its unparsed value.
 pub type Members<'t> = Vec<(String, &'t RawValue)>;
 
-/// Fails unless `text` is one JSON object.
+/// Returns the members of the JSON object in `text`. Fails if `text` is anything other than a single object.
 pub fn members(text: &str) -> Result<Members<'_>, serde_json::Error> {
     let mut parser = serde_json::Deserializer::from_str(text);
     let members = parser.deserialize_map(Collector)?;

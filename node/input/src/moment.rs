@@ -1,11 +1,12 @@
-//! Points in time as people type them.
+//! Parses human-readable points in time.
 
 use std::time::UNIX_EPOCH;
 
-/// Unix milliseconds of RFC 3339, of a date with an optional time in UTC, or of a duration before `now_ms`.
+/// Parses a point in time into Unix milliseconds. Accepts RFC 3339, a date with an optional time in UTC, or a duration
+/// before `now_ms` such as `2h ago`.
 pub fn moment(text: &str, now_ms: u64) -> Option<u64> {
     let text = text.trim();
-    // A bare 0 is a duration, but more likely a script's unset value.
+    // Refuse a bare 0. It would parse as a duration, but more likely comes from an unset value in a script.
     if let Ok(age) = crate::period(text.trim_end_matches("ago"))
         && text != "0"
     {
@@ -33,7 +34,7 @@ pub fn moment(text: &str, now_ms: u64) -> Option<u64> {
         .checked_add_signed(-offset_ms(zone)?)
 }
 
-/// Of `+02:00` or `-0530`.
+/// Converts a UTC offset such as `+02:00` or `-0530` to milliseconds.
 fn offset_ms(zone: &str) -> Option<i64> {
     if zone.is_empty() {
         return Some(0);

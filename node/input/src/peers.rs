@@ -7,10 +7,11 @@ use std::path::Path;
 const FILE_MAX_BYTES: u64 = 64 << 10;
 const PEERS_MAX: usize = 32;
 
-/// The first 64 KiB of the file.
+/// Reads up to 64 KiB of the peers file.
 ///
 /// # Errors
-/// It cannot be read.
+///
+/// Fails if the file cannot be read.
 pub fn load(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?
@@ -19,7 +20,7 @@ pub fn load(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The first 32 addresses, however the lines end.
+/// Returns the first 32 addresses in a peers file. Accepts any line ending and skips `#` comments.
 pub fn parse(bytes: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(bytes);
     let lines = text

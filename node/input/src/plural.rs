@@ -1,8 +1,9 @@
-//! Counts with their nouns.
+//! Formats a count with a singular or plural noun.
 
 use std::fmt::Display;
 
-/// "1 blob" or "2 blobs", for a regular English noun. Words before the noun stay as they are.
+/// Formats a count with a regular English noun, such as "1 blob" or "2 blobs". If `noun` has several words, only the
+/// last is pluralised.
 pub fn counted(count: impl Display, noun: &str) -> String {
     let stem = noun
         .strip_suffix('y')
@@ -15,7 +16,8 @@ pub fn counted(count: impl Display, noun: &str) -> String {
     plural(count, noun, &many)
 }
 
-/// The count, followed by `one` or `many`: for a phrase with a verb.
+/// Formats the count followed by `one` if it is 1, and by `many` otherwise. Use it for phrases with a verb, such as "1
+/// blob is".
 pub fn plural(count: impl Display, one: &str, many: &str) -> String {
     let count = count.to_string();
     format!("{count} {}", if count == "1" { one } else { many })

@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// Control characters, and those that reorder the text around them.
+/// Returns true for control characters and for Unicode characters that change the text's direction.
 fn steers(c: char) -> bool {
     c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// The escapes are valid within the strings of JSON and TOML.
+/// Escapes the characters that `is_escaped` selects, using sequences that are valid in both JSON and TOML strings.
 fn escape(text: &str, is_escaped: impl Fn(char) -> bool) -> Cow<'_, str> {
     if !text.contains(&is_escaped) {
         return text.into();
@@ -24,20 +24,21 @@ fn escape(text: &str, is_escaped: impl Fn(char) -> bool) -> Cow<'_, str> {
     escaped.into()
 }
 
-/// One line that cannot steer a terminal.
+/// Escapes control characters, including line breaks, so that the text is a single line that is safe to print to a
+/// terminal.
 pub fn printable(text: &str) -> Cow<'_, str> {
     escape(text, steers)
 }
 
-/// [`printable`] for whole output, which keeps its line breaks and tabs.
+/// Like [`printable`], but keeps line breaks and tabs.
 pub fn printable_lines(text: &str) -> Cow<'_, str> {
     escape(text, |c| steers(c) && !matches!(c, '\n' | '\t'))
 }
 
-/// Hides the login of a URL. All of it: some services take a token as the user name.
+/// Redacts the credentials in a URL. The user name is redacted too, because some services use a token as the user name.
 pub fn without_password(url: &str) -> Cow<'_, str> {
     let start = url.find("://").map(|at| at + 3);
-    // A password may have an unescaped slash, so the last `@` counts.
+    // The credentials end at the last `@` of the whole URL, because a password may contain an unescaped slash.
     match start.zip(url.rfind('@')).filter(|(start, at)| start < at) {
         Some((start, at)) => format!("{}(hidden){}", &url[..start], &url[at..]).into(),
         None => url.into(),

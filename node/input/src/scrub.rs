@@ -1,24 +1,27 @@
-//! Removes from running text the parts of URLs and command lines in which secrets travel.
+//! Redacts the parts of URLs and command lines that may contain secrets, wherever they occur in a message.
 
 const HIDDEN: &str = "(hidden)";
-/// The value of a flag with one of these in its name is hidden.
+/// A command-line flag's value is redacted if the flag's name contains one of these words.
 const SECRET_FLAGS: [&str; 7] = [
     "token", "password", "secret", "key", "header", "auth", "user",
 ];
 
-/// A quote or an escape ends a word, so that JSON and TOML stay valid.
+/// Returns the offset at which the first word ends. Quotes and backslashes also end a word, so that redacting it keeps
+/// JSON and TOML valid.
 fn word_end(text: &str) -> usize {
     let ends = |c: char| c.is_whitespace() || matches!(c, '"' | '\\' | '`');
     text.find(ends).unwrap_or(text.len())
 }
 
-/// `shows_path` gets the scheme with what precedes it, and the path.
+/// Redacts the credentials and query of every URL in `text`. The path is redacted too unless `shows_path` returns true.
+/// That callback receives the text before `://` and the path.
 fn rewrite_urls(text: &str, shows_path: impl Fn(&str, &str) -> bool) -> String {
     let (mut done, mut rest) = (String::with_capacity(text.len()), text);
     while let Some((before, after)) = rest.split_once("://") {
         let word = &after[..word_end(after)];
         let url = word.trim_end_matches([')', ',', ';', ':', '.', '\'']);
-        // A password may have an unescaped slash, so the last `@` counts. One before a digest is no login.
+        // The credentials end at the last `@`, because a password may contain an unescaped slash. An `@` that
+        // introduces a digest is skipped.
         let login = url.rmatch_indices('@').find(|(at, _)| {
             !["@sha256:", "@sha512:"]
                 .iter()
@@ -41,13 +44,14 @@ fn rewrite_urls(text: &str, shows_path: impl Fn(&str, &str) -> bool) -> String {
     done + rest
 }
 
-/// The text without the logins and queries of its URLs.
+/// Returns the text with the credentials and queries of its URLs redacted.
 pub fn without_logins(text: &str) -> String {
     rewrite_urls(text, |_, _| true)
 }
 
-/// For text that goes to strangers. It also hides the paths of HTTP URLs outside the registry API, since a webhook's path is
-/// its password, and the values of flags such as `--token`.
+/// Redacts text that will be shared with third parties. In addition to what [`without_logins`] hides, this hides the
+/// values of flags such as `--token`. It also hides HTTP paths outside `/v2/`, because a webhook's path often acts as
+/// its password.
 pub fn scrubbed(text: &str) -> String {
     let text = rewrite_urls(text, |scheme, path| {
         let is_http = scheme.ends_with("http") || scheme.ends_with("https");

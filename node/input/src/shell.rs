@@ -1,6 +1,6 @@
-//! Words of the commands that messages suggest.
+//! Shell quoting for the commands that messages suggest.
 
-/// `text` as one word of a POSIX shell.
+/// Quotes `text` if necessary, so that a POSIX shell reads it as a single word.
 pub fn shell_word(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-:=,@+".contains(&byte);
     if !text.is_empty() && text.bytes().all(is_plain) {

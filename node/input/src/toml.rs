@@ -1,4 +1,5 @@
-//! Measures TOML by its tokens. The parser limits brackets and dotted keys separately, and their product overflows the stack.
+//! Checks TOML against the limits by scanning its tokens. The TOML parser limits nested brackets and dotted keys only
+//! separately, so a document that combines both can overflow the stack.
 
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
@@ -6,12 +7,14 @@ use toml_parser::lexer::TokenKind;
 use crate::limits::{InputError, Limits, at_most};
 
 impl Limits {
-    /// Syntax errors are left to the parser.
+    /// Checks a TOML document against the limits. Syntax errors are ignored, because the caller's parser reports them.
     pub fn check_toml(&self, text: &str) -> Result<(), InputError> {
         self.check_length(text.len())?;
-        // The depth outside each open bracket, that of the current value, and that of the last table header.
+        // `open` holds the nesting depth at each open bracket. `depth` is the depth of the current value, and `header`
+        // is the depth of the last table header.
         let (mut open, mut depth, mut header) = (Vec::new(), 0, 0);
-        // Since the last separator: they belong to a key, a header or a number.
+        // The number of dots and the length of the longest token since the last separator. These tokens form a key, a
+        // table header or a number.
         let (mut dots, mut longest) = (0, 0);
         let (mut values, mut tables, mut is_header, mut starts_line) = (0, 0, false, true);
         for token in Source::new(text).lex() {
@@ -52,7 +55,7 @@ impl Limits {
                 _ => longest = longest.max(token.span().len()),
             }
             starts_line = kind == TokenKind::Newline;
-            // One dot may be a decimal point.
+            // Do not count the first dot as nesting, because it may be a decimal point.
             at_most(
                 depth + dots.saturating_sub(1),
                 self.depth,
