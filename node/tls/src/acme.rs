@@ -1,4 +1,5 @@
-//! One ACME order for the cluster: the leader orders and stores the certificate, and every node serves the stored one.
+//! Obtains one ACME certificate for the whole cluster. The leader orders it and stores it in the replicated state, and
+//! every node serves it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,12 +28,13 @@ const CERTIFICATES: &str = "acme-certificate/";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
-/// CAs limit failed validations to a few an hour.
+/// The minimum and maximum delay before a failed order is retried. The delays are long because CAs allow only a few
+/// failed validations per hour.
 const RETRY: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(3600));
 
-/// The CA's renewal information, which only the leader has.
+/// The renewal window that the CA suggests (ARI). Only the leader fetches it.
 struct Advice {
-    /// Of the certificate that the window is for.
+    /// The revision of the stored certificate to which `window` applies.
     revision: LogIndex,
     window: Option<Range<u64>>,
     next_poll: tokio::time::Instant,
@@ -49,7 +51,8 @@ pub(crate) struct Acme {
 }
 
 impl Acme {
-    /// Secrets are named by their configuration, so that nodes keep their certificates while a change of it rolls out.
+    /// Creates the ACME client. The certificate is stored under a hash of the CA's URL and the domains, so that nodes
+    /// keep their own certificate while a configuration change rolls out.
     pub(crate) fn new(
         options: AcmeOptions,
         log: Arc<dyn MetadataLog>,
@@ -69,7 +72,7 @@ impl Acme {
         }
     }
 
-    /// Never returns.
+    /// Keeps this node's certificate up to date, and renews it while this node is the leader. Runs forever.
     pub(crate) async fn run(
         &self,
         work: &Shutdown,
@@ -105,7 +108,8 @@ impl Acme {
         }
     }
 
-    /// After a change of domains the previous certificate serves until the leader has ordered the new one.
+    /// Returns the certificate to serve and its revision. After the domains have changed, this is the previous
+    /// certificate until the leader has ordered a new one.
     fn servable(&self) -> Result<(LogIndex, Option<Arc<CertifiedKey>>), TlsError> {
         let wanted = self.stored(&self.certificate_name)?;
         if wanted.1.is_none()
@@ -122,7 +126,7 @@ impl Acme {
         Ok((slot.revision, key.transpose()?))
     }
 
-    /// The revision to replace, once its time has come.
+    /// Returns the stored certificate's revision if it is missing or due for renewal, and `None` otherwise.
     fn due(&self, advice: &Advice) -> Option<LogIndex> {
         let (revision, key) = self.stored(&self.certificate_name).ok()?;
         let leaf = key.and_then(|key| Certificate::parse(key.cert.first()?));
@@ -142,7 +146,8 @@ impl Acme {
         Some((revision, id))
     }
 
-    /// A failure is no reason to wait with a renewal that is due by the certificate's own dates.
+    /// Fetches the CA's suggested renewal window when the next poll is due. Errors are not returned, because they must
+    /// not delay a renewal that the certificate's own dates require.
     async fn update(&self, advice: &mut Advice) {
         if advice.next_poll > tokio::time::Instant::now() {
             return;
@@ -170,7 +175,8 @@ impl Acme {
     }
 
     async fn renew(&self, work: &Shutdown) {
-        // A short loss of the quorum must not cancel an order, which counts against the CA's limits.
+        // Require only leadership, not a quorum. A brief loss of quorum must not cancel an order, because each order
+        // counts against the CA's rate limits.
         let log = self.log.clone();
         let mut job = Job::new(work, "acme", "order a certificate", POLL_INTERVAL)
             .on_leader(move || log.is_leader())
@@ -187,7 +193,7 @@ impl Acme {
 
     async fn renew_if_due(&self, advice: &mut Advice) -> Result<(), TlsError> {
         Box::pin(self.update(advice)).await;
-        // A new leader may not have applied its predecessor's certificate yet.
+        // Catch up with the log before ordering, because the previous leader may already have stored a new certificate.
         while self.due(advice).is_some()
             && self
                 .log
@@ -208,7 +214,7 @@ impl Acme {
         advice.next_poll = tokio::time::Instant::now() + renewal::PAUSE;
         self.due(advice).map_or(Ok(()), |_| {
             Err(TlsError::unusable(
-                "it is due for renewal already; check this node's clock",
+                "the newly ordered certificate is due for renewal already; check this node's clock",
             ))
         })
     }
@@ -306,7 +312,7 @@ impl Acme {
     }
 }
 
-/// What the CA says about the challenges that it could not validate.
+/// Builds an error message from the CA's reasons for each failed challenge.
 async fn failures(order: &mut Order) -> Result<String, TlsError> {
     let mut text = "the CA rejected the order".to_owned();
     let mut authorizations = order.authorizations();
@@ -318,12 +324,12 @@ async fn failures(order: &mut Order) -> Result<String, TlsError> {
     Ok(text)
 }
 
-/// A key and its chain, as they are stored.
+/// Parses a stored private key and certificate chain from PEM.
 fn pair_of(text: &[u8]) -> Result<Arc<CertifiedKey>, TlsError> {
     server::pair(pem::certificates(text)?, pem::private_key(text)?)
 }
 
-/// The CA has lost or deactivated the account.
+/// Returns true if the error means that the CA has lost or deactivated the account.
 fn is_gone(error: &instant_acme::Error) -> bool {
     let instant_acme::Error::Api(problem) = error else {
         return false;
@@ -335,7 +341,8 @@ fn is_gone(error: &instant_acme::Error) -> bool {
     )
 }
 
-/// Naming the replaced certificate exempts an order from rate limits. A CA refuses that for a second order, or another account.
+/// Creates an order that names the certificate it replaces, which exempts it from rate limits. Falls back to a plain
+/// order if the CA refuses, as it does for a second replacement or a different account.
 async fn new_order(
     account: &Account,
     identifiers: &[Identifier],

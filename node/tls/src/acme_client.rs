@@ -1,4 +1,5 @@
-//! The HTTP client for the CA. The library's own knows no proxy, and needs the system's CAs, which the container image lacks.
+//! The HTTP client for ACME requests. The default client of `instant_acme` does not support proxies, and needs system
+//! CA certificates, which the container image lacks.
 
 use std::path::Path;
 use std::pin::Pin;
@@ -27,7 +28,8 @@ impl HttpClient for Client {
     }
 }
 
-/// It follows `HTTPS_PROXY` and `NO_PROXY`. `ca_file` replaces the public CAs.
+/// Returns an account builder whose HTTP client honours `HTTPS_PROXY` and `NO_PROXY`. If `ca_file` is given, it is
+/// trusted instead of the public CAs.
 pub(crate) fn builder(ca_file: Option<&Path>) -> Result<AccountBuilder, TlsError> {
     let mut client = trust::web::client(&[])
         .https_only(true)

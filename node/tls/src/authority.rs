@@ -1,5 +1,7 @@
-//! The cluster's own CA for clients. It is stored in the vault, so it outlasts a rotation of the cluster secret, and it uses
-//! P-256, since browsers reject the Ed25519 of the CA between nodes.
+//! The cluster's own CA, which issues the HTTPS certificates that registry clients see.
+//!
+//! It is stored encrypted in the replicated state, so it survives a rotation of the cluster secret. It uses P-256,
+//! because browsers reject Ed25519, which the CA for connections between nodes uses.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -27,23 +29,26 @@ const DAY: Duration = Duration::from_secs(86_400);
 const LIFETIME_DAYS: u32 = 90;
 const RENEW_AFTER_DAYS: u32 = 30;
 
-/// Reads and creates the CA.
+/// Reads, creates and rotates the cluster's CA for HTTPS certificates.
 #[derive(Clone)]
 pub struct Authority(pub Vault);
 
-/// The replaced CA, which keeps issuing while clients learn the new one.
+/// The previous CA during a rotation. It keeps issuing certificates for a while, so that clients have time to trust the
+/// new CA.
 #[derive(Deserialize, Serialize)]
 struct Overlap {
-    /// The certificate of the new CA. This record is written first, and counts only once that CA is stored.
+    /// The certificate of the new CA. The `Overlap` record is written before the new CA, and only takes effect once the
+    /// stored CA matches this certificate.
     successor: String,
     key: String,
-    /// The old CA's certificate, signed by the new one, for clients that trust only that.
+    /// The old CA's certificate, signed by the new CA. Clients that trust only the new CA need it.
     cross_certificate: String,
     until_unix_ms: u64,
 }
 
 impl Authority {
-    /// The first that is readable or free. A restore under another secret keeps the old CA, for `--old-secret-file`.
+    /// Returns the first CA slot that is either empty or can be decrypted. Other slots hold CAs that were restored
+    /// under a different secret, and are kept so that `--old-secret-file` can recover them.
     fn slot(&self) -> Result<(u32, Slot), TlsError> {
         let mut number = 0_u32;
         loop {
@@ -55,7 +60,7 @@ impl Authority {
         }
     }
 
-    /// In PEM; `None` if the cluster has no CA, or has lost it.
+    /// Returns the CA certificate in PEM, or `None` if the cluster has no CA or cannot decrypt it.
     pub fn certificate(&self) -> Result<Option<String>, TlsError> {
         self.slot()?
             .1
@@ -75,7 +80,8 @@ impl Authority {
         self.rotate(None, principal).await
     }
 
-    /// [`Authority::create`]. Until `until_unix_ms`, clients may trust either CA.
+    /// Replaces the CA and returns the new certificate. If `until_unix_ms` is given, clients may trust either the old
+    /// or the new CA until then.
     pub async fn rotate(
         &self,
         until_unix_ms: Option<u64>,
@@ -84,7 +90,7 @@ impl Authority {
         let (number, slot) = self.slot()?;
         let key = KeyPair::generate().map_err(TlsError::unusable)?;
         let mut own = parameters(&key);
-        // Room for the cross-certificate.
+        // Allow one intermediate certificate, so that this CA can cross-sign the previous CA.
         own.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         let certificate = own.self_signed(&key).map_err(TlsError::unusable)?.pem();
         if let Some((stored, until_unix_ms)) = slot.value.zip(until_unix_ms) {
@@ -124,14 +130,16 @@ impl Authority {
         Ok(is_active.then_some(overlap))
     }
 
-    /// The Unix time until which the replaced CA is still trusted, if that lies after `now_ms`.
+    /// Returns the Unix time until which clients may still trust the previous CA, or `None` if no rotation is in
+    /// progress.
     pub fn overlap_end_ms(&self, now_ms: u64) -> Result<Option<u64>, TlsError> {
         Ok(self.overlap(now_ms)?.map(|overlap| overlap.until_unix_ms))
     }
 
-    /// The key that issues now, and the chain above its certificates.
+    /// Returns the CA key that currently issues certificates, and the chain to send with them, both in PEM.
     fn issuer(&self, now_ms: u64) -> Result<Option<(String, String)>, TlsError> {
-        // The slot first: an overlap is written before its CA.
+        // Read the CA before the overlap record. They are written in the opposite order, so a new CA is never seen
+        // without its record.
         let Some(stored) = self.slot()?.1.value else {
             return Ok(None);
         };
@@ -141,7 +149,7 @@ impl Authority {
         }))
     }
 
-    /// Keeps this node supplied with a certificate for `hosts`. Never returns.
+    /// Issues this node's certificate for `hosts` and renews it when needed. Runs forever.
     pub(crate) async fn run(
         &self,
         hosts: &[String],
@@ -173,7 +181,8 @@ impl Authority {
                         )?)?;
                         issued = (issuer, now);
                     }
-                    // Clients trust a lost CA, so only an operator replaces it.
+                    // The leader creates the first CA. A CA that cannot be decrypted is only replaced by an operator,
+                    // because clients still trust it.
                     None if log.is_leader() && !self.is_lost()? => {
                         log.barrier(runtime::now() + BARRIER_TIMEOUT).await?;
                         if self.certificate()?.is_none() && !self.is_lost()? {
@@ -192,7 +201,7 @@ impl Authority {
 fn cross_sign(old_key: &str, signer: &KeyPair, until_unix_ms: u64) -> Result<String, rcgen::Error> {
     let old_key = KeyPair::from_pem(old_key)?;
     let mut cross = parameters(&old_key);
-    // A day for clients whose clocks are ahead.
+    // Add a day of validity for clients whose clocks are ahead.
     cross.not_after = (SystemTime::UNIX_EPOCH + Duration::from_millis(until_unix_ms) + DAY).into();
     cross.use_authority_key_identifier_extension = true;
     Ok(cross
@@ -200,7 +209,7 @@ fn cross_sign(old_key: &str, signer: &KeyPair, until_unix_ms: u64) -> Result<Str
         .pem())
 }
 
-/// The certificate and its key.
+/// Decodes a stored CA into its certificate and private key, both in PEM.
 fn decode(stored: &[u8]) -> Result<(String, String), TlsError> {
     serde_json::from_slice(stored).map_err(TlsError::unusable)
 }
@@ -217,7 +226,7 @@ fn parameters(key: &KeyPair) -> CertificateParams {
     own
 }
 
-/// A new key and its certificate, in PEM.
+/// Generates a key and issues a certificate for `hosts`. Returns both in one PEM string.
 fn issue(authority_key: &str, hosts: &[String], now: SystemTime) -> Result<String, rcgen::Error> {
     let (signer, key) = (KeyPair::from_pem(authority_key)?, KeyPair::generate()?);
     let mut leaf = CertificateParams::new(hosts)?;

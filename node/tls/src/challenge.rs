@@ -60,7 +60,8 @@ impl Challenges {
         Ok(())
     }
 
-    /// The CA comes at once, perhaps before this node has applied the challenge: hence the barrier.
+    /// Returns the pending challenges with a linearizable read, because the CA may connect before this node has applied
+    /// a new challenge.
     async fn pending(&self) -> Result<Vec<Stored<AcmeChallenge>>, TlsError> {
         self.log.barrier(runtime::now() + TIMEOUT).await?;
         Ok(log::read(&*self.log, |view| {
@@ -74,7 +75,7 @@ impl Challenges {
         responses.find(|response| response.split('.').next() == Some(token))
     }
 
-    /// The certificate of RFC 8737, section 3.
+    /// Builds the self-signed certificate that answers the TLS-ALPN-01 challenge for `domain` (RFC 8737, section 3).
     pub(crate) async fn certificate(&self, domain: &str) -> Result<Arc<CertifiedKey>, TlsError> {
         let pending = self
             .pending()

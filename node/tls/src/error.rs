@@ -1,4 +1,4 @@
-//! Why a certificate cannot be served or ordered.
+//! The error type of the `tls` crate.
 
 use access::vault::VaultError;
 use metadata::log::LogError;
@@ -7,7 +7,7 @@ use metadata::view::ViewError;
 use trust::TrustError;
 use trust::pem::PemError;
 
-/// Why a certificate cannot be served or ordered.
+/// An error from loading, issuing or ordering a TLS certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file is unreadable or malformed.
@@ -21,7 +21,7 @@ pub enum TlsError {
     /// rustls rejects the key or a certificate.
     #[error("the certificate or key is unusable: {0}")]
     Unusable(String),
-    /// The CA sent, or the state holds, something else than PEM.
+    /// A certificate or key from the CA or from the replicated state is not valid PEM.
     #[error(transparent)]
     Pem(#[from] PemError),
     /// The ACME server refused or is unreachable.
@@ -30,7 +30,7 @@ pub enum TlsError {
     /// A stored secret cannot be read or written.
     #[error(transparent)]
     Vault(#[from] VaultError),
-    /// The log did not decide.
+    /// A Raft write or linearizable read failed.
     #[error(transparent)]
     Log(#[from] LogError),
     /// The state cannot be read.

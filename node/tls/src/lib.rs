@@ -1,6 +1,7 @@
-//! TLS for clients: certificates from files, ACME or the cluster's CA, replaced while the node runs.
+//! TLS for registry clients. Certificates come from files, ACME or the cluster's own CA, and can be replaced while the
+//! node runs.
 //!
-//! Connections between nodes are the `trust` crate's. This crate must not know HTTP.
+//! The `trust` crate handles connections between nodes. This crate must not depend on the HTTP server.
 
 mod acme;
 mod acme_client;

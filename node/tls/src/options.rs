@@ -1,13 +1,13 @@
-//! What a node's configuration says about TLS for clients.
+//! The validated TLS settings of a node's HTTP port.
 
 use std::path::PathBuf;
 
-/// TLS on the HTTP port.
+/// The TLS settings of the HTTP port.
 #[derive(Clone, Debug)]
 pub struct TlsOptions {
     /// Where the certificate comes from.
     pub certificate: CertificateSource,
-    /// The CAs of client certificates; `None`: none is requested.
+    /// A file with the CAs that issue client certificates. If it is `None`, clients are not asked for a certificate.
     pub client_ca_file: Option<PathBuf>,
     /// Whether a client without a certificate is refused.
     pub client_certificate_required: bool,
@@ -16,29 +16,29 @@ pub struct TlsOptions {
 /// Where the certificate comes from.
 #[derive(Clone, Debug)]
 pub enum CertificateSource {
-    /// PEM files, which may be the same.
+    /// The certificate and key are read from PEM files. Both may be in the same file.
     Files {
-        /// The certificate, then its chain.
+        /// The file with the certificate, followed by its chain.
         certificate: PathBuf,
-        /// Its key.
+        /// The file with the private key.
         key: PathBuf,
     },
-    /// One order for the whole cluster.
+    /// An ACME CA issues one certificate that all nodes share.
     Acme(AcmeOptions),
-    /// The cluster's own CA, for these names and addresses.
+    /// The cluster's own CA issues a certificate for these DNS names and IP addresses.
     Cluster(Vec<String>),
 }
 
-/// An ACME CA.
+/// The settings for ordering a certificate from an ACME CA.
 #[derive(Clone, Debug)]
 pub struct AcmeOptions {
-    /// In lower case, sorted.
+    /// The DNS names to order the certificate for, in lower case and sorted.
     pub domains: Vec<String>,
-    /// The CA's directory.
+    /// The URL of the CA's ACME directory.
     pub directory_url: String,
-    /// The account's contact.
+    /// The contact address of the ACME account.
     pub email: Option<String>,
-    /// The CA of the directory's own certificate, instead of the system's.
+    /// A file with the root certificate to trust when connecting to the ACME server, instead of the system's roots.
     pub ca_file: Option<PathBuf>,
     /// How control of the domains is proved.
     pub challenge: ChallengeType,
@@ -47,14 +47,14 @@ pub struct AcmeOptions {
 /// How control of a domain is proved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChallengeType {
-    /// RFC 8737, on port 443.
+    /// The TLS-ALPN-01 challenge (RFC 8737), which the CA checks on port 443.
     TlsAlpn,
-    /// RFC 8555, on port 80.
+    /// The HTTP-01 challenge (RFC 8555), which the CA checks on port 80.
     Http,
 }
 
 impl TlsOptions {
-    /// The files to watch.
+    /// Returns the certificate, key and CA files that must be watched for changes.
     pub fn files(&self) -> Vec<PathBuf> {
         let own = match &self.certificate {
             CertificateSource::Files { certificate, key } => vec![certificate, key],

@@ -1,17 +1,21 @@
-//! When a certificate is renewed: in the window that its CA suggests (ARI, RFC 9773), or else after two thirds of its life.
+//! Decides when to renew a certificate: within the window that its CA suggests (ARI, RFC 9773), or else after two
+//! thirds of its lifetime.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use trust::x509::Certificate;
 
-/// Bounds for the CA's `Retry-After`.
+/// The minimum and maximum interval between requests for renewal information. The CA's `Retry-After` is clamped to this
+/// range.
 pub(crate) const POLL: (Duration, Duration) =
     (Duration::from_secs(60), Duration::from_secs(86_400));
-/// After a failure, and before the first request about a new certificate: a window in the past must not cause a run of orders.
+/// The delay before renewal information is requested after a failure or for a new certificate. It prevents a loop of
+/// orders if the CA suggests a window in the past.
 pub(crate) const PAUSE: Duration = Duration::from_secs(3600);
 
-/// In Unix milliseconds. The key picks the moment in the window, so that it is random, and the same on every leader.
+/// Returns when to renew the certificate, in Unix milliseconds. The position within the window is derived from the
+/// public key, so it is random but the same on every leader.
 pub(crate) fn time_ms(leaf: &Certificate, window: Option<Range<u64>>) -> u64 {
     let life_ms = leaf.not_after_ms.saturating_sub(leaf.not_before_ms);
     let Some(window) = window.filter(|window| !window.is_empty()) else {

@@ -1,4 +1,4 @@
-//! The handshake, with the certificate of the moment.
+//! Accepts TLS connections with the node's current certificate.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -30,7 +30,7 @@ use crate::options::{CertificateSource, TlsOptions};
 
 /// A connection after its handshake.
 pub struct Accepted {
-    /// Plain text in both directions.
+    /// The established TLS stream, which reads and writes plaintext.
     pub stream: TlsStream<TcpStream>,
     /// The client's verified certificate.
     pub client: Option<Certificate>,
@@ -39,9 +39,9 @@ pub struct Accepted {
 struct Active {
     key: Option<Arc<CertifiedKey>>,
     clients: Arc<dyn ClientCertVerifier>,
-    /// `None` until ACME has delivered.
+    /// The rustls configuration, or `None` until the node has a certificate.
     config: Option<Arc<ServerConfig>>,
-    /// Verified on first use.
+    /// True if the certificate chains to a CA that the system trusts. It is computed on first use.
     is_public: Arc<OnceLock<bool>>,
 }
 
@@ -61,7 +61,8 @@ impl Active {
         })
     }
 
-    /// `ordered` is the certificate to keep if it is not in a file.
+    /// Loads the configured files. If the certificate comes from ACME or the cluster's CA instead of a file, `ordered`
+    /// is used.
     fn load(options: &TlsOptions, ordered: Option<Arc<CertifiedKey>>) -> Result<Active, TlsError> {
         let key = match &options.certificate {
             CertificateSource::Files { certificate, key } => Some(load_pair(certificate, key)?),
@@ -86,14 +87,15 @@ pub struct Tls {
 }
 
 impl TlsOptions {
-    /// Reads the files that a start would read.
+    /// Checks that the configured certificate, key and CA files can be loaded.
     pub fn check_files(&self) -> Result<(), TlsError> {
         Active::load(self, None).map(drop)
     }
 }
 
 impl Tls {
-    /// Reads the files, and with ACME keeps a certificate until `work` closes.
+    /// Loads the configured files. With ACME or the cluster's CA, also starts a task that renews the certificate until
+    /// `work` shuts down.
     pub fn start(
         options: TlsOptions,
         log: Arc<dyn MetadataLog>,
@@ -131,7 +133,7 @@ impl Tls {
         Ok(tls)
     }
 
-    /// Reads the files again, and so blocks. After an error the previous certificate stays in use.
+    /// Reloads the files with blocking I/O. After an error, the previous certificate stays in use.
     pub fn reload(&self) -> Result<(), TlsError> {
         let loaded = Active::load(&self.options, None)?;
         let mut active = self.active.lock();
@@ -145,7 +147,7 @@ impl Tls {
         Ok(())
     }
 
-    /// The certificate in use; `None` until ACME has delivered.
+    /// Returns the certificate in use, or `None` if none has been issued yet.
     pub fn certificate(&self) -> Option<Certificate> {
         let key = self.active.lock().key.clone()?;
         Certificate::parse(key.cert.first()?)
@@ -161,9 +163,11 @@ impl Tls {
         })
     }
 
-    /// Bytes that identify the CA of the certificate in use, and whether the system's CAs vouch for it.
+    /// Returns an identifier for the CA of the current certificate, and whether the system's root CAs trust that
+    /// certificate.
     pub fn issuer(&self) -> Option<(Vec<u8>, bool)> {
-        // Clients are given the old and the new CA before a rotation.
+        // The cluster's CA keeps the same identifier across rotations, because clients are given both the old and the
+        // new CA.
         if matches!(self.options.certificate, CertificateSource::Cluster(_)) {
             return Some((Vec::new(), false));
         }
@@ -177,23 +181,24 @@ impl Tls {
         ))
     }
 
-    /// Whether the cluster's CA has yet to issue the certificate. ACME differs: its challenges must pass a balancer first.
+    /// Returns true if the node is still waiting for a certificate from the cluster's CA. It is always false with ACME,
+    /// because the node must be ready before a load balancer sends it the challenges.
     pub fn awaits_authority(&self) -> bool {
         matches!(self.options.certificate, CertificateSource::Cluster(_))
             && self.active.lock().key.is_none()
     }
 
-    /// The response to the HTTP-01 challenge with this token, if it is pending.
+    /// Returns the response to the HTTP-01 challenge with this token, or `None` if no such challenge is pending.
     pub async fn key_authorization(&self, token: &str) -> Option<String> {
         self.challenges.as_ref()?.by_token(token).await
     }
 
-    /// Performs the handshake. `None` for a connection that only fetched a TLS-ALPN-01 challenge.
+    /// Performs the TLS handshake. Returns `None` if the connection only served a TLS-ALPN-01 challenge.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Option<Accepted>> {
         self.handshake(stream, true).await
     }
 
-    /// The same without offering HTTP/2.
+    /// Like [`Tls::accept`], but does not offer HTTP/2.
     pub async fn accept_http1(&self, stream: TcpStream) -> io::Result<Option<Accepted>> {
         self.handshake(stream, false).await
     }
@@ -239,7 +244,8 @@ impl Tls {
     }
 }
 
-/// AES-128 first: it takes 10 rounds instead of 14, and is as strong as the key exchange.
+/// Returns a crypto provider that prefers AES-128. It is faster than AES-256 (10 rounds instead of 14), and as strong
+/// as the key exchange.
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = aws_lc_rs::default_provider();
     provider
@@ -248,7 +254,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-/// Clients whose processors have no AES instructions put it first.
+/// Returns true if the client lists ChaCha20 first, as clients without AES hardware support do.
 fn prefers_chacha(offered: &[CipherSuite]) -> bool {
     let first = offered.iter().find(|suite| named(**suite, "TLS13_"));
     let first = first.or_else(|| offered.iter().find(|suite| named(**suite, "TLS_")));
@@ -289,7 +295,7 @@ fn client_verifier(options: &TlsOptions) -> Result<Arc<dyn ClientCertVerifier>, 
     builder.build().map_err(TlsError::unusable)
 }
 
-/// Checks that the key belongs to the first certificate.
+/// Combines a certificate chain with its private key. Fails if the key does not match the first certificate.
 pub(crate) fn pair(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -314,7 +320,7 @@ fn load_pair(certificate_file: &Path, key_file: &Path) -> Result<Arc<CertifiedKe
             tracing::warn!(%file, "the certificate has expired");
         }
     }
-    // Not refused, as the cluster secret is: cert-manager and Docker's guides make such files.
+    // Only warn about a world-readable key, because cert-manager and Docker's guides create such files.
     if std::fs::metadata(key_file).is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
         tracing::warn!(file = %key_file.display(), "the private key is readable by every user");
     }
