@@ -1,11 +1,11 @@
-//! Why a connection failed, in words. Every client explains its TLS and socket errors here.
+//! Turns TLS and socket errors into readable explanations. All of Argosy's network clients use it.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
 
 use tokio_rustls::rustls::{self, AlertDescription, CertificateError, InvalidMessage};
 
-/// A failure that a person can do something about.
+/// The cause of a failed connection, for the cases that a user can fix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Cause {
     /// No trusted CA has issued the server's certificate.
@@ -14,44 +14,44 @@ pub enum Cause {
     /// The server presents a CA's own certificate.
     #[error("the server's certificate is self-signed, and is not trusted")]
     SelfSigned,
-    /// With the library's list of the names.
+    /// The server's certificate is for a different name. The string is the rustls message, which lists the valid names.
     #[error("the server's certificate is for another name ({0})")]
     OtherName(String),
-    /// By this machine's clock.
+    /// The server's certificate has expired according to this machine's clock.
     #[error("the server's certificate has expired")]
     Expired,
-    /// By this machine's clock.
+    /// The server's certificate is not valid yet according to this machine's clock.
     #[error("the server's certificate is not valid yet")]
     NotValidYet,
-    /// With the library's reason.
+    /// The server's certificate is invalid for another reason, given by the rustls message.
     #[error("the server's certificate cannot be used ({0})")]
     BadCertificate(String),
-    /// The server wants a client certificate, or another one.
+    /// The server requires a client certificate, or has rejected the certificate that was sent.
     #[error("the server requires a client certificate that it trusts")]
     ClientCertificate,
-    /// The server has responded with something else.
+    /// The server responded with a protocol other than TLS.
     #[error("the server does not speak TLS")]
     NotTls,
-    /// With the library's reason.
+    /// The handshake failed for another reason, given by the rustls message.
     #[error("the TLS handshake failed ({0})")]
     Handshake(String),
-    /// Nothing listens there.
+    /// No server is listening at the address.
     #[error("Connection refused")]
     Refused,
-    /// No route, or no response.
+    /// There is no route to the server, or the connection timed out.
     #[error("the server is unreachable ({0})")]
     Unreachable(ErrorKind),
 }
 
 impl Cause {
-    /// Looks among the sources of `error`.
+    /// Finds a known cause among the sources of `error`, skipping `error` itself.
     pub fn behind(error: &dyn Error) -> Option<Cause> {
         Cause::of(error.source()?)
     }
 
-    /// Looks at `error` and its sources.
+    /// Finds a known cause in `error` or its sources.
     pub fn of(error: &(dyn Error + 'static)) -> Option<Cause> {
-        // `source` of an I/O error skips the error that it wraps.
+        // Unwrap I/O errors with `get_ref`, because their `source` skips the wrapped error.
         let mut chain = std::iter::successors(Some(error), |&error| {
             match error
                 .downcast_ref::<io::Error>()
@@ -93,7 +93,7 @@ impl Cause {
     fn of_certificate(error: &CertificateError) -> Cause {
         use CertificateError as E;
         match error {
-            // The second is a trusted CA's name with another key.
+            // `BadSignature` occurs if the issuer has the name of a trusted CA but a different key.
             E::UnknownIssuer | E::BadSignature => Cause::UnknownIssuer,
             E::Other(other)
                 if matches!(
@@ -117,17 +117,22 @@ impl Cause {
         matches!(self, Cause::UnknownIssuer | Cause::SelfSigned)
     }
 
-    /// With its remedy. `for_trust` is the remedy that [`Cause::is_untrusted`] calls for, since each client has its own.
+    /// Returns the cause followed by advice on fixing it. `for_trust` is the advice for an untrusted certificate, which
+    /// depends on how the caller configures its CAs.
     pub fn explain(&self, for_trust: &str) -> String {
         let remedy = match self {
             Cause::UnknownIssuer | Cause::SelfSigned => for_trust,
             Cause::OtherName(_) => "use a name that the certificate lists",
             Cause::Expired => "renew it, or correct this machine's clock",
             Cause::NotValidYet => "check the clocks of both machines",
-            Cause::BadCertificate(_) => "issue a new one for a TLS server",
-            Cause::ClientCertificate => "connect to a port that does not",
+            Cause::BadCertificate(_) => "issue a new certificate that is valid for a TLS server",
+            Cause::ClientCertificate => {
+                "connect to a port that does not require client certificates"
+            }
             Cause::NotTls => "check the port, or write http:// if it serves plain HTTP",
-            Cause::Handshake(_) => "check that it serves this name with TLS 1.2 or later",
+            Cause::Handshake(_) => {
+                "check that the server offers TLS 1.2 or later for this host name"
+            }
             Cause::Refused => "check the port, and that the server runs",
             Cause::Unreachable(_) => "check the address, the firewall and the proxy",
         };

@@ -62,7 +62,8 @@ impl Credentials {
     pub fn issue_named(secret: &ClusterSecret, operator: &str) -> Result<Credentials, TrustError> {
         let invalid = || {
             TrustError::Issue(
-                "an operator's name has up to 63 letters, digits, dots and hyphens".into(),
+                "an operator's name must consist of up to 63 letters, digits, dots and hyphens"
+                    .into(),
             )
         };
         Credentials::issue_with(

@@ -15,29 +15,29 @@ use crate::token::{TEXT_MAX_BYTES, take};
 const PREFIX: &str = "argosy-join-v2-";
 const PURPOSE: &[u8] = b"argosy invitation";
 const MAC_BYTES: usize = 16;
-/// Catches a damaged token where no node can be asked yet.
+/// The length of the token's checksum, which detects a damaged token without contacting the cluster.
 const CHECKSUM_BYTES: usize = 3;
 
-/// What a token says.
+/// The contents of a token for `argosy join`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invitation {
-    /// Log time, which no clock sets back.
+    /// The expiry in log time, the cluster's replicated clock. Setting a machine's clock back cannot extend it.
     pub expires_at_ms: u64,
-    /// Unix time, which also passes while the cluster is stopped.
+    /// The expiry in Unix time. It is checked too, because the replicated clock stops while the cluster is down.
     pub expires_unix_ms: u64,
     /// gRPC addresses of some members.
     pub addresses: Vec<String>,
-    /// For the new node's configuration.
+    /// Settings in TOML to copy into the new node's configuration.
     pub settings: String,
 }
 
 impl Invitation {
-    /// Whether `text` is meant to be such a token.
+    /// Returns true if `text` starts with the prefix of these tokens. It does not validate the rest.
     pub fn is_token(text: &str) -> bool {
         text.trim_start().starts_with(PREFIX)
     }
 
-    /// The token.
+    /// Signs the invitation with the cluster secret, and returns it as a token.
     pub fn sign(&self, secret: &ClusterSecret) -> Result<String, TrustError> {
         let secret = secret.each().next().ok_or(TrustError::NoSecret)?;
         let mut bytes =
@@ -53,7 +53,8 @@ impl Invitation {
         Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
     }
 
-    /// Reads a token without verifying it. Also returns the CA of its cluster's nodes, in PEM.
+    /// Decodes a token without verifying its signature. Also returns the CA certificate, in PEM, with which to verify
+    /// the cluster's nodes.
     pub fn read(text: &str) -> Result<(Invitation, String), TokenError> {
         let (invitation, key) = split(text)
             .and_then(|(said, _)| decode(&said))
@@ -64,7 +65,7 @@ impl Invitation {
         ))
     }
 
-    /// Reads a token that was signed with `secret`.
+    /// Decodes a token, and verifies that it was signed with `secret`.
     pub fn verify(text: &str, secret: &ClusterSecret) -> Result<Invitation, TokenError> {
         let (said, tag) = split(text).ok_or(TokenError::Malformed)?;
         if !secret
@@ -86,7 +87,8 @@ fn mac(secret: &[u8; 32], said: &[u8]) -> Hmac<Sha256> {
     authenticate(&derive(secret, PURPOSE), said)
 }
 
-/// The content and its MAC. Terminals and mail wrap long lines, so white space is ignored.
+/// Checks a token's checksum, and returns its content and MAC. Whitespace is ignored, because terminals and mail
+/// clients wrap long lines.
 fn split(text: &str) -> Option<(Vec<u8>, Vec<u8>)> {
     let encoded = text
         .trim()

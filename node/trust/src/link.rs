@@ -1,7 +1,7 @@
-//! How a connection between nodes tells a dead link from a slow one.
+//! Timeouts that distinguish a dead link between nodes from a slow link.
 //!
-//! An HTTP/2 ping waits behind whatever is queued, which takes half a minute for one window at 1 Mbit/s. TCP
-//! acknowledgements keep arriving on a slow link and stop on a dead one, so they decide.
+//! HTTP/2 pings are unsuitable, because they wait behind queued data: one flow-control window takes half a minute at 1
+//! Mbit/s. TCP acknowledgements are used instead, since they only stop when the link is dead.
 
 use std::fmt::Debug;
 use std::pin::Pin;
@@ -13,13 +13,14 @@ use tonic::transport::{Channel, Endpoint};
 /// A connection whose data stays unacknowledged for this long is closed (`TCP_USER_TIMEOUT`).
 pub const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The ping timeout of a connection that carries bulk data. It only detects a stopped process.
+/// The HTTP/2 ping timeout for connections that carry bulk data. It can be long because it only has to detect a hung
+/// peer process.
 pub const BULK_PING_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The time that [`connect_lazy`] allows for each attempt to connect.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A channel that connects on first use, and again whenever its connection breaks.
+/// Returns a channel that connects on first use, and reconnects whenever its connection breaks.
 pub fn connect_lazy(endpoint: &Endpoint) -> Channel {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
@@ -33,12 +34,12 @@ pub fn connect_lazy(endpoint: &Endpoint) -> Channel {
 pub type Connecting =
     Pin<Box<dyn Future<Output = Result<Channel, tonic::transport::Error>> + Send>>;
 
-/// The way to other nodes.
+/// Opens gRPC channels to other nodes, over a real or a simulated network.
 pub trait Network: Debug + Send + Sync + 'static {
     /// Connects now, within the endpoint's own timeout.
     fn connect(&self, endpoint: Endpoint) -> Connecting;
 
-    /// See [`connect_lazy`].
+    /// Returns a channel that connects on first use, like [`connect_lazy`].
     fn connect_lazy(&self, endpoint: &Endpoint) -> Channel;
 }
 

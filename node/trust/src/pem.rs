@@ -1,4 +1,4 @@
-//! PEM files as people save them: with a BOM, CRLF, UTF-16, comments, or two markers on one line.
+//! A lenient PEM parser. It accepts a BOM, CRLF, UTF-16, comments, and two markers on one line.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -12,13 +12,13 @@ use rustls_pki_types::{
 use crate::error::TrustError;
 use crate::x509::Certificate;
 
-/// Larger than the system's bundle of roots.
+/// The maximum size of a PEM file. It is large enough for the system's bundle of root certificates.
 const FILE_MAX_BYTES: u64 = 1 << 20;
 
-/// Why PEM data is unusable. No message shows its content.
+/// An error from parsing PEM data. The messages never include the data, which may be a private key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
-    /// A block has no end or is not base64; blocks count from 1.
+    /// The block with this number, counted from 1, has no end marker or is not valid base64.
     #[error("PEM block {0} is truncated or damaged")]
     Damaged(usize),
     /// There is no `CERTIFICATE` block.
@@ -33,7 +33,7 @@ pub enum PemError {
 }
 
 impl PemError {
-    /// Names the file.
+    /// Converts this error to a `TrustError` that names the file.
     pub fn in_file(self, path: &Path) -> TrustError {
         TrustError::malformed(path, self.to_string())
     }
@@ -51,12 +51,12 @@ pub fn read(path: &Path) -> Result<Vec<u8>, TrustError> {
     Ok(bytes)
 }
 
-/// The certificates of a file.
+/// Reads all certificates from a PEM file.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TrustError> {
     certificates(&read(path)?).map_err(|error| error.in_file(path))
 }
 
-/// Every certificate, in order. A damaged one is an error, never skipped.
+/// Returns all certificates in order. Fails if any of them is damaged, or if there are none.
 pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let mut found = Vec::new();
     for block in blocks(pem)? {
@@ -71,7 +71,7 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError
         .ok_or(PemError::NoCertificate)
 }
 
-/// The first private key: PKCS#8, PKCS#1 or SEC1.
+/// Returns the first private key, which may be in PKCS#8, PKCS#1 or SEC1 format.
 pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
     for block in blocks(pem)? {
         return Ok(match block.label.as_str() {
@@ -86,7 +86,7 @@ pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
     Err(PemError::NoKey)
 }
 
-/// The content of the first block with this label.
+/// Returns the decoded content of the first block with this label.
 pub(crate) fn block(pem: &[u8], label: &str) -> Result<Option<Vec<u8>>, PemError> {
     blocks(pem)?
         .iter()
@@ -95,7 +95,7 @@ pub(crate) fn block(pem: &[u8], label: &str) -> Result<Option<Vec<u8>>, PemError
         .transpose()
 }
 
-/// The contents of all blocks with this label.
+/// Returns the decoded contents of all blocks with this label.
 pub(crate) fn all(pem: &[u8], label: &str) -> Result<Vec<Vec<u8>>, PemError> {
     blocks(pem)?
         .iter()
@@ -120,7 +120,7 @@ impl Block {
 }
 
 fn blocks(pem: &[u8]) -> Result<Vec<Block>, PemError> {
-    // PEM is ASCII, so without its zero bytes UTF-16 is too.
+    // PEM only contains ASCII, so removing zero bytes is enough to decode UTF-16.
     let text = String::from_utf8_lossy(pem).replace('\0', "");
     let mut parts = text.split("-----BEGIN ");
     if parts
@@ -132,7 +132,7 @@ fn blocks(pem: &[u8]) -> Result<Vec<Block>, PemError> {
     let block = |(part, number): (&str, usize)| {
         let parsed = part.split_once("-----").and_then(|(label, rest)| {
             let (body, after) = rest.split_once(&format!("-----END {label}-----"))?;
-            // Another end marker means that a block lost its start.
+            // A second END marker means that the next block's BEGIN marker is missing.
             (!after.contains("-----END ")).then(|| Block {
                 number,
                 label: label.to_owned(),

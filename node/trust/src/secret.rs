@@ -77,7 +77,9 @@ impl ClusterSecret {
         match secrets.len() {
             0 => Err("no secret found".into()),
             1..=SECRETS_MAX => Ok(ClusterSecret(secrets)),
-            many => Err(format!("{many} secrets, more than {SECRETS_MAX}")),
+            many => Err(format!(
+                "found {many} secrets, but at most {SECRETS_MAX} are allowed"
+            )),
         }
     }
 

@@ -13,7 +13,7 @@ use crate::error::TrustError;
 use crate::pem;
 use crate::secret::{read_private, write_private};
 
-/// What precedes the 32 bytes of a key in a SubjectPublicKeyInfo (RFC 8410, section 4).
+/// The DER bytes that precede a 32-byte Ed25519 key in a SubjectPublicKeyInfo (RFC 8410, section 4).
 const SPKI_PREFIX: [u8; 12] = [
     0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
 ];
@@ -21,7 +21,7 @@ const SPKI_PREFIX: [u8; 12] = [
 /// A private key.
 pub struct SigningKey(Ed25519KeyPair);
 
-/// A public key. It prints as its base64.
+/// An Ed25519 public key. It is displayed in base64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PublicKey(pub [u8; 32]);
 
@@ -33,7 +33,7 @@ impl SigningKey {
         SigningKey::load(path)
     }
 
-    /// Refuses a file that others may read.
+    /// Loads a private key from a PEM file. Fails if other users may read the file.
     pub fn load(path: &Path) -> Result<SigningKey, TrustError> {
         let der = read_private(path).and_then(|text| {
             pem::private_key(text.as_bytes()).map_err(|error| error.in_file(path))
@@ -53,12 +53,12 @@ impl SigningKey {
             .map_err(|_| TrustError::malformed(path, "not an Ed25519 key"))
     }
 
-    /// Its other half.
+    /// Returns the matching public key.
     pub fn public(&self) -> PublicKey {
         PublicKey(std::array::from_fn(|at| self.0.public_key().as_ref()[at]))
     }
 
-    /// The signature, in base64.
+    /// Signs `message` and returns the signature in base64.
     pub fn sign(&self, message: &str) -> String {
         STANDARD.encode(self.0.sign(message.as_bytes()))
     }
@@ -75,17 +75,17 @@ impl PublicKey {
         })
     }
 
-    /// The inverse of `Display`.
+    /// Parses a key from base64, as `Display` prints it.
     pub fn parse(text: &str) -> Option<PublicKey> {
         STANDARD.decode(text).ok()?.try_into().ok().map(PublicKey)
     }
 
-    /// What [`PublicKey::load`] reads.
+    /// Encodes the key as a PEM block that [`PublicKey::load`] can read.
     pub fn to_pem(&self) -> String {
         armored("PUBLIC KEY", &[SPKI_PREFIX.as_slice(), &self.0].concat())
     }
 
-    /// Short enough to read out over a telephone.
+    /// Returns the first 16 bytes of the key's SHA-256 in hexadecimal, which is short enough for people to compare.
     pub fn fingerprint(&self) -> String {
         Sha256::digest(self.0)[..16]
             .iter()
@@ -93,7 +93,7 @@ impl PublicKey {
             .collect()
     }
 
-    /// Whether this key made `signature` of `message`.
+    /// Returns true if `signature`, in base64, is this key's signature of `message`.
     pub fn verify(&self, message: &str, signature: &str) -> bool {
         let key = UnparsedPublicKey::new(&ED25519, self.0);
         STANDARD
@@ -108,7 +108,7 @@ impl fmt::Display for PublicKey {
     }
 }
 
-/// Both kinds of key fit one line.
+/// Encodes a key as a PEM block. Ed25519 keys are short enough to need no line wrapping.
 fn armored(label: &str, der: &[u8]) -> String {
     format!(
         "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",

@@ -13,14 +13,14 @@ use crate::x509::{self, Certificate};
 
 const CHAIN_MAX: usize = 8;
 const ED25519_OID: &str = "1.3.101.112";
-/// Ed25519, and the curves P-256, P-384 and P-521.
+/// The OIDs of the supported key types besides RSA: Ed25519, P-256, P-384 and P-521.
 const SUPPORTED: [&str; 4] = [
     ED25519_OID,
     "1.2.840.10045.3.1.7",
     "1.3.132.0.34",
     "1.3.132.0.35",
 ];
-/// By the start of their object identifiers.
+/// The OID prefixes of unsupported key types, with their names for error messages.
 const UNSUPPORTED: [(&str, &str); 10] = [
     ("1.3.132.0.10", "secp256k1"),
     ("1.3.132.0.33", "P-224"),
@@ -34,14 +34,14 @@ const UNSUPPORTED: [(&str, &str); 10] = [
     ("2.16.840.1.101.3.4.3.2", "SLH-DSA"),
 ];
 
-/// Public keys, and certificates that sign or issue those that do.
+/// The public keys and certificates that are trusted to sign images. A certificate may belong to a signer or to its CA.
 pub struct TrustedKeys {
     keys: Vec<SubjectPublicKeyInfoDer<'static>>,
     certificates: Vec<CertificateDer<'static>>,
 }
 
 impl TrustedKeys {
-    /// Any number of `PUBLIC KEY` and `CERTIFICATE` blocks, but at least one.
+    /// Parses the `PUBLIC KEY` and `CERTIFICATE` blocks of PEM text. Fails if there are none.
     pub fn parse(text: &str) -> Result<TrustedKeys, String> {
         if text.contains("PRIVATE KEY") {
             return Err("this is a private key; use the public one, such as cosign.pub".to_owned());
@@ -65,7 +65,8 @@ impl TrustedKeys {
         Ok(TrustedKeys { keys, certificates })
     }
 
-    /// [`TrustedKeys::parse`] for a new rule: it also refuses, by name, a key whose signatures would never verify.
+    /// Validates the keys of a new signature rule. Unlike [`TrustedKeys::parse`], it also refuses unsupported key
+    /// types, whose signatures would never verify.
     pub fn check(text: &str) -> Result<(), String> {
         if text.contains("BEGIN RSA PUBLIC KEY") {
             return Err("PKCS #1 keys are not supported; convert it with `openssl rsa -RSAPublicKey_in -pubout`".to_owned());
@@ -89,7 +90,8 @@ impl TrustedKeys {
         Ok(())
     }
 
-    /// Whether one of the public keys made the signature, in a way that cosign or a key service does.
+    /// Returns true if one of the public keys made the signature. It tries every algorithm that cosign or a key
+    /// management service may use.
     pub fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
         let ways = [
             algorithms::ECDSA_P256_SHA256,
@@ -117,8 +119,9 @@ impl TrustedKeys {
         })
     }
 
-    /// Checks a JWS signature by the first certificate of `chain`, which must be valid now, lead to a trusted one and not be
-    /// restricted to other uses than code signing. Returns when that certificate expires.
+    /// Verifies a JWS signature with the first certificate of `chain`. That certificate must be valid now, chain to a
+    /// trusted certificate, and allow code signing. Returns its expiry in Unix milliseconds, or `None` if a check
+    /// fails.
     pub fn verify_jws(
         &self,
         chain: Vec<Vec<u8>>,
@@ -153,7 +156,7 @@ impl TrustedKeys {
     }
 }
 
-/// The name of a key's type, unless it is supported.
+/// Returns the name of the key's type if it is unsupported, and `None` if it is supported.
 fn unsupported(key: &SubjectPublicKeyInfo<'_>) -> Option<String> {
     if let Ok(PublicKey::RSA(rsa)) = key.parsed() {
         let bits = 8 * rsa.modulus.iter().skip_while(|byte| **byte == 0).count();
@@ -173,7 +176,8 @@ fn unsupported(key: &SubjectPublicKeyInfo<'_>) -> Option<String> {
         .then(|| named.map_or(format!("OID {id}"), |(_, name)| (*name).to_owned()))
 }
 
-/// The prehashed variant of RFC 8032, which cosign 3 uses with a transparency log.
+/// Verifies an Ed25519ph signature (the prehashed variant in RFC 8032), which cosign 3 makes when it uses a
+/// transparency log.
 fn verify_ed25519ph(key: &[u8], message: &[u8], signature: &[u8]) -> Option<()> {
     let (_, key) = SubjectPublicKeyInfo::from_der(key).ok()?;
     let key = Some(key).filter(|key| key.algorithm.algorithm.to_id_string() == ED25519_OID)?;

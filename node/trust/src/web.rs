@@ -1,4 +1,5 @@
-//! What clients of other people's HTTPS servers share: identity providers, webhooks and collectors.
+//! Shared HTTPS client setup for external servers, such as identity providers, webhook endpoints and telemetry
+//! collectors.
 
 mod verifier;
 
@@ -11,7 +12,7 @@ pub use verifier::{names_a_host, tls_config};
 use self::verifier::names_a_server;
 use crate::Cause;
 
-/// The system's CAs, or Mozilla's where it has none, as in the container image.
+/// The system's root CAs. If the system has none, as in the container image, Mozilla's roots are used.
 static ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
     let system = rustls_native_certs::load_native_certs().certs;
     if system.is_empty() {
@@ -21,16 +22,17 @@ static ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
     }
 });
 
-/// Server certificates that somebody has added to the system's CAs, as curl and Docker accept them.
+/// Self-signed server certificates that were added to the system's trust store. They are accepted because curl and
+/// Docker accept them too.
 static SELF_SIGNED_SERVERS: LazyLock<Vec<CertificateDer<'static>>> =
     LazyLock::new(|| Vec::from_iter(ROOTS.iter().filter(|root| names_a_server(root)).cloned()));
 
-/// The public CAs.
+/// Returns the root CAs that are trusted by default.
 pub fn roots() -> &'static [CertificateDer<'static>] {
     &ROOTS
 }
 
-/// The public CAs and `more`, for tonic.
+/// Returns the default root CAs plus `more`, as trust anchors for tonic.
 pub fn anchors(more: &[CertificateDer<'static>]) -> Vec<TrustAnchor<'static>> {
     let anchors = ROOTS
         .iter()
@@ -39,7 +41,7 @@ pub fn anchors(more: &[CertificateDer<'static>]) -> Vec<TrustAnchor<'static>> {
     anchors.map(|anchor| anchor.to_owned()).collect()
 }
 
-/// The public CAs and `more`, for reqwest.
+/// Returns the default root CAs plus `more`, as certificates for reqwest.
 pub fn certificates(more: &[CertificateDer<'static>]) -> Vec<reqwest::Certificate> {
     ROOTS
         .iter()
@@ -48,7 +50,8 @@ pub fn certificates(more: &[CertificateDer<'static>]) -> Vec<reqwest::Certificat
         .collect()
 }
 
-/// A client that also trusts `more`, as CAs or as a server's own certificate, and follows no redirect.
+/// Returns a builder for an HTTP client that follows no redirects. It trusts the default root CAs plus `more`, which
+/// may contain CAs or self-signed server certificates.
 pub fn client(more: &[CertificateDer<'static>]) -> reqwest::ClientBuilder {
     let builder = reqwest::Client::builder()
         .user_agent(concat!("argosy/", env!("CARGO_PKG_VERSION")))
@@ -64,10 +67,12 @@ pub fn client(more: &[CertificateDer<'static>]) -> reqwest::ClientBuilder {
     }
 }
 
-/// The remedy for an untrusted certificate, where the setting's name is not known.
-pub const NAME_THE_CA: &str = "name its CA in the CA file for this server";
+/// Generic advice for an untrusted certificate, for callers that do not know which setting holds the CA file.
+pub const NAME_THE_CA: &str =
+    "add the server's CA certificate to the CA file that is configured for this server";
 
-/// An error with its cause and a remedy: libraries keep the cause, such as an unknown CA, out of their own message.
+/// Formats an error with its cause, and with advice if the cause is known. Libraries often leave the cause, such as an
+/// unknown CA, out of their own message.
 pub fn describe(error: &dyn std::error::Error) -> String {
     if let Some(cause) = Cause::behind(error) {
         return format!("{error}: {}", cause.explain(NAME_THE_CA));

@@ -6,7 +6,7 @@ use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use x509_parser::time::ASN1Time;
 
-/// As much as a TLS handshake can carry.
+/// The maximum size of a certificate to parse, which is as much as a TLS handshake can carry.
 const MAX_BYTES: usize = 64 << 10;
 
 /// A parsed certificate. Parsing verifies nothing.
@@ -25,7 +25,7 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// `None` if `der` is no certificate.
+    /// Parses a DER certificate. Returns `None` if it is malformed or too large.
     pub fn parse(der: &[u8]) -> Option<Certificate> {
         let parsed = parse(der)?;
         let unix_ms = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0) * 1000;
@@ -49,7 +49,8 @@ pub(crate) fn not_after_ms(der: &[u8]) -> Option<u64> {
     Certificate::parse(der).map(|certificate| certificate.not_after_ms)
 }
 
-/// Bytes that are equal for the chains of one CA: the name of its root, and the key if the certificate is its own root.
+/// Returns an identifier that is equal for all chains from the same CA. It consists of the root's name, plus the public
+/// key if the leaf is self-signed.
 pub fn root_of(chain: &[CertificateDer<'_>]) -> Option<Vec<u8>> {
     let (leaf, last) = (parse(chain.first()?)?, parse(chain.last()?)?);
     let mut root = last.issuer().as_raw().to_vec();

@@ -1,4 +1,5 @@
-//! Server certificates, including the self-signed one of `openssl req -x509`. It has CA:TRUE, which webpki refuses.
+//! Verifies server certificates. It can also accept a trusted self-signed certificate from `openssl req -x509`, which
+//! webpki refuses because it has CA:TRUE.
 
 use std::sync::Arc;
 
@@ -21,7 +22,8 @@ struct Verifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// Trusts what `public` or `own` have issued, and a server that presents one of `own` itself.
+/// Builds a client configuration that trusts the CAs in `public` and `own`. It also trusts a server that presents a
+/// certificate from `own` directly.
 pub fn tls_config(
     public: &[CertificateDer<'static>],
     own: &[CertificateDer<'static>],
@@ -44,13 +46,14 @@ pub fn tls_config(
         .with_no_client_auth())
 }
 
-/// Whether a server could present it: it has a subject alternative name.
+/// Returns true if the certificate has a subject alternative name, and so could be a server's certificate.
 pub fn names_a_host(certificate: &CertificateDer<'_>) -> bool {
     x509_parser::parse_x509_certificate(certificate)
         .is_ok_and(|(_, parsed)| matches!(parsed.subject_alternative_name(), Ok(Some(_))))
 }
 
-/// Unlike [`names_a_host`], false for a CA whose alternative name is an email address, as some public ones have.
+/// Returns true if the certificate has a DNS name or IP address. Unlike [`names_a_host`], it ignores email addresses,
+/// which some public CAs have as alternative names.
 pub(super) fn names_a_server(certificate: &CertificateDer<'_>) -> bool {
     let is_server = |name: &GeneralName<'_>| {
         matches!(name, GeneralName::DNSName(_) | GeneralName::IPAddress(_))
