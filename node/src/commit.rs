@@ -1,10 +1,11 @@
-//! The commit of the running binary.
+//! The Git commit from which the running binary was built.
 
 use std::sync::OnceLock;
 
 static COMMIT: OnceLock<&str> = OnceLock::new();
 
-/// Called by `main`. As a constant here, it would recompile this crate after every commit.
+/// Sets the commit hash at startup. `main` passes it in, because a constant in this crate would force a recompile after
+/// every commit.
 pub fn set(commit: &'static str) {
     COMMIT.get_or_init(|| commit);
 }

@@ -5,80 +5,81 @@ use metadata::log::LogError;
 use storage::error::{BlobError, StorageError};
 use trust::TrustError;
 
-/// Why a node does not start, or had to stop.
+/// An error that keeps a node from starting, or forces it to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum StartupError {
-    /// The disk.
+    /// The data directory or one of its databases cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The blobs.
+    /// The blob store cannot be used.
     #[error(transparent)]
     Blobs(#[from] BlobError),
-    /// Consensus.
+    /// Raft failed to start.
     #[error(transparent)]
     Consensus(#[from] StartError),
-    /// The secret of the cluster, or a certificate.
+    /// The cluster secret or a node certificate cannot be used.
     #[error(transparent)]
     Trust(#[from] TrustError),
-    /// The certificate for clients.
+    /// The TLS certificate of the HTTP port cannot be used.
     #[error("TLS: {0}")]
     Tls(#[from] tls::TlsError),
-    /// A login source.
+    /// A login source, such as LDAP or an htpasswd file, cannot be loaded.
     #[error(transparent)]
     Logins(#[from] access::SourceError),
-    /// A setting.
+    /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] crate::config::ConfigError),
-    /// The bucket's settings.
+    /// The bucket cannot be opened with the configured settings.
     #[error("[bucket]: {0}")]
     Bucket(#[from] bucket::BucketError),
-    /// The storage that is to be imported.
+    /// The storage in `storage.import_from` cannot be opened.
     #[error("storage.import_from: {0}")]
     Import(#[from] mirror::MirrorError),
-    /// There is no secret.
+    /// The cluster has several nodes, but no cluster secret is configured.
     #[error(
         "cluster.secret_file is not set, but a multi-node cluster needs a secret; create one with `clusterctl certs \
          new --out FILE` and copy it to every node"
     )]
     NoSecret,
-    /// A certificate is somebody else's.
+    /// The gRPC certificate was issued to another node or to an operator.
     #[error("grpc.certificate_file was issued to {0}, not to this node")]
     NotOurs(trust::Bearer),
-    /// The cluster does not take the join token.
+    /// The join token could not be exchanged for the cluster secret.
     #[error("failed to join the cluster: {0}")]
     Join(String),
-    /// Autopilot has removed this node. The next start empties its data directory, and enrolls it again.
+    /// Autopilot has removed this node. At its next start, the node enrolls again under a new ID and keeps its blobs.
     #[error("autopilot has removed this node; it rejoins as a new one at its next start")]
     Retired,
-    /// This node must not serve. Its data directory is marked, so that the next start only says why.
+    /// This node's data conflicts with its cluster, so it must not serve. Its data directory is marked, and after a
+    /// restart the node only reports this reason.
     #[error("{0}")]
     Fenced(String),
-    /// The data directory has the mark of a setup that has not ended.
+    /// `argosy init` or `argosy join` has not finished setting up this data directory.
     #[error("`argosy init` or `join` has not finished setting up {}; repeat that command", .0.display())]
     Unfinished(std::path::PathBuf),
     /// An address cannot be listened on.
     #[error("{key} = {address:?}: {source}")]
     Listen {
-        /// Where the configuration names it.
+        /// The configuration key that holds the address.
         key: &'static str,
-        /// The address.
+        /// The configured listen address.
         address: String,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The node stopped by itself, because going on could lose data.
+    /// The node stopped itself, because continuing could lose data.
     #[error("stopped: {0}")]
     Failed(LogError),
-    /// A thread of the runtime broke.
+    /// A blocking task panicked or was cancelled.
     #[error("opening the stores was interrupted")]
     Interrupted,
-    /// Signals cannot be waited for.
+    /// The signal handlers cannot be installed.
     #[error("failed to install signal handlers: {0}")]
     Signals(std::io::Error),
 }
 
 impl StartupError {
-    /// Whether the data directory is to blame, so that looking at it helps.
+    /// Returns true if the error concerns the data directory, so that running `argosy fsck` may help.
     pub fn is_about_data(&self) -> bool {
         match self {
             StartupError::Storage(_) | StartupError::Blobs(_) | StartupError::Failed(_) => true,

@@ -1,4 +1,5 @@
-//! Finds the node ID of a node with `cluster.enroll`: in its data directory, or else by asking its peers.
+//! Determines the node ID when `cluster.enroll` is set. The node reads it from its data directory, or asks its peers to
+//! assign one.
 
 use std::time::Duration;
 
@@ -27,11 +28,12 @@ use crate::services::{credentials, seeds};
 
 const RETRY: Duration = Duration::from_millis(500);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// In the certificate of a node that has no ID yet.
+/// The placeholder node ID in the certificate of a node that has not been assigned an ID yet.
 const NO_ID: u64 = u64::MAX - 1;
 const NO_CLUSTER: &str = "no known peer has the cluster's data; mount the old disk, or restore a backup or bucket (deploy/docs/restore.md)";
 
-/// Takes the node ID from the data directory. False if that is empty, and the node has to enroll first.
+/// Reads the node ID from the data directory into `config`. Returns false if the directory is empty, in which case the
+/// node has to enroll first.
 pub fn identify(config: &mut Config) -> Result<bool, StorageError> {
     let raw = &mut config.raw;
     if !raw.cluster.enroll {
@@ -44,18 +46,20 @@ pub fn identify(config: &mut Config) -> Result<bool, StorageError> {
     let is_founding = !has_joined && assigned::is_founder(&raw.node.data_dir);
     raw.cluster.wait_for_init |= !is_founding;
     if !has_joined && !is_founding {
-        // It would wait for a majority of the listed IDs, which may all have been replaced.
+        // Ignore the configured members. Otherwise the node would wait for a majority of them, although they may all
+        // have been replaced.
         raw.cluster.members.clear();
     }
     Ok(true)
 }
 
-/// [`identify`], after enrolling if necessary. That waits for a cluster with a quorum, however long it takes.
+/// Enrolls the node if necessary, and then calls [`identify`]. Enrolling waits for a cluster with a quorum, without a
+/// timeout.
 pub async fn run(config: &mut Config) -> Result<(), StartupError> {
     run_on(config, &System).await
 }
 
-/// [`run`] on any machine.
+/// Like [`run`], but on the given `Host`, which may be simulated.
 pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupError> {
     let root = config.raw.node.data_dir.clone();
     if unfinished::path(&root).exists() {
@@ -79,7 +83,7 @@ pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupE
     let own = LiveCredentials::new(Credentials::issue(&secret, Bearer::Node(NO_ID))?)?;
     let listener = host.listen_grpc(&config.raw.grpc.listen).await?;
     let server = work.spawn(
-        "serve the lobby",
+        "serve gRPC while waiting to join",
         lobby::serve(
             listener,
             own.clone(),
@@ -92,7 +96,7 @@ pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupE
     if let Some(socket) = LocalSocket::open(config)? {
         socket.serve_with(move || current.borrow().clone(), own, &work);
     }
-    // The data appears when its volume is mounted.
+    // Check the data directory on every attempt, because a volume with existing data may be mounted late.
     while assigned::is_removed(&root) || assigned::owner(&root)?.is_none() {
         let asked = match seeds::missing_volume(config) {
             Some(why) => Err(why),
@@ -138,7 +142,7 @@ pub(crate) async fn serve_probes(
     Ok(())
 }
 
-/// Frees the ports for the node.
+/// Stops the temporary HTTP and gRPC servers, so that the node can listen on their ports.
 pub(crate) async fn close(work: &Shutdown, lobby: tokio::task::JoinHandle<()>) {
     if work.close_and_wait(CLOSE_TIMEOUT).await.is_err() {
         lobby.abort();
@@ -213,8 +217,9 @@ pub(crate) async fn redeem(token: &str) -> Result<ClusterSecret, RedeemError> {
     Err(RedeemError::Unreachable(failures.join("; ")))
 }
 
-/// The node ID and whether this node bootstraps a new cluster, or the reason to wait. Only a listed member bootstraps, and
-/// only if every peer is empty too.
+/// Asks the peers for a node ID. Returns the ID and whether this node must bootstrap a new cluster, or an error with
+/// the reason to keep waiting. A node only bootstraps if it is listed in `cluster.members` and none of its peers has
+/// data.
 async fn ask(
     config: &Config,
     host: &dyn Host,
@@ -249,7 +254,7 @@ async fn ask(
                 failures.push(format!(
                     "{address}: {}",
                     if is_old {
-                        "too old to assign node IDs"
+                        "this peer's version is too old to assign node IDs"
                     } else {
                         status.message()
                     }
@@ -259,14 +264,15 @@ async fn ask(
             Err(why) => failures.push(format!("{address}: {why}")),
         }
     }
-    // `clusterctl` on this machine learns more from a member.
+    // Point the local `clusterctl` at cluster members first, because they can report more than this node can.
     members.push(config.grpc_advertise.clone());
     endpoints.send_replace(members);
     failures.sort();
     if !failures.is_empty() {
         return Err(failures.join("; "));
     }
-    // The file proves that there was a cluster, whose successor would be empty and perhaps open.
+    // Never bootstrap if the peers file has entries, because they prove that a cluster existed. A new cluster in its
+    // place would be empty, and might have authentication off.
     preferred
         .filter(|_| {
             !config

@@ -1,4 +1,5 @@
-//! A node with a fenced data directory opens none of its stores. It tells clients, peers and operators why.
+//! Runs a node whose data directory is fenced, which means that it must not be used with the cluster. The node opens
+//! none of its stores, and only reports the reason to clients, peers and operators.
 
 use std::time::Duration;
 
@@ -16,18 +17,20 @@ use crate::services::local_socket::LocalSocket;
 use crate::services::{credentials, remedy, seeds};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const REMEDY: &str = "It keeps its data, and its log says how it rejoins";
+const REMEDY: &str = "The node keeps its data, and its log explains how to rejoin the cluster";
 
 pub(crate) fn diverged(index: LogIndex, is_forgotten: bool) -> String {
     if is_forgotten {
-        return "this node's cluster does not know it, for example because the voters were reverted to a time before it joined".to_owned();
+        return "this node's cluster does not know it, for example because the voters' data was \
+             reverted to a time before this node joined"
+            .to_owned();
     }
     format!(
         "this node's applied history differs from the leader's at log index {index}, for example because other nodes were reverted"
     )
 }
 
-/// Returns once the fence is gone: an operator has lifted it, or has moved the data away.
+/// Waits while the data directory is fenced. Returns when an operator has lifted the fence or moved the data away.
 pub(crate) async fn wait(config: &Config, host: &dyn Host) -> Result<(), StartupError> {
     let root = config.raw.node.data_dir.clone();
     let Some(reason) = fence::reason(&root)? else {
@@ -49,7 +52,7 @@ pub(crate) async fn wait(config: &Config, host: &dyn Host) -> Result<(), Startup
     let listener = host.listen_grpc(&config.raw.grpc.listen).await?;
     let lobby = Lobby::Fenced(said);
     let server = work.spawn(
-        "serve the lobby",
+        "serve gRPC while fenced",
         lobby::serve(
             listener,
             credentials.clone(),

@@ -34,7 +34,7 @@ use crate::services::checks::Checks;
 use crate::services::descriptors;
 use crate::services::disks::Disks;
 
-/// Connections on the metrics port.
+/// The maximum number of connections to the metrics port.
 const SCRAPERS_MAX: usize = 64;
 
 pub(crate) struct Listeners {
@@ -42,7 +42,7 @@ pub(crate) struct Listeners {
     pub(crate) metrics: Option<Box<dyn HttpListener>>,
 }
 
-/// What the services stand on.
+/// The node components from which the gRPC and HTTP services are built.
 pub(crate) struct Parts<'a> {
     pub(crate) config: &'a Config,
     pub(crate) raft: &'a Arc<RaftNode>,
@@ -106,7 +106,7 @@ impl Parts<'_> {
     }
 }
 
-/// All services of this node, for gRPC and for the web. Long reads end when `work` closes.
+/// Builds this node's gRPC and web services. Long-running reads are cancelled when `work` shuts down.
 pub(crate) fn services(
     parts: &Parts<'_>,
     blob_server: BlobServer,
@@ -187,7 +187,7 @@ fn web_services(parts: &Parts<'_>, nodes: &AdminParts) -> WebServices {
     }
 }
 
-/// The HTTP server, until `web.stop`.
+/// Returns a future that runs the HTTP server until `web.stop` is cancelled.
 pub(crate) fn serve_http(
     parts: &Parts<'_>,
     listeners: Listeners,

@@ -1,6 +1,7 @@
-//! What a node takes from its machine: the wall clock, the network and the disks.
+//! Abstracts the machine that a node runs on: its wall clock, network and disks.
 //!
-//! [`System`] is the real machine. The simulator in `tests/simulation` supplies another, and runs the same assembly on it.
+//! [`System`] is the real machine. The simulator in `tests/simulation` has its own implementation, and starts nodes
+//! with the same code.
 
 use std::sync::Arc;
 
@@ -16,31 +17,34 @@ pub use crate::grpc::server::{GrpcListener, GrpcServer};
 pub use crate::http::{HttpHandler, HttpListener, HttpServer};
 use crate::startup_error::StartupError;
 
-/// A machine for a node.
+/// The real or simulated machine that a node runs on.
 #[async_trait]
 pub trait Host: Send + Sync + 'static {
-    /// The wall clock. Monotonic time is tokio's.
+    /// Returns the wall clock. Monotonic time comes from tokio instead.
     fn clock(&self) -> Clock;
 
-    /// The way to other nodes.
+    /// Returns the network through which the node connects to other nodes.
     fn network(&self) -> Arc<dyn Network>;
 
-    /// Opens the stores in a locked data directory. It may block.
+    /// Opens the stores in a locked data directory. This call may block.
     ///
     /// # Errors
-    /// A store is damaged, or belongs to another directory.
+    ///
+    /// Fails if a store is damaged or belongs to another data directory.
     fn open_stores(&self, config: &Config, directory: &DataDir) -> Result<Stores, StartupError>;
 
-    /// Opens the port for peers.
+    /// Listens for gRPC connections on `address`.
     ///
     /// # Errors
-    /// The address is taken.
+    ///
+    /// Fails if the address is in use.
     async fn listen_grpc(&self, address: &str) -> Result<Box<dyn GrpcListener>, StartupError>;
 
-    /// Opens a port for clients. `key` is the setting that names `address`.
+    /// Listens for HTTP connections on `address`. `key` is the name of its setting, for error messages.
     ///
     /// # Errors
-    /// The address is taken.
+    ///
+    /// Fails if the address is in use.
     async fn listen_http(
         &self,
         key: &'static str,
@@ -48,7 +52,7 @@ pub trait Host: Send + Sync + 'static {
     ) -> Result<Box<dyn HttpListener>, StartupError>;
 }
 
-/// The operating system, with RocksDB and TCP.
+/// The real machine, which uses RocksDB for storage and TCP for the network.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct System;
 
@@ -83,7 +87,8 @@ async fn listen(key: &'static str, address: &str) -> Result<TcpListener, Startup
     TcpListener::bind(&*crate::assemble::preflight::reachable(address))
         .await
         .and_then(|listener| {
-            // The default of 128 drops a crowd's connections. The kernel caps this at `net.core.somaxconn`.
+            // Raise the listen backlog, because the default of 128 drops connections during bursts. The kernel caps it
+            // at `net.core.somaxconn`.
             rustix::net::listen(&listener, i32::MAX)?;
             Ok(listener)
         })

@@ -395,7 +395,7 @@ fn tend_reserve(reserve: Reserve, work: &Shutdown) {
         RESERVE_INTERVAL,
     );
     let mut job = job.delayed().steady();
-    work.background("tend the reserve", async move {
+    work.background("maintain the disk space reserve", async move {
         loop {
             let reserve = reserve.clone();
             let tend = async {

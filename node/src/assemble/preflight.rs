@@ -1,6 +1,7 @@
-//! What `argosy config check` verifies beyond the settings themselves: the files and addresses that they name.
+//! Checks the files and addresses that the configuration refers to, for `argosy config check`.
 //!
-//! It changes nothing and works beside a running node, so it cannot tell that a port or the data directory is in use.
+//! The checks change nothing and must pass while the node is running, so they do not report a port or data directory
+//! that is in use.
 
 use std::borrow::Cow;
 use std::io::{self, ErrorKind};
@@ -14,8 +15,11 @@ use crate::assemble::security;
 use crate::config::Config;
 use crate::services::credentials;
 
+/// Checks the configured files, data directory and listen addresses.
+///
 /// # Errors
-/// What `argosy serve` would refuse.
+///
+/// Returns the error with which `argosy serve` would fail to start.
 pub fn check(config: &Config) -> Result<(), StartupError> {
     let raw = &config.raw;
     credentials::check_files(config)?;
@@ -50,7 +54,7 @@ fn refused(key: &'static str, address: &str) -> impl FnOnce(io::Error) -> Startu
     }
 }
 
-/// `[::]` means every address, also on a machine without IPv6.
+/// Returns the address to bind. On a machine without IPv6, `[::]` is replaced by `0.0.0.0`.
 pub(crate) fn reachable(listen: &str) -> Cow<'_, str> {
     match listen.strip_prefix("[::]") {
         Some(port) if TcpListener::bind("[::]:0").is_err() => format!("0.0.0.0{port}").into(),
@@ -58,7 +62,7 @@ pub(crate) fn reachable(listen: &str) -> Cow<'_, str> {
     }
 }
 
-/// The first address of that name which belongs to this machine.
+/// Resolves `listen` and returns the first address that this machine can bind.
 fn bindable(listen: &str) -> io::Result<SocketAddr> {
     let mut outcome = Err(ErrorKind::AddrNotAvailable.into());
     for address in reachable(listen).to_socket_addrs()? {
@@ -67,12 +71,13 @@ fn bindable(listen: &str) -> io::Result<SocketAddr> {
     outcome
 }
 
-/// Its directory need not exist yet: systemd creates it when the service starts.
+/// Checks that `path` is usable for a Unix socket. The parent directory need not exist yet, because systemd creates it
+/// when the service starts.
 fn check_socket(path: &Path) -> Result<(), StartupError> {
     let checked = if path.is_file() || path.is_dir() {
         Err(io::Error::new(
             ErrorKind::AlreadyExists,
-            "it exists and is not a socket",
+            "the path exists and is not a socket",
         ))
     } else {
         std::os::unix::net::SocketAddr::from_pathname(path).map(drop)

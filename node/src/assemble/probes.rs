@@ -1,4 +1,4 @@
-//! Connects `/readyz` and `/metrics` to the parts of a node.
+//! Builds the callbacks that answer `/readyz` and `/metrics` from the node's components.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
 const OFFER_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a node is to be ready for.
+/// The kind of requests that a readiness check covers.
 #[derive(Clone, Copy)]
 enum Purpose {
     All,
@@ -36,7 +36,8 @@ pub(crate) fn of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, collector: Colle
     }
 }
 
-/// Logs the line of Docker's registry for which Testcontainers and scripts wait, once a push would work.
+/// Logs "listening on ..." once the node can accept pushes. Docker's registry logs the same line, and Testcontainers
+/// and scripts wait for it.
 pub(crate) fn announce(parts: &Parts<'_>, probes: &Probes, work: &Shutdown) {
     let (ready, pending, config) = (
         probes.ready.clone(),
@@ -97,7 +98,8 @@ pub(crate) fn offer_downloads(parts: &Parts<'_>, probes: &Probes, work: &Shutdow
     });
 }
 
-/// With the PROXY protocol a load balancer may work either way, and only its requests tell.
+/// Returns true if the configuration implies a proxy that terminates TLS. A load balancer that uses the PROXY protocol
+/// may or may not do so, which is only detected from its requests.
 fn expects_tls_proxy(config: &Config) -> bool {
     if config.tls.is_some() {
         !config.trusted_proxies.is_empty() && !config.raw.http.proxy_protocol

@@ -1,4 +1,5 @@
-//! Assembles the services above the registry: the pull-through cache, sync rules, policies and the takeover.
+//! Starts the services that build on the registry: the pull-through cache, sync rules, policies, and the import from
+//! Docker's registry.
 
 use std::sync::Arc;
 
@@ -78,7 +79,8 @@ pub(crate) fn start(
     })
 }
 
-/// A balancer in front of the nodes listens on their port, or on 443.
+/// Returns the host names and the recommended URL of this registry. Each name is listed with and without the node's
+/// port, because a load balancer may listen on that port or on 443.
 fn own_names(config: &Config) -> OwnNames {
     let url = config.origin();
     let port = config.http_advertise.rsplit(':').next().unwrap_or_default();
@@ -87,7 +89,7 @@ fn own_names(config: &Config) -> OwnNames {
         Some(CertificateSource::Acme(acme)) => acme.domains.clone(),
         Some(CertificateSource::Files { .. }) | None => Vec::new(),
     };
-    // The name that all nodes share outlasts this one.
+    // Recommend a name that all nodes share, because it keeps working after this node is gone.
     let shared = names.iter().find(|name| {
         !name.starts_with('*') && *name != "localhost" && name.parse::<std::net::IpAddr>().is_err()
     });

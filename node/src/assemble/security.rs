@@ -65,7 +65,8 @@ impl Security {
             Ok::<_, StartupError>(tls)
         });
         let peers = Arc::new(rpc::Members::new(raft.clone(), Dialer::live(credentials)));
-        // A node that is about to enroll cannot know yet.
+        // Skip the warning on a node that has not joined yet, because it does not know whether the cluster requires
+        // authentication.
         let is_enrolling = config.raw.cluster.enroll
             && config.raw.cluster.waits_to_be_added()
             && raft.status().members.is_empty();
@@ -87,7 +88,8 @@ impl Security {
         })
     }
 
-    /// Returns the SHA-256 of the CA that clients trust, if the cluster has one.
+    /// Returns a function that computes the SHA-256 fingerprint of the cluster's CA certificate, or `None` if the
+    /// cluster has no CA.
     pub(crate) fn authority_fingerprint(
         &self,
     ) -> impl Fn() -> Option<String> + Send + Sync + use<> {
@@ -139,20 +141,23 @@ fn secret_source(
     }))
 }
 
-/// Inode, size, and the times of change and modification.
+/// The metadata by which a changed file is detected: its inode, size, ctime and mtime. It is `None` if the file is
+/// inaccessible.
 type Stamp = Option<(u64, u64, [i64; 4])>;
 
-/// Files that are polled, which unlike inotify follows the symlinks that Kubernetes and certbot swap.
+/// A set of files that are polled for changes. Unlike inotify, polling notices when Kubernetes or certbot swaps a
+/// symlink.
 struct Watched {
     what: &'static str,
-    /// Name and action.
+    /// The name of the background job that reloads the files, and a description of its action.
     job: (&'static str, &'static str),
     paths: Arc<[PathBuf]>,
     loaded: Vec<Stamp>,
 }
 
 impl Watched {
-    /// Before the first load, so that no change is missed.
+    /// Records the current state of the files. Call it before loading them for the first time, so that no change is
+    /// missed.
     fn new(what: &'static str, job: (&'static str, &'static str), paths: Vec<PathBuf>) -> Watched {
         Watched {
             what,
@@ -162,8 +167,8 @@ impl Watched {
         }
     }
 
-    /// Reloads when the files have changed and then stayed the same for one interval: writers truncate first, and
-    /// replace a pair one by one. After SIGHUP it reloads in any case.
+    /// Starts a task that calls `reload` after SIGHUP, or when the files have changed. It waits until they are stable
+    /// for one interval, because writers truncate a file first, and replace a certificate and its key separately.
     fn on_change<E: ToString>(
         mut self,
         work: &Shutdown,

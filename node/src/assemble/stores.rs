@@ -1,4 +1,4 @@
-//! The Raft log, the state and the blobs of a node.
+//! Opens a node's stores: the Raft log, the replicated state and the blobs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use crate::startup_error::StartupError;
 
 /// The open stores.
 pub struct Stores {
-    /// Raft's entries and vote.
+    /// The store for the Raft log entries and vote.
     pub log: Arc<dyn LogStore>,
-    /// What was applied.
+    /// The store for the state that results from applying the Raft log.
     pub state: Arc<dyn StateStore>,
-    /// This node's copies.
+    /// The store for this node's copies of blobs.
     pub blobs: Arc<dyn BlobStore>,
-    /// Completes when a store finds itself damaged, and the node must stop.
+    /// Returns a future that completes when a store detects corruption. The node must then stop.
     pub damage: Box<dyn Fn() -> BoxFuture<'static, StorageError> + Send + Sync>,
 }
 
@@ -35,7 +35,8 @@ impl Stores {
         };
         let log = Arc::new(RocksLog::open(&directory.raft_dir(), &options)?);
         let state = Arc::new(RocksState::open(&directory.state_dir(), &options)?);
-        // What does not count is not worth a second chance, and would take the place of what is cached.
+        // Only nodes that hold durable copies keep deleted blobs in the trash. Cached blobs are not worth restoring,
+        // and the trash would take space from the cache.
         let holds = raw.node.blobs == BlobDuty::Hold;
         let options = BlobOptions {
             inline_limit_bytes: usize::try_from(raw.storage.inline_max_bytes).unwrap_or(usize::MAX),

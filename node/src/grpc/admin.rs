@@ -269,7 +269,7 @@ impl Admin for AdminFront {
         match self.remove(&wanted).await {
             Err(MembershipError::TooFewVoters { .. } | MembershipError::Busy) if is_moving_vote => {
                 Err(Status::unavailable(format!(
-                    "autopilot has yet to give the vote of node {node} to a spare"
+                    "autopilot has not yet promoted a spare node to replace node {node} as a voter"
                 )))
             }
             Ok(given_up) => {

@@ -105,7 +105,7 @@ impl Bucket for BucketService {
             },
         );
         let keeps_rules = !request.get_ref().drop_placement_rules;
-        // A task of its own, because the caller may go away in the middle of it.
+        // Run the restore in its own task, so that it is not cancelled halfway if the caller disconnects.
         let restored =
             tokio::spawn(async move { Box::pin(restorer.restore(load, keeps_rules)).await }).await;
         let restored = restored
@@ -141,7 +141,8 @@ impl Bucket for BucketService {
 
     async fn claim(&self, _: Request<ClaimBucketRequest>) -> Reply<BucketStatus> {
         let bucket = &self.bucket()?.bucket;
-        // First, because the jobs start as soon as the fence is lifted.
+        // This cluster's state may be out of date, so pause its background jobs first. They would start as soon as it
+        // owns the bucket again.
         if matches!(bucket.is_fenced().await, Ok(true)) {
             reply(self.admin.pause_after_rollback(&Principal::Operator).await)?;
         }

@@ -1,4 +1,4 @@
-//! The gRPC adapter for what only this node knows.
+//! The gRPC service for this node's local diagnostics: settings, metrics, warnings, recent requests and disk usage.
 
 use admin::requests::RecentRequests;
 use proto::admin::diagnostics_server::{Diagnostics, DiagnosticsServer};

@@ -1,4 +1,4 @@
-//! The gRPC adapter for nodes that enroll, and for the CA that their clients trust.
+//! The gRPC service that enrolls new nodes. It also returns and rotates the CA that registry clients trust.
 
 use std::time::Duration;
 
@@ -114,7 +114,8 @@ impl Enrollment for EnrollmentService {
         let certificate_pem = match current {
             None if !is_lost => {
                 return Err(Status::not_found(
-                    "the cluster has no CA for clients; tls.hosts creates one",
+                    "the cluster has no CA for clients; set tls.hosts in the nodes' configuration \
+                     to create one",
                 ));
             }
             _ if wanted.rotate => {
@@ -153,11 +154,12 @@ impl EnrollmentService {
         let nodes =
             log::read(&*self.0.raft, metadata::query::nodes).map_err(|error| of_view(&error))?;
         let obstacle = if overlap_ms > OVERLAP_MAX_MS {
-            return Err(Status::invalid_argument("the overlap is at most a year"));
+            return Err(Status::invalid_argument("--overlap must be at most a year"));
         } else if authority.overlap_end_ms(now_ms).map_err(failed)?.is_some() {
-            "the last rotation is still in its overlap"
+            "the previous CA rotation is still in its overlap period, in which both CAs are valid"
         } else if nodes.iter().any(|node| !node.profile.knows(HISTORY_LEVEL)) {
-            "nodes older than 0.4.0 know no overlap"
+            "some nodes are older than 0.4.0, and cannot use the old and the new CA at the same \
+             time"
         } else {
             return Ok(());
         };

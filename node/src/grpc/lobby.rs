@@ -1,4 +1,5 @@
-//! What a node serves while it has no node ID, or is fenced: why it waits.
+//! A minimal gRPC server for a node that has no node ID yet or is fenced. It answers most requests with the reason why
+//! the node is waiting.
 
 use axum::body::Body;
 use proto::admin as wire;
@@ -16,7 +17,8 @@ use trust::LiveCredentials;
 use super::server::{GrpcListener, GrpcServer};
 use crate::config::harmless::Harmless;
 
-/// With the reason.
+/// The state of a node that cannot serve requests: its data directory is either empty or fenced. Each variant holds the
+/// reason to report.
 #[derive(Clone)]
 pub(crate) enum Lobby {
     Empty(watch::Receiver<String>),
@@ -24,7 +26,7 @@ pub(crate) enum Lobby {
 }
 
 impl Lobby {
-    /// For an enrolling node, which then tries its next peer.
+    /// Returns an `Unavailable` status, which makes an enrolling node try its next peer.
     fn not_here(&self) -> Status {
         Status::unavailable(self.waiting().message())
     }
@@ -94,7 +96,8 @@ impl Enrollment for Lobby {
     }
 }
 
-/// A debug bundle is most needed from a node that serves nothing else.
+/// The diagnostics service of an empty or fenced node, so that a debug bundle can include that node's settings and
+/// warnings.
 struct Reporter(Lobby, Harmless);
 
 #[tonic::async_trait]

@@ -1,4 +1,5 @@
-//! Both ends of a cache miss that is forwarded to its owner.
+//! The gRPC client and server that forward a miss in the pull-through cache to the node responsible for fetching it
+//! from the upstream.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ pub(super) fn service(cache: Arc<Cache>) -> MirrorServer<MirrorService> {
 }
 
 fn unknown() -> Status {
-    Status::failed_precondition("this node does not have that upstream")
+    Status::failed_precondition("the requested upstream registry is not configured on this node")
 }
 
 #[tonic::async_trait]
@@ -52,7 +53,7 @@ impl Mirror for MirrorService {
     }
 }
 
-/// The address and credentials that a channel was made for.
+/// The peer address and the version of the credentials with which a channel was created.
 type Made = (String, u64);
 
 pub(crate) struct MirrorPeers {
@@ -83,7 +84,8 @@ impl MirrorPeers {
             let channel = replication::channel(&self.dialer, node, &made.0, Flow::Paced).ok()?;
             channels.insert(node, (made, channel));
         }
-        // The owner has applied limits.manifest_max_bytes.
+        // No size limit is needed here, because the node that fetched the manifest has enforced
+        // `limits.manifest_max_bytes`.
         Some(
             MirrorClient::new(channels.get(&node)?.1.clone()).max_decoding_message_size(usize::MAX),
         )
@@ -94,7 +96,7 @@ impl MirrorPeers {
 impl Peers for MirrorPeers {
     fn reachable(&self) -> Vec<NodeId> {
         let mut nodes = self.health.reachable();
-        // Such a node could not store what it fetches.
+        // Skip nodes without a quorum, because they could not store the content that they fetch.
         nodes.retain(|node| !self.health.lacks_quorum(*node));
         nodes
     }

@@ -1,4 +1,4 @@
-//! Calls to the members on behalf of `clusterctl`, the web UI and the REST API.
+//! Sends requests to the cluster's members on behalf of `clusterctl`, the web UI and the REST API.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{AdminParts, overview};
 
-/// A member that takes longer is shown as unreachable.
+/// How long to wait for a member's status before it is shown as unreachable.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -26,7 +26,8 @@ impl AdminParts {
         Members::new(self.raft.clone(), self.dialer.clone())
     }
 
-    /// `own` for this node, and `call` on the others. `None` for each that fails.
+    /// Collects a result from every member, by running `own` on this node and `call` against the others. The result is
+    /// `None` for a member that fails.
     async fn on_all<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         own: impl Future<Output = Option<T>>,
@@ -39,7 +40,8 @@ impl AdminParts {
         others.chain([(self.raft.node_id(), own)]).collect()
     }
 
-    /// Why a member that responds takes no part. A node without its data has no ID for its certificate, but says why it waits.
+    /// Returns the reason why a reachable member refused the status request. A node that lost its data fails the
+    /// certificate check because it has no node ID, so it is asked separately why it is waiting.
     async fn refusal(&self, node: NodeId, status: &Status) -> Option<String> {
         let refusal = rpc::refusal(status)?;
         let ask = async {
@@ -57,7 +59,8 @@ impl AdminParts {
         Some(reason.ok().flatten().unwrap_or(refusal))
     }
 
-    /// The call for the leader; `None` if this node has to respond itself.
+    /// Prepares to forward `request`, and returns a channel to the leader with the request to send. Returns `None` if
+    /// this node must respond itself.
     pub(super) async fn forward<T: Clone>(
         &self,
         request: &Request<T>,

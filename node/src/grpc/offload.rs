@@ -1,4 +1,5 @@
-//! Keeps administrative calls off the threads of Raft and pulls. See decision 69.
+//! Runs administrative requests in separate pools, so that they cannot block the threads that serve Raft and pulls. See
+//! decision 69 in `node/docs/decisions`.
 
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ use runtime::offload::Pool;
 use storage::failpoints::hit;
 use tonic::Status;
 
-/// Calls that do little, and must not queue behind plans: `health` would fail, or a revocation go unconfirmed.
+/// The name prefixes of cheap gRPC methods, which get their own pool. If they queued behind expensive requests,
+/// `clusterctl health` could fail, or a revocation could stay unconfirmed.
 const LIGHT: &[&str] = &[
     "Access/AwaitRevision",
     "Access/GetAuth",
@@ -31,10 +33,12 @@ const LIGHT: &[&str] = &[
 ];
 
 const PLANNED: &str = "Plans/Run";
-/// A planned call beyond this size carries a whole file of resources.
+/// The maximum size of a `Plans/Run` request that is decoded to find the method that it wraps. Larger requests carry a
+/// whole file of resources.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// All callers on this port are operators, so it is each kind of call that has a share.
+/// The pools for expensive and for cheap administrative requests. Their slots are divided by gRPC method rather than by
+/// caller, because every caller on this port is an operator.
 pub(super) struct Pools {
     heavy: Pool,
     light: Pool,
@@ -53,8 +57,8 @@ fn operation(call: &Request) -> Option<&'static Operation> {
     Operation::of_call(call.uri().path().strip_prefix("/argosy.admin.v1.")?)
 }
 
-/// The share of a planned call, and its body again. A small one counts as the call that it wraps, so that a revocation does
-/// not queue behind large diffs.
+/// Returns the method whose pool slots a `Plans/Run` request uses, together with the request's body. A small request
+/// counts as the method that it wraps, so that a revocation does not queue behind large diffs.
 async fn planned_share(body: Body) -> (&'static str, Body) {
     let mut rest = body.into_data_stream();
     let mut start = BytesMut::new();

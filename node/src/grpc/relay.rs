@@ -1,7 +1,8 @@
-//! Relays an operator's call to a member that the operator cannot reach, as through a forwarded port, and a node's blob
-//! calls to a peer from which its link is cut.
+//! Relays gRPC requests to a member that the caller cannot reach directly. Operators need this behind a forwarded port,
+//! and nodes need it for blob requests when their link to a peer is down.
 //!
-//! The call names the member in its authority, `relay-ID.argosy`. Only members' addresses are ever dialled.
+//! A request names its target in the HTTP/2 authority, as `relay-ID.argosy`. The relay only connects to the addresses
+//! of members.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,12 +24,12 @@ use trust::{Bearer, Dialer};
 
 use super::guard::{self, OperatorName};
 
-/// The address, and the edition of the credentials, with which a channel was made.
+/// The peer address and the version of the credentials with which a channel was created.
 type Way = (Option<String>, u64);
 
 type Channels = HashMap<(NodeId, Callers), (Way, Channel)>;
 
-/// Whose calls a channel carries.
+/// The kind of caller whose requests a relay channel carries.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Callers {
     Operators,
@@ -39,7 +40,7 @@ enum Callers {
 pub(super) struct Relay {
     raft: Arc<RaftNode>,
     dialer: Dialer,
-    /// A backup makes one call for each blob.
+    /// The open channels to members. They are reused because a backup sends one request for each blob.
     channels: Arc<Mutex<Channels>>,
 }
 
@@ -78,7 +79,8 @@ impl Relay {
     }
 
     async fn call(&self, node: NodeId, call: Request) -> Result<Response, Status> {
-        // The member sees this node's certificate, which allows more than an operator's.
+        // Check permissions before relaying. The target only sees this node's certificate, which allows more than an
+        // operator's certificate.
         let path = call.uri().path();
         let callers = match call.extensions().get() {
             Some(Bearer::Node(_)) if path.starts_with("/argosy.blob.v1.BlobService/") => {
@@ -87,7 +89,8 @@ impl Relay {
             Some(_) if guard::is_for_operators(path) => Callers::Operators,
             _ => {
                 return Err(Status::permission_denied(
-                    "only an operator's calls are relayed, and a node's calls for blobs",
+                    "this request cannot be relayed to another node: only an operator's calls and \
+                     a node's blob requests are relayed",
                 ));
             }
         };

@@ -1,4 +1,4 @@
-//! Joins the gRPC services of a node to a port.
+//! Serves a node's gRPC services on a listener.
 
 use std::io;
 
@@ -13,7 +13,7 @@ use trust::{LiveCredentials, TlsStream};
 
 use super::greeting::greeted;
 
-/// Services that wait for connections.
+/// A gRPC server that is configured but not yet attached to a listener.
 pub struct GrpcServer {
     pub(super) server: Server,
     pub(super) router: axum::Router,
@@ -22,15 +22,16 @@ pub struct GrpcServer {
 }
 
 impl GrpcServer {
-    /// For the TLS handshakes.
+    /// Returns the credentials that the listener uses for TLS handshakes.
     pub fn credentials(&self) -> LiveCredentials {
         self.credentials.clone()
     }
 
-    /// Serves connections that have finished their handshake, until the node stops.
+    /// Serves the established TLS connections from `incoming` until the node stops.
     ///
     /// # Errors
-    /// The listener broke.
+    ///
+    /// Fails if the listener fails.
     pub async fn serve<S>(
         mut self,
         incoming: impl Stream<Item = io::Result<TlsStream<S>>>,
@@ -50,22 +51,22 @@ impl GrpcServer {
     }
 }
 
-/// An open port for peers.
+/// A listening socket for gRPC connections.
 pub trait GrpcListener: Send {
-    /// Hands the port's connections to `server`.
+    /// Accepts connections and serves them with `server`.
     fn serve(self: Box<Self>, server: GrpcServer) -> BoxFuture<'static, Result<(), Error>>;
 }
 
 impl GrpcListener for TcpListener {
     fn serve(self: Box<Self>, server: GrpcServer) -> BoxFuture<'static, Result<(), Error>> {
-        // Accepted connections inherit it.
+        // Set the TCP user timeout on the listener, because accepted connections inherit it.
         let timeout_ms =
             u32::try_from(trust::link::UNACKNOWLEDGED_TIMEOUT.as_millis()).unwrap_or(0);
         if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&*self, timeout_ms) {
             tracing::warn!(%error, "failed to set TCP_USER_TIMEOUT");
         }
-        // The builder's own setting is for listeners that it makes itself. Without this an answer's last frame waits for
-        // the delayed acknowledgement of the one before it, 40 ms.
+        // Set TCP_NODELAY here, because tonic's own setting only applies to listeners that it creates. Otherwise the
+        // last frame of a response waits 40 ms for a delayed ACK.
         let incoming = TcpIncoming::from(*self).with_nodelay(Some(true));
         let incoming = greeted(incoming, server.credentials());
         Box::pin(server.serve(incoming))

@@ -1,4 +1,4 @@
-//! Lets other nodes stripe the bodies of their calls.
+//! Middleware that lets other nodes split the body of one gRPC call across several connections (striping).
 
 use axum::body::Body;
 use axum::extract::{Request, State};

@@ -10,7 +10,7 @@ use storage::blob::BlobHealth;
 
 use super::page::Page;
 
-/// Series of `argosy_heal_broken_image`.
+/// The maximum number of time series in the metric `argosy_heal_broken_image`.
 const BROKEN_IMAGES_MAX: usize = 100;
 
 pub(super) async fn broken_images(page: &mut Page, registry: &Registry) -> Result<(), String> {
@@ -72,7 +72,7 @@ pub(super) async fn repair(page: &mut Page, registry: &Registry) -> Result<(), S
     );
     page.counter(
         "argosy_heal_copies_adopted",
-        "Orphaned blob files adopted as copies.",
+        "Unrecorded blob files on this node that were added to the metadata as copies.",
         counts.adopted,
     );
     page.counter(
@@ -94,7 +94,7 @@ pub(super) async fn repair(page: &mut Page, registry: &Registry) -> Result<(), S
     page.counter("argosy_heal_copies_lost", help, counts.reported_lost);
     page.counter(
         "argosy_heal_checks",
-        "Comparisons of the blob directory with the state.",
+        "Comparisons of the blob directory with the replicated metadata.",
         counts.checks,
     );
     suspects(page, &status);
@@ -114,7 +114,8 @@ fn loss(page: &mut Page, loss: query::Loss) {
     );
 }
 
-/// What is suspected and not decided. Of nodes only the leader knows.
+/// Adds gauges for copies that may be damaged and for nodes that may be down. Only the leader knows which nodes are
+/// suspect.
 fn suspects(page: &mut Page, status: &RepairStatus) {
     page.gauge(
         "argosy_heal_suspect_copies",

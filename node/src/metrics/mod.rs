@@ -1,7 +1,8 @@
-//! Gauges and counters that are read when they are scraped. Latencies and requests are recorded where they happen, with
-//! `runtime::metrics`.
+//! Gauges and counters that are computed on each scrape. Latencies and request counts are instead recorded as they
+//! occur, with `runtime::metrics`.
 //!
-//! Names are `argosy_<layer>_<noun>_<unit>`. Only the capped `argosy_heal_broken_image` has names of repositories in labels.
+//! Metric names have the form `argosy_<layer>_<noun>_<unit>`. Only `argosy_heal_broken_image` has repository names in
+//! its labels, and its number of series is limited.
 
 mod heal;
 mod page;
@@ -24,7 +25,7 @@ use self::page::Page;
 use crate::services::certificates;
 use crate::services::disks::{self, Disks};
 
-/// Reads the metrics of a node's parts.
+/// Collects metrics from a node's components.
 #[derive(Clone)]
 pub(crate) struct Collector {
     pub(crate) work: Shutdown,
@@ -37,7 +38,7 @@ pub(crate) struct Collector {
 }
 
 impl Collector {
-    /// Fails if the state cannot be read.
+    /// Collects all metrics of this node. Fails if the replicated state cannot be read.
     pub(crate) async fn gather(&self) -> Result<Vec<MetricFamily>, String> {
         let mut page = Page::default();
         let version = [([env!("CARGO_PKG_VERSION").to_owned()], 1_u8)];
@@ -62,7 +63,7 @@ impl Collector {
         jobs(&mut page, &self.work.jobs().list());
         reads(&mut page, &self.registry);
         cache(&mut page, &self.registry);
-        // A disk that fails must not take with it what tells so.
+        // A disk error must not fail the whole scrape, because the other metrics are needed to report that failure.
         if let Err(error) = blob_directory(&mut page, &self.registry, &self.disks).await {
             tracing::warn!(%error, "failed to collect some metrics");
         }
@@ -70,7 +71,7 @@ impl Collector {
         Ok([page.0.gather(), prometheus::gather()].concat())
     }
 
-    /// In the text format of Prometheus.
+    /// Returns all metrics in the Prometheus text format.
     pub(crate) async fn text(&self) -> Result<String, String> {
         let text = TextEncoder::new().encode_to_string(&self.gather().await?);
         text.map_err(|error| error.to_string())
@@ -84,13 +85,13 @@ fn regions(page: &mut Page, risks: Option<(usize, usize)>) {
     let kinds = [("chosen", chosen), ("unexpected", unexpected)];
     page.gauges(
         "argosy_region_risks",
-        "Reasons why the cluster cannot lose just any region.",
+        "Number of reasons why the cluster would not survive the loss of one of its regions.",
         ["kind"],
         kinds.map(|(kind, count)| ([kind.to_owned()], count)),
     );
 }
 
-/// The label is not `job`, which Prometheus sets itself.
+/// Adds the metrics of background jobs. Their label is called `name`, because Prometheus sets the label `job` itself.
 fn jobs(page: &mut Page, jobs: &[JobStatus]) {
     let mut gauges = |name, help, value: fn(&JobStatus) -> u64| {
         page.gauges(
@@ -102,7 +103,7 @@ fn jobs(page: &mut Page, jobs: &[JobStatus]) {
     };
     gauges(
         "argosy_job_failing",
-        "1 while a job makes the cluster unhealthy.",
+        "1 while a background job is failing and so makes the cluster unhealthy.",
         |job| job.is_failing.into(),
     );
     gauges(
@@ -145,7 +146,7 @@ fn webhooks(page: &mut Page, raft: &RaftNode) -> Result<(), String> {
     let series = |value: fn(&WebhookStatus) -> u64| {
         all.iter().map(move |one| ([one.name.clone()], value(one)))
     };
-    let help = "Events that a webhook has not passed yet.";
+    let help = "Events that a webhook has not processed yet.";
     page.gauges(
         "argosy_webhook_backlog_events",
         help,
@@ -200,7 +201,8 @@ fn expiries(
     }
 }
 
-/// What the blob directory is asked for, up to what it does not answer. Its health comes first.
+/// Adds the metrics that need the blob directory, and stops at the first error. The directory's health comes first, so
+/// that it is reported even if the disk is failing.
 async fn blob_directory(page: &mut Page, registry: &Registry, disks: &Disks) -> Result<(), String> {
     repair(page, registry).await?;
     disk(page, disks).await?;
@@ -253,8 +255,8 @@ async fn disk(page: &mut Page, disks: &Disks) -> Result<(), String> {
         &disks.blobs,
         disks.rooms().await.map_err(|error| error.to_string())?,
     );
-    let help =
-        "Share of the fullest data file system that pushes may still write, in bytes or inodes.";
+    let help = "Fraction of bytes or inodes still available to pushes on the fullest data file \
+             system.";
     let least = rooms.iter().map(disks::share_left).fold(1.0, f64::min);
     page.gauge("argosy_storage_disk_room_ratio", help, least);
     let usage = blobs.usage().await.map_err(|error| error.to_string())?;
@@ -334,7 +336,8 @@ fn reads(page: &mut Page, registry: &Registry) {
         ["level"],
         reads,
     );
-    let help = "Reads below linearizable that the node's own state could not serve.";
+    let help = "Reads at a level weaker than linearizable that this node could not serve from its local \
+         state.";
     let asked = counts.map(|(level, count)| (level, count.asked));
     page.counters("argosy_registry_reads_asked", help, ["level"], asked);
     let help = "Bytes reserved from limits.request_memory_bytes for bodies.";

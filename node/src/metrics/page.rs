@@ -3,7 +3,7 @@
 use prometheus::core::Collector;
 use prometheus::{CounterVec, GaugeVec, Opts};
 
-/// The value of a sample. Prometheus has only floats.
+/// A number that can be converted to `f64`, the only sample type of Prometheus.
 pub(super) trait Sample {
     fn value(self) -> f64;
 }

@@ -26,7 +26,7 @@ pub(super) fn image_sets(
     };
     gauges(
         "argosy_imageset_images",
-        "Images that a set names.",
+        "Images listed in an image set.",
         |set| set.image_count,
     );
     gauges(
@@ -36,12 +36,12 @@ pub(super) fn image_sets(
     );
     gauges(
         "argosy_imageset_edges",
-        "Edges that are to hold a set.",
+        "Edge nodes that should cache an image set.",
         |set| set.edges.len() as u64,
     );
     gauges(
         "argosy_imageset_ready_edges",
-        "Reachable edges that hold a set whole.",
+        "Reachable edge nodes that have cached all of an image set.",
         |set| {
             set.edges
                 .iter()

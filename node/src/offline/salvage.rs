@@ -1,4 +1,5 @@
-//! `argosy salvage`: sends the blobs that a cluster has lost from a data directory to one of its nodes.
+//! Implements `argosy salvage`, which looks for a cluster's lost blobs in a data directory and sends them to a running
+//! node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const PARALLEL: usize = 8;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Why a salvage ended early. It may be repeated.
+/// An error that ended a salvage early. The command is safe to retry.
 #[derive(Debug, thiserror::Error)]
 pub enum SalvageError {
     /// The secret or a certificate cannot be read.
@@ -42,25 +43,26 @@ pub enum SalvageError {
     /// The node is unreachable, or cannot store blobs.
     #[error("{address}: {reason}")]
     Target {
-        /// Its gRPC address.
+        /// The gRPC address of the target node.
         address: String,
-        /// What went wrong.
+        /// A description of the failure.
         reason: String,
     },
 }
 
-/// What a salvage achieved.
+/// The result of `argosy salvage`.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// Blobs that the node stored.
+    /// The number of blobs that the target node stored.
     pub blobs: u64,
-    /// Their size.
+    /// The total size of the stored blobs.
     pub bytes: u64,
-    /// Lost blobs that the directory does not have.
+    /// The number of lost blobs that were not found in the data directory.
     pub absent: u64,
-    /// Blobs that it has but that were not stored.
+    /// The number of blobs that were found in the data directory but could not be stored.
     pub failed: u64,
-    /// The directory's local index could not be read, so its small blobs count as absent.
+    /// True if the directory's blob index could not be read. Small blobs are stored in that index, so they then count
+    /// as absent.
     pub lacks_index: bool,
 }
 
@@ -71,11 +73,12 @@ enum Outcome {
     Failed,
 }
 
-/// Sends what the node at `address` lists as lost from the data directory of `config`. Problems with single blobs go to
-/// `warn`.
+/// Asks the node at `address` which blobs are lost, and sends it those that the configured data directory contains.
+/// Failures of single blobs are passed to `warn`.
 ///
 /// # Errors
-/// [`SalvageError`].
+///
+/// Fails if the credentials or the directory cannot be read, or if the node is unreachable or cannot store blobs.
 pub async fn run(
     config: &Config,
     address: &str,
@@ -130,7 +133,8 @@ pub async fn run(
             return match unlisted(channel.clone(), &dialer).await.map_err(refused)? {
                 0 => Ok(report),
                 blobs => Err(target(format!(
-                    "{} only on unreachable nodes; repeat this once those are marked down",
+                    "{} only on unreachable nodes; repeat this command once those nodes are \
+                     marked down",
                     plural(blobs, "blob is", "blobs are")
                 ))),
             };
@@ -139,7 +143,8 @@ pub async fn run(
     }
 }
 
-/// Counts the unreadable blobs that are not listed as lost, because their holders are not marked down yet.
+/// Counts the blobs that exist only on unreachable nodes, but are not listed as lost because those nodes are not marked
+/// down yet.
 async fn unlisted(channel: Channel, dialer: &Dialer) -> Result<u64, Status> {
     let status = AdminClient::new(channel.clone())
         .status(StatusRequest {})
@@ -187,7 +192,7 @@ async fn send(
     };
     let data: BoxStream<'static, bytes::Bytes> = match source.find(&digest, blob.size_bytes) {
         Ok(Some(Salvaged::Inline(body))) => stream::iter([body]).boxed(),
-        // A read error ends the stream early, which the node refuses.
+        // After a read error the stream is incomplete, so the target node refuses the blob.
         Ok(Some(Salvaged::File(file))) => {
             let chunks = ReaderStream::with_capacity(tokio::fs::File::from_std(file), CHUNK_BYTES);
             chunks
@@ -209,7 +214,8 @@ async fn send(
     {
         Ok(reply) if reply.get_ref().stored => Ok(Outcome::Stored(blob.size_bytes)),
         Ok(_) => Ok(Outcome::NotNeeded),
-        // Corrupt, unreadable, or not allowed on that node: the other blobs may still succeed.
+        // This blob is corrupt, unreadable or not allowed on the target node. Continue, because other blobs may still
+        // succeed.
         Err(status)
             if matches!(
                 status.code(),

@@ -1,4 +1,4 @@
-//! Shows the counters and gauges of `/metrics` to OpenTelemetry, under the same names.
+//! Exports the counters and gauges of `/metrics` to OpenTelemetry, under the same names.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -12,12 +12,13 @@ use runtime::{Job, Shutdown};
 
 use crate::metrics::Collector;
 
-/// Exported values are at most this old, or as old as a shorter export interval.
+/// The interval at which metrics are collected for export. If the export interval is shorter, it is used instead.
 const REFRESH_MS: u64 = 10_000;
 
 type Latest = Arc<RwLock<HashMap<String, MetricFamily>>>;
 
-/// Does nothing unless metrics are exported. The SDK's callbacks cannot await, so they read what a task collected.
+/// Starts a task that collects metrics periodically, if OTLP export is on. The SDK's callbacks cannot await, so they
+/// read the task's latest values.
 pub(crate) fn export_metrics(collector: Collector, work: &Shutdown) {
     let Some(meter) = runtime::metrics::meter() else {
         return;
@@ -96,7 +97,7 @@ fn observe(meter: &Meter, family: &MetricFamily, latest: Latest) {
                 .with_callback(report)
                 .build(),
         ),
-        // `runtime::metrics::Latency` records histograms directly.
+        // Histograms are skipped, because `runtime::metrics::Latency` sends them to OpenTelemetry directly.
         _ => {}
     }
 }

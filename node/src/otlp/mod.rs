@@ -1,5 +1,5 @@
-//! Export of traces and metrics by OTLP. Both run on threads of their own behind bounded queues, so a collector that is
-//! slow or gone costs no request.
+//! Exports traces and metrics over OTLP. The exporters have their own threads and bounded queues, so a slow or
+//! unreachable collector never delays a request.
 
 mod bridge;
 
@@ -24,20 +24,20 @@ use crate::config::{Config, TelemetrySection};
 
 const SERVICE: &str = "argosy";
 const EXPORT_TIMEOUT_MS: u64 = 10_000;
-/// How long a node that stops waits for its last spans and metrics.
+/// How long a stopping node waits for its last spans and metrics to be sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why the export cannot be set up.
+/// An error from setting up the OTLP export.
 #[derive(Debug, thiserror::Error)]
 pub enum OtlpError {
-    /// A variable asks for something that is not supported.
+    /// An environment variable has an unsupported value.
     #[error("{name}={value} is not supported; use {supported}")]
     Unsupported {
-        /// The variable.
+        /// The name of the environment variable.
         name: String,
-        /// Its value.
+        /// The unsupported value.
         value: String,
-        /// What it may be.
+        /// A description of the supported values.
         supported: &'static str,
     },
     /// The collector's CA cannot be read.
@@ -58,7 +58,8 @@ pub struct Exporters {
 }
 
 impl Exporters {
-    /// Starts what the configuration or the `OTEL_*` variables ask for. Blocks; gRPC connections run on `runtime`.
+    /// Starts the exporters that the configuration or the `OTEL_*` variables enable. This call blocks. gRPC connections
+    /// run on `runtime`.
     pub fn start(
         config: &Config,
         runtime: &tokio::runtime::Handle,
@@ -102,9 +103,9 @@ impl Exporters {
         })
     }
 
-    /// Sends what is left, if the collector takes it soon. Blocks.
+    /// Sends the remaining spans and metrics, and stops the exporters. Blocks for at most `FLUSH_TIMEOUT`.
     pub fn stop(self) {
-        // The metrics SDK ignores the timeout that it is given.
+        // Shut down on a separate thread, because the metrics SDK ignores the timeout that it is given.
         let (done, flushed) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             let traces = self.traces.map(|provider| provider.shutdown());
@@ -122,7 +123,7 @@ impl Exporters {
     }
 }
 
-/// The specification treats an empty variable as unset.
+/// Reads an environment variable. An empty value counts as unset, as the OpenTelemetry specification requires.
 fn variable(name: &str) -> Option<String> {
     std::env::var(name)
         .ok()
@@ -130,7 +131,8 @@ fn variable(name: &str) -> Option<String> {
         .filter(|value| !value.is_empty())
 }
 
-/// `OTEL_SERVICE_NAME` and `OTEL_RESOURCE_ATTRIBUTES` win over the defaults.
+/// Builds the resource attributes that identify this node. `OTEL_SERVICE_NAME` and `OTEL_RESOURCE_ATTRIBUTES` override
+/// the defaults.
 fn resource(config: &Config) -> Resource {
     let node = &config.raw.node;
     let given = EnvResourceDetector::new().detect();
@@ -151,17 +153,17 @@ fn resource(config: &Config) -> Resource {
     Resource::builder().with_attributes(attributes).build()
 }
 
-/// Where one signal goes.
+/// The export destination for either traces or metrics.
 struct Target {
-    /// `TRACES` or `METRICS`, as in the names of variables.
+    /// The kind of telemetry as it is spelt in `OTEL_*` variable names: `TRACES` or `METRICS`.
     signal: &'static str,
-    /// From the configuration; the exporter reads the variables itself.
+    /// The endpoint from the configuration. If it is `None`, the exporter reads the `OTEL_*` variables itself.
     endpoint: Option<String>,
     is_grpc: bool,
 }
 
 impl Target {
-    /// `None` if the signal is off.
+    /// Returns the destination for `signal`, or `None` if its export is disabled.
     fn of(section: &TelemetrySection, signal: &'static str) -> Result<Option<Target>, OtlpError> {
         let endpoint = Some(section.otlp_endpoint.trim_end_matches('/').to_owned());
         let mut target = Target {
@@ -179,7 +181,7 @@ impl Target {
             None => target.endpoint.is_some() || target.setting("ENDPOINT").is_some(),
             Some(value) if value == "otlp" => true,
             Some(value) if value == "none" => false,
-            // Such variables may be meant for every program of a pod.
+            // Only warn, because the variable may be meant for another program in the same pod.
             Some(value) => {
                 tracing::warn!("{name}={value} is ignored; only otlp and none are supported");
                 false

@@ -1,4 +1,4 @@
-//! Runs the `clusterctl` beside this binary for scheduled backups.
+//! Makes scheduled backups by running `clusterctl` as a child process.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,11 +20,13 @@ struct Clusterctl {
     program: PathBuf,
     endpoint: String,
     credentials: LiveCredentials,
-    /// Holds this node's certificate and key for the command. A cancelled run may still have it when the next one starts.
+    /// The temporary file that passes this node's certificate and key to `clusterctl`. It is locked because a cancelled
+    /// run may still be using it when the next run starts.
     identity: Arc<Mutex<PathBuf>>,
 }
 
-/// The one beside this binary, or else on the path.
+/// Returns the path of `clusterctl` in this binary's directory. If it is not there, returns the bare name for a lookup
+/// in `PATH`.
 pub(crate) fn clusterctl() -> PathBuf {
     let beside = std::env::current_exe().map(|own| own.with_file_name("clusterctl"));
     beside
@@ -55,7 +57,7 @@ pub(crate) fn start(config: &Config, admin: &Admin, credentials: &LiveCredential
     admin.start_backups(Arc::new(runner), config.raw.backup.schedule());
 }
 
-/// The store that a `backup` command names.
+/// Returns the backup store that follows `--to` or `--from` in the arguments.
 fn store_in<'a>(arguments: &[&'a str]) -> Option<&'a str> {
     arguments.windows(2).find_map(|pair| match pair {
         ["--to" | "--from", store] => Some(*store),
@@ -63,7 +65,7 @@ fn store_in<'a>(arguments: &[&'a str]) -> Option<&'a str> {
     })
 }
 
-/// A file that is removed with this value.
+/// A guard that deletes the file when it is dropped.
 struct Removed(OwnedMutexGuard<PathBuf>);
 
 impl Drop for Removed {

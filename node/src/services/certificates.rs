@@ -101,7 +101,7 @@ impl Keeper {
         );
         // The node goes on with the previous ones.
         let mut job = job.delayed().steady().advisory(true);
-        work.background("tend the certificates", async move {
+        work.background("watch the secret and certificate files", async move {
             loop {
                 tended.remind(&clock);
                 tokio::select! {
@@ -138,7 +138,7 @@ impl Tended {
             Err(error) => {
                 self.failed_looks = self.failed_looks.saturating_add(1);
                 if self.failed_looks >= 2 {
-                    return Err(format!("{error}; keeping the previous ones"));
+                    return Err(format!("{error}; keeping the previous credentials"));
                 }
             }
         }

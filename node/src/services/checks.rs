@@ -1,4 +1,4 @@
-//! Collects what keeps this node from serving or from taking pushes, for its status.
+//! Collects the problems and warnings in this node's status, such as the reasons why it cannot serve pulls or pushes.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -18,7 +18,8 @@ pub(crate) const LOST_AUTHORITY: &str = "the CA that clients trust is encrypted 
     secret back, or replace the CA with `clusterctl certs ca --rotate`";
 
 const SKEW_WARNING_MS: u64 = 5_000;
-/// From here on, nodes may reject each other's tokens, which live for minutes.
+/// The clock skew that counts as a problem rather than a warning. Bearer tokens only last for minutes, so nodes may
+/// then reject each other's tokens.
 const SKEW_PROBLEM_MS: u64 = 60_000;
 
 fn note_skew(findings: &mut Findings, node: NodeId, skew_ms: i64) {
@@ -37,13 +38,18 @@ fn note_skew(findings: &mut Findings, node: NodeId, skew_ms: i64) {
 fn note_stranger(findings: &mut Findings, stranger: &Stranger, keeps_calling: bool) {
     let line = match stranger {
         Stranger::Forgotten { node, address } => format!(
-            "the machine at {address} claims to be node {node}, and this cluster does not know it; it fences itself, and can rejoin with an empty data directory"
+            "the machine at {address} claims to be node {node}, and this cluster does not know \
+             it; that machine fences itself (stops serving), and can rejoin with an empty data \
+             directory"
         ),
         Stranger::Rival { node, cluster_id } => format!(
-            "node {node} of another cluster, {cluster_id}, is running and calls this one as its own; stop it, or rejoin it with an empty data directory"
+            "node {node} of another cluster, {cluster_id}, is running and sends requests to this \
+             cluster as if it were a member; stop that node, or rejoin it with an empty data \
+             directory"
         ),
     };
-    // A forgotten node stays listed long after it has fenced itself.
+    // Only a node of another cluster that is still sending requests is a problem. An unknown node is just a warning,
+    // because it stays listed long after it has stopped serving.
     let lines = if keeps_calling && matches!(stranger, Stranger::Rival { .. }) {
         &mut findings.problems
     } else {
@@ -66,12 +72,13 @@ pub(crate) struct Checks {
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) tls_hosts: String,
     pub(crate) pending: Pending,
-    /// For [`proto::admin::StatusReply`].
+    /// This node's Raft timeouts as text, to be reported in [`proto::admin::StatusReply`].
     pub(crate) raft_timeouts: String,
 }
 
 impl Checks {
-    /// Adds the reasons of `/readyz` that lie above consensus and the disk.
+    /// Returns the reason why this node is not ready, or `None` if it is ready. `below` is the reason from Raft or the
+    /// disk, to which this adds the reasons of the higher layers.
     pub(crate) fn not_ready(&self, below: Option<String>) -> Option<String> {
         let awaits_logins = matches!(self.access.mode(), Ok(Mode::Pending));
         let pending = self.pending.borrow().clone();
@@ -81,7 +88,7 @@ impl Checks {
                 .as_ref()
                 .map(crate::services::search::Finding::describe),
         );
-        // A node that waits for its bucket has no quorum for that reason.
+        // List causes before their effects. For example, a node has no quorum while it waits for its bucket.
         [pending, found, below]
             .into_iter()
             .flatten()
@@ -104,22 +111,25 @@ impl Checks {
         } else if let Ok(Some(end_ms)) = authority.overlap_end_ms(self.access.clock().unix_ms()) {
             let end = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(end_ms));
             findings.cluster_warnings.push(format!(
-                "the CA was rotated; clients must trust the one of `clusterctl certs ca` by {end}"
+                "the CA was rotated; clients must trust the new CA, which `clusterctl certs ca` \
+                 prints, by {end}"
             ));
         }
     }
 
-    /// A state that cannot be read shows in the findings.
+    /// Reports whether the cluster can survive the loss of a region. Returns `None` if the state cannot be read, which
+    /// `findings` reports separately.
     pub(crate) async fn survival(&self) -> Option<Survival> {
         let voters = self.raft.status().voter_sets.pop()?;
         self.admin.survival(&self.registry, &voters).await.ok()?
     }
 
-    /// The numbers of chosen and of unexpected risks. `None` if the state cannot be read.
+    /// Counts the reasons why the cluster could not survive the loss of a region: first those that the operator has
+    /// chosen to accept, then the unexpected ones. Returns `None` if the state cannot be read.
     pub(crate) async fn region_risks(&self) -> Option<(usize, usize)> {
         let voters = self.raft.status().voter_sets.pop()?;
         let survival = self.admin.survival(&self.registry, &voters).await.ok()?;
-        // To run in one region is itself a chosen risk.
+        // A cluster that runs in a single region counts as having one risk that the operator has accepted.
         Some(survival.map_or((1, 0), |survival| {
             let unexpected = survival.unexpected_risks.len();
             (survival.risks.len() - unexpected, unexpected)

@@ -150,7 +150,7 @@ fn read_token(file: &Path, node: u64) -> Result<(String, JoinToken), StartupErro
     if token.node != node {
         let of = token.node;
         return Err(StartupError::Join(format!(
-            "the token is for node {of}, this is node {node}"
+            "the join token is for node {of}, this is node {node}"
         )));
     }
     Ok((text, token))

@@ -1,4 +1,4 @@
-//! This node's disks: what is on them, and how much room pushes have left.
+//! Reports this node's disk usage, and how much space is left for pushes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,10 +10,11 @@ use registry::Registry;
 use storage::blob::{BlobStore, Room};
 use storage::error::BlobError;
 
-/// Below this share of room, `health` warns. `ArgosyDiskSpaceLow` has the same threshold.
+/// The fraction of free space below which `clusterctl health` warns. The alert `ArgosyDiskSpaceLow` has the same
+/// threshold.
 const LOW_ROOM: f64 = 0.1;
 
-/// The share of its bytes or of its inodes that a file system has left, whichever is less.
+/// Returns the fraction of a file system's bytes or inodes that is still available, whichever is smaller.
 pub(crate) fn share_left(room: &Room) -> f64 {
     let share = |left: u64, all: u64| {
         if all == 0 {
@@ -41,7 +42,7 @@ fn warning(node: NodeId, room: &Room) -> Option<String> {
 pub(crate) struct Disks {
     pub(crate) blobs: Arc<dyn BlobStore>,
     pub(crate) registry: Arc<Registry>,
-    /// It may be a mount of its own.
+    /// The directory of the Raft log, which may be on a different file system than the blobs.
     pub(crate) raft_directory: PathBuf,
 }
 
@@ -50,7 +51,8 @@ impl Disks {
         self.registry.cache_status().map_or(0, |cache| cache.bytes)
     }
 
-    /// That of the blobs comes first. The trash and the cache count as room there, because a push displaces them.
+    /// Returns the available space of each data file system, starting with the file system of the blobs. The trash and
+    /// the cache count as available, because pushes evict them.
     pub(crate) async fn rooms(&self) -> Result<Vec<Room>, BlobError> {
         let mut rooms = self.blobs.rooms(self.raft_directory.clone()).await?;
         if let Some(first) = rooms.first_mut() {
@@ -59,7 +61,8 @@ impl Disks {
         Ok(rooms)
     }
 
-    /// A disk that cannot be asked shows in the node's readiness.
+    /// Returns a warning for each file system that is low on space. Disk errors are ignored here, because the readiness
+    /// check reports them.
     pub(crate) async fn warnings(&self, node: NodeId) -> Vec<String> {
         let rooms = self.rooms().await.unwrap_or_default();
         Vec::from_iter(rooms.iter().filter_map(|room| warning(node, room)))
@@ -77,7 +80,8 @@ impl Disks {
             }),
             ..LocalUsage::default()
         };
-        // An upload also counts what it has received and could not write.
+        // Cap the sizes at the bytes actually on disk, because an upload's size includes data that was received but
+        // could not be written.
         let mut on_disk = usage.node.map_or(0, |node| node.upload_bytes);
         for (repository, bytes) in self.registry.upload_sizes() {
             let bytes = bytes.min(on_disk);

@@ -1,4 +1,4 @@
-//! SIGHUP, which makes a serving node read its certificates and login files again.
+//! Handles SIGHUP, which makes a running node reload its certificates and login files.
 
 use std::io;
 use std::sync::LazyLock;
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 static SIGNALS: LazyLock<watch::Sender<()>> = LazyLock::new(watch::Sender::default);
 
-/// From now on the signal no longer ends the process.
+/// Installs the SIGHUP handler. From then on, the signal triggers a reload instead of ending the process.
 pub fn listen() -> io::Result<()> {
     let mut signals = signal(SignalKind::hangup())?;
     tokio::spawn(async move {
@@ -20,7 +20,7 @@ pub fn listen() -> io::Result<()> {
     Ok(())
 }
 
-/// Changes with every later signal.
+/// Returns a receiver that is notified of every future SIGHUP.
 pub(crate) fn subscribe() -> watch::Receiver<()> {
     SIGNALS.subscribe()
 }

@@ -1,4 +1,4 @@
-//! Connects consensus to the journal in the bucket.
+//! Supplies Raft log entries and snapshots to the journal, which is the copy of the metadata in the bucket.
 
 pub(crate) mod restore;
 

@@ -1,4 +1,5 @@
-//! The few calls to the Kubernetes API that the chart needs, with the pod's service account.
+//! A minimal Kubernetes API client for nodes deployed by the Helm chart. It authenticates with the pod's service
+//! account.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,25 +14,28 @@ use crate::config::Config;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// In the data directory. A registry must start while the API server is down.
+/// The file in the data directory that caches the node's zone, so that the node can start while the Kubernetes API is
+/// down.
 const LAST_ZONE: &str = "zone";
 
-/// Why a call failed.
+/// An error from a request to the Kubernetes API.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// No response, or no service account.
+    /// The API did not respond, or the pod has no service account.
     #[error("failed to reach the Kubernetes API: {0}")]
     Unreachable(String),
-    /// A status and its message.
+    /// The API responded with this error status and message.
     #[error("the Kubernetes API responded with {0}: {1}")]
     Refused(StatusCode, String),
-    /// A new cluster secret would split the cluster.
+    /// The Secret with the cluster secret is missing while pods are running. Generating a new secret would split the
+    /// cluster.
     #[error("Secret {0} is missing although pods are running; restore it")]
     SecretLost(String),
 }
 
 impl ApiError {
-    /// As after an uninstall.
+    /// Returns true if retrying cannot help because the resource or the permission is gone, for example after `helm
+    /// uninstall`.
     pub(crate) fn is_final(&self) -> bool {
         matches!(
             self,
@@ -82,14 +86,14 @@ impl Api {
         })
     }
 
-    /// A POST with a body, else a GET.
+    /// Sends a POST request if `body` is given, and a GET request otherwise. Returns the JSON response.
     async fn call(&self, path: &str, body: Option<Value>) -> Result<Value, ApiError> {
         let method = if body.is_some() {
             Method::POST
         } else {
             Method::GET
         };
-        // The kubelet replaces the token every hour.
+        // Read the token for each request, because the kubelet replaces it every hour.
         let request = self
             .client
             .request(method, format!("{}{path}", self.origin))
@@ -125,7 +129,7 @@ impl Api {
 /// The StatefulSet of this pod.
 pub(crate) struct StatefulSet {
     name: String,
-    /// What follows the pod's name in its gRPC address.
+    /// The part of this node's gRPC address after the pod name: the service's domain and the port.
     domain: String,
     api: OnceCell<Api>,
 }
@@ -157,7 +161,8 @@ impl StatefulSet {
         Ok(scale["spec"]["replicas"].as_u64().unwrap_or(0))
     }
 
-    /// Scaling to zero only pauses the cluster.
+    /// Returns true if the pod at `address` is removed by scaling to `replicas`. Scaling to zero only pauses the
+    /// cluster, so no pod is surplus then.
     pub(crate) fn is_surplus(&self, address: &str, replicas: u64) -> bool {
         let (pod, domain) = address.split_once('.').unwrap_or_default();
         let (name, ordinal) = pod.rsplit_once('-').unwrap_or_default();
@@ -170,7 +175,7 @@ impl StatefulSet {
     }
 }
 
-/// Sets `node.zone` from the label of `kubernetes.node_name`, unless it is configured.
+/// Sets `node.zone` from the zone label of the Kubernetes node that runs this pod, unless a zone is already configured.
 pub async fn find_zone(config: &mut Config) {
     let (machine, node) = (&config.raw.kubernetes.node_name, &mut config.raw.node);
     if machine.is_empty() || !node.zone.is_empty() {
@@ -197,7 +202,7 @@ pub async fn find_zone(config: &mut Config) {
         }
         Err(error) => {
             node.zone = zone_of(&std::fs::read_to_string(path).unwrap_or_default());
-            tracing::warn!(%error, zone = node.zone, "failed to look up the zone; keeping the last one");
+            tracing::warn!(%error, zone = node.zone, "failed to look up the zone; using the last known zone");
         }
     }
 }
@@ -216,7 +221,8 @@ fn zone_of(label: &str) -> String {
         .collect()
 }
 
-/// Creates an immutable Secret unless it exists. `needed_by` names a StatefulSet that must not be running yet.
+/// Creates an immutable Secret unless it exists. Fails instead if the Secret is missing while the StatefulSet
+/// `needed_by` has ready pods.
 pub async fn ensure_secret(
     name: &str,
     (key, value): (&str, String),
@@ -229,7 +235,7 @@ pub async fn ensure_secret(
             None | Some(Err(ApiError::Refused(StatusCode::NOT_FOUND, _))) => false,
             Some(set) => set?["status"]["readyReplicas"].as_u64() > Some(0),
         };
-    // A dry run tells whether it exists, without the permission to read it.
+    // A dry run of the creation reveals whether the Secret exists, and needs no permission to read Secrets.
     let path = format!(
         "/api/v1/namespaces/{}/secrets{}",
         api.namespace,

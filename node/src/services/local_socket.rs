@@ -83,7 +83,7 @@ impl LocalSocket {
             }
         };
         let answering = work.token().run_until_cancelled_owned(answering);
-        drop(work.spawn("answer on the local socket", answering));
+        drop(work.spawn("serve the local admin socket", answering));
     }
 
     async fn answer_next(

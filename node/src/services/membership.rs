@@ -1,4 +1,5 @@
-//! A running node's part in autopilot: it asks to be admitted, records its peers, and hands over before a scale-down.
+//! The membership tasks of a running node: it asks to join the cluster, saves its peers' addresses, and hands over its
+//! vote and blobs before a Kubernetes scale-down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,8 @@ use crate::services::seeds;
 const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(4);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// For the first look at the replicas, on which a scale-down depends.
+/// How long a stopping node tries to read the StatefulSet's replica count, in order to tell a scale-down from a
+/// restart.
 const SCALE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
@@ -80,13 +82,15 @@ impl Membership {
         membership
     }
 
-    /// Completes when this node may start over, after marking its data directory for that.
+    /// Waits until the cluster tells this removed node to rejoin under a new ID, and then marks the data directory as
+    /// removed.
     pub(crate) async fn retired(&self) -> Result<(), StorageError> {
         self.retired.cancelled().await;
         assigned::mark_removed(&self.config.raw.node.data_dir)
     }
 
-    /// Completes with the reason when another cluster has taken over from that of this node.
+    /// Waits until this node's cluster is found to have been replaced by a restored or recovered cluster. Returns a
+    /// message that says so.
     pub(crate) async fn superseded(&self) -> String {
         let mut finding = self.finding.clone();
         let found = finding
@@ -98,7 +102,7 @@ impl Membership {
         }
     }
 
-    /// Once, when the node knows its cluster.
+    /// Records the cluster ID in the credentials. It is called once, when the node has learnt that ID.
     pub(crate) fn set_cluster(&self, cluster_id: &str) {
         self.credentials.set_cluster(cluster_id);
     }
@@ -118,7 +122,8 @@ impl Membership {
         members.sort_by_key(|member| !member.is_voter);
         let peers = Vec::from_iter(members.into_iter().map(|member| member.grpc_address));
         if self.raft.is_removed() || !self.raft.has_quorum() {
-            // A member asks only to learn of its removal, and a lost quorum is reported elsewhere.
+            // A failure is not an error for a member, which only asks in order to find out whether it was removed. A
+            // lost quorum is reported elsewhere.
             let must_succeed = self.raft.is_removed() || !(is_member || is_founder);
             return self
                 .ask_for_admission(peers)
@@ -190,8 +195,8 @@ impl Membership {
         Err(format!("no peer admits this node: {}", failures.join("; ")))
     }
 
-    /// Kubernetes stops all surplus pods at once, which may be a majority. So each keeps voting and serving its peers until
-    /// the leader has moved its vote and its blobs.
+    /// Delays the shutdown of a pod that is being scaled away until the leader has demoted it and moved its blobs.
+    /// Kubernetes stops all surplus pods at once, and they may be a majority of the voters.
     pub(crate) async fn leave_if_scaled_away(&self) {
         let Some(set) = &self.stateful_set else {
             return;
@@ -201,7 +206,10 @@ impl Membership {
             match set.replicas().await {
                 Ok(replicas) if !set.is_surplus(&self.config.grpc_advertise, replicas) => return,
                 Ok(_) if !is_leaving => {
-                    tracing::info!("this pod was scaled away; handing over its vote and its blobs");
+                    tracing::info!(
+                        "this pod was scaled away; waiting until it is demoted and its blobs are \
+                         copied to other nodes"
+                    );
                     is_leaving = true;
                 }
                 Err(error)

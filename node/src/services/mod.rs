@@ -1,4 +1,4 @@
-//! What a node does for itself beside serving: its identity, its place in the cluster, its checks and its backups.
+//! A node's supporting services: credentials, cluster membership, health checks and scheduled backups.
 
 pub(crate) mod backups;
 pub(crate) mod certificates;

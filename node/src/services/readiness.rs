@@ -1,4 +1,4 @@
-//! Whether this node can serve.
+//! Decides whether this node is ready to serve requests.
 
 use consensus::RaftNode;
 use metadata::log::{self, Behind, MetadataLog as _, Ownership};
@@ -7,17 +7,20 @@ use metadata::query;
 use registry::Registry;
 use storage::blob::{BlobHealth, BlobStore, DirectoryBlobs};
 
-const AWAITS_VOTE: &str = "the former node at this address still has its vote";
-const LOST_BUCKET: &str = "this node is fenced from its bucket, which has another owner; it takes no pushes, and its tags may be old";
+const AWAITS_VOTE: &str = "this node replaces a former node at the same address, which has not been removed from the \
+     voters yet";
+const LOST_BUCKET: &str = "this node is fenced from its bucket, which has another owner; the node takes no pushes, and \
+     its tags may be out of date";
 
-/// Why the node cannot serve; `None` when it can.
+/// Returns the reason why the node is not ready, or `None` if it is ready.
 ///
-/// A node whose blob directory takes no writes still answers reads, but pushes should go to the others.
+/// A node whose blob directory is not writable counts as not ready. It still serves reads, but pushes should go to
+/// other nodes.
 pub async fn reason(raft: &RaftNode, blobs: &DirectoryBlobs) -> Option<String> {
     reason_with(raft, blobs).await
 }
 
-/// [`reason`] for any blob store.
+/// Like [`reason`], but for any implementation of `BlobStore`.
 pub(crate) async fn reason_with(raft: &RaftNode, blobs: &dyn BlobStore) -> Option<String> {
     let reason = of_raft(raft)
         .or_else(|| awaits_vote(raft).then(|| AWAITS_VOTE.to_owned()))
@@ -28,26 +31,29 @@ pub(crate) async fn reason_with(raft: &RaftNode, blobs: &dyn BlobStore) -> Optio
     }
 }
 
-/// Why a load balancer should send pushes elsewhere. A cache makes room when a push needs it.
+/// Returns a not-ready reason if the disk is full, so that load balancers send pushes elsewhere. A disk with cached
+/// blobs is not full, because a push can evict them.
 pub(crate) async fn full_disk(registry: &Registry, blobs: &dyn BlobStore) -> Option<String> {
     let is_full = matches!(blobs.health().await, Ok(BlobHealth::Full))
         && registry.cache_status().is_none_or(|cache| cache.blobs == 0);
     is_full.then(|| "this node takes no pushes: its disk is full".to_owned())
 }
 
-/// Why the node cannot serve pulls at its configured read level; `None` when it can. A blob directory that takes no writes
-/// is no reason.
+/// Returns the reason why the node cannot serve pulls at its configured read level, or `None` if it can. The blob
+/// directory does not have to be writable.
 pub(crate) fn reason_for_pulls(raft: &RaftNode, registry: &Registry) -> Option<String> {
     if is_drained(raft) {
         return Some("this node is drained".to_owned());
     } else if awaits_vote(raft) {
         return Some(AWAITS_VOTE.to_owned());
     }
-    // A rollout must not take a restarted node for ready, and stop the next one, before the leader has found it.
+    // Even if it may serve stale reads, a restarted node is not ready until the leader has contacted it. Otherwise a
+    // rolling restart would stop the next node too early.
     of_raft(raft).filter(|_| raft.awaits_leader() || !registry.serves_stale_reads())
 }
 
-/// A rolling restart or a disruption budget would otherwise count it as a voter.
+/// Returns true if this node is a learner and its predecessor at the same address is still a voter. It must not report
+/// ready then, because a rolling restart or a disruption budget would count it as a voter.
 fn awaits_vote(raft: &RaftNode) -> bool {
     let status = raft.status();
     let own = status
@@ -62,7 +68,8 @@ fn awaits_vote(raft: &RaftNode) -> bool {
     })
 }
 
-/// It could be removed at any moment. An edge or a witness that once held copies stays marked as draining.
+/// Returns true if this node has finished draining, and so may be removed at any moment. Edges and witnesses are
+/// excluded, because they stay marked as draining if they once held copies.
 fn is_drained(raft: &RaftNode) -> bool {
     let node = raft.node_id();
     let read = log::read(raft, |view| {
@@ -85,7 +92,7 @@ fn of_raft(raft: &RaftNode) -> Option<String> {
         return Some("this node was removed from the cluster".to_owned());
     }
     if raft.can_serve() {
-        // A node that the state does not know yet cannot hold tickets or copies.
+        // A node must be registered in the replicated state before it can accept uploads or hold blob copies.
         return match log::read(raft, |view| query::node(view, status.node)) {
             Ok(Some(_)) => match raft.duty_obstacle() {
                 Ok(obstacle) => obstacle.map(|obstacle| obstacle.to_string()),

@@ -40,7 +40,7 @@ pub fn commands(error: &StartupError, config: &Config, command_line: &[String]) 
         Some("format") => vec![
             format!("rm -rf {}", quoted(&data.join("format"))),
             format!(
-                "echo '{}' > {}    # when this version has used the directory before",
+                "echo '{}' > {}    # only if this version of Argosy has used the directory before",
                 layout::format_line(),
                 quoted(&data.join("format"))
             ),
@@ -122,7 +122,7 @@ fn is_copy(error: &StartupError) -> bool {
 fn accept_copy(data: &Path, is_copy: bool) -> Vec<String> {
     let damaged = format!("rm -rf {}", quoted(&data.join("raft/PLACE")));
     let accept = format!(
-        "argosy accept-copy --data {}{}    # when no copy of the directory is in use",
+        "argosy accept-copy --data {}{}    # only if no other copy of the directory is in use",
         quoted(data),
         if is_copy { "" } else { " --moved" }
     );
@@ -159,12 +159,13 @@ fn replace(config: &Config, command_line: &[String]) -> Vec<String> {
     let members = &raw.cluster.members;
     let damaged = PathBuf::from(format!("{}.damaged", data.display()));
     let aside = format!("mv {} {}", quoted(data), quoted(&damaged));
-    let when = "when fsck finds it damaged";
+    let when = "only if fsck finds the directory damaged";
     if raw.cluster.enroll
         && crate::services::seeds::read(config).is_ok_and(|peers| !peers.is_empty())
     {
         return vec![format!(
-            "{aside}    # {when}; started with an empty directory, the node rejoins by itself"
+            "{aside}    # {when}; the node rejoins by itself when it starts with an empty \
+             directory"
         )];
     }
     let others: Vec<&str> = members
@@ -175,7 +176,8 @@ fn replace(config: &Config, command_line: &[String]) -> Vec<String> {
     if others.is_empty() {
         return vec![
             format!(
-                "{aside}    # {when}, and no other node has its data: else see deploy/docs/recovery.md, Damaged files"
+                "{aside}    # {when}, and no other node has its data; otherwise see \
+                 deploy/docs/recovery.md, Damaged files"
             ),
             format!("cp -a BACKUP {}", quoted(data)),
             format!("argosy accept-copy --data {}", quoted(data)),

@@ -1,4 +1,5 @@
-//! After `argosy accept-copy`: pauses sync rules, backups and retention, unless the copy proves to be current.
+//! Handles the first start after `argosy accept-copy`. Sync rules, backups and retention are paused unless the copied
+//! data directory proves to be up to date.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use crate::services::journal::restore::Restorer;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A leader that is a copy itself has committed its pause by then.
+/// How long this node must follow one leader before it considers itself up to date. If the leader also started from a
+/// copied directory, it has paused the jobs by then.
 const FOLLOW_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +42,8 @@ struct Check {
     following: Option<(NodeId, Instant)>,
 }
 
-/// Until it is done, the node is held back from those jobs.
+/// Starts a job that checks whether a copied data directory is up to date. Until that job finishes, the node runs no
+/// sync rules, backups or retention.
 pub(crate) fn start(
     config: &Config,
     raft: &Arc<RaftNode>,
@@ -59,14 +62,22 @@ pub(crate) fn start(
         bucket,
         following: None,
     };
-    let mut job = Job::new(work, "accepted-copy", "check the accepted copy", INTERVAL).steady();
-    work.background("check the accepted copy", async move {
-        while !matches!(job.run(check.step()).await, Some(Ok(true))) {}
-    });
+    let mut job = Job::new(
+        work,
+        "accepted-copy",
+        "check whether the copied data directory is up to date",
+        INTERVAL,
+    )
+    .steady();
+    work.background(
+        "check whether the copied data directory is up to date",
+        async move { while !matches!(job.run(check.step()).await, Some(Ok(true))) {} },
+    );
 }
 
 impl Check {
-    /// True once the mark is gone.
+    /// Makes one attempt at the check. Returns true when it is complete and the directory is no longer marked as a
+    /// copy.
     async fn step(&mut self) -> Result<bool, RollbackError> {
         let Some(leader) = self.raft.status().leader.filter(|_| self.raft.has_quorum()) else {
             self.following = None;

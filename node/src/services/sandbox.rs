@@ -1,19 +1,20 @@
-//! Finds out whether systemd's sandbox keeps this process from storing files in a directory.
+//! Detects whether systemd's sandbox keeps this process from storing files in a directory.
 //!
-//! A private `/tmp` takes every write, and is deleted when the service stops. So the mounts are read, instead of trying a write.
+//! It inspects the mount table, because a test write is not enough: a private `/tmp` accepts writes, but is deleted
+//! when the service stops.
 
 use std::path::{Path, PathBuf};
 
-/// What the systemd unit makes read-only, with `ProtectSystem`.
+/// The directories that the systemd unit makes read-only with `ProtectSystem`.
 pub(crate) const READ_ONLY: [&str; 4] = ["/boot", "/efi", "/etc", "/usr"];
-/// What the systemd unit hides, with `ProtectHome` and `PrivateTmp`.
+/// The directories that the systemd unit hides with `ProtectHome` and `PrivateTmp`.
 pub(crate) const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
-/// The unit's `RuntimeDirectory`.
+/// The systemd unit's `RuntimeDirectory`, which is deleted when the service stops.
 pub(crate) const RUNTIME_DIRECTORY: &str = "/run/argosy";
-/// As many as Linux follows.
+/// The maximum number of symbolic links to follow. Linux has the same limit.
 const LINKS_MAX: usize = 40;
 
-/// What the sandbox does to a directory.
+/// The way in which systemd's sandbox makes a directory unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 enum Effect {
     #[error("replaces it with a private directory, and deletes that at each stop (PrivateTmp)")]
@@ -26,7 +27,7 @@ enum Effect {
     ReadOnly,
 }
 
-/// A directory in which the sandbox lets no file be stored for good.
+/// The error for a directory in which systemd's sandbox prevents permanent storage.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot keep files in {}: the service's sandbox {effect}; choose another directory, or see deploy/docs/install.md, The sandbox",
@@ -37,10 +38,13 @@ pub struct Blocked {
     effect: Effect,
 }
 
+/// Checks that files can be stored permanently in `directory`.
+///
 /// # Errors
-/// The sandbox hides `directory`, deletes it or makes it read-only.
+///
+/// Fails if systemd's sandbox hides the directory, deletes it or makes it read-only.
 pub fn check(directory: &Path) -> Result<(), Blocked> {
-    // systemd needs /proc, so there is no sandbox without it.
+    // If /proc cannot be read, there is no sandbox, because systemd requires /proc.
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
     let mounts = String::from_utf8_lossy(&mounts);
     let effect = sandbox_of(&mounts).and_then(|mounts| effect_on(&resolve(directory), &mounts));
@@ -50,7 +54,7 @@ pub fn check(directory: &Path) -> Result<(), Blocked> {
     })
 }
 
-/// Follows symbolic links, also to a target that does not exist or is hidden.
+/// Resolves the symbolic links in `path`. Unlike `canonicalize`, it also works if the target is missing or hidden.
 pub(crate) fn resolve(path: &Path) -> PathBuf {
     follow(path, LINKS_MAX).unwrap_or_else(|| path.to_owned())
 }
@@ -66,9 +70,9 @@ fn follow(path: &Path, links_left: usize) -> Option<PathBuf> {
     })
 }
 
-/// A line of `mountinfo`.
+/// One mount, parsed from a line of `/proc/self/mountinfo`.
 struct Mount<'a> {
-    /// The directory of the file system that is mounted.
+    /// The source of the mount, as a path within its own file system.
     root: &'a str,
     point: PathBuf,
     is_read_only: bool,
@@ -84,14 +88,15 @@ impl Mount<'_> {
         })
     }
 
-    /// Of Argosy's own unit. Another service, such as a CI runner, may well start a throwaway node in its private `/tmp`.
+    /// Returns true if this is a private temporary directory of Argosy's systemd unit. Other units do not count,
+    /// because a CI runner, for example, may start a throwaway node in its private `/tmp`.
     fn is_private(&self) -> bool {
         let private = self.root.split_once("/systemd-private-");
         private.is_some_and(|(_, unit)| unit.contains("argosy"))
     }
 }
 
-/// The mounts, if they are those of the sandbox.
+/// Parses the mount table. Returns `None` if the process does not run in the sandbox of Argosy's systemd unit.
 fn sandbox_of(mountinfo: &str) -> Option<Vec<Mount<'_>>> {
     let mounts = Vec::from_iter(mountinfo.lines().filter_map(Mount::parse));
     mounts.iter().any(Mount::is_private).then_some(mounts)
@@ -99,7 +104,7 @@ fn sandbox_of(mountinfo: &str) -> Option<Vec<Mount<'_>>> {
 
 fn effect_on(path: &Path, mounts: &[Mount<'_>]) -> Option<Effect> {
     let above = mounts.iter().filter(|one| path.starts_with(&one.point));
-    // Of several at one point this is the last, which covers the others.
+    // Find the innermost mount. If several share a mount point, `max_by_key` returns the last, which hides the others.
     let mount = above.max_by_key(|one| one.point.as_os_str().len())?;
     let is_system = READ_ONLY.iter().any(|one| mount.point.starts_with(one));
     if mount.is_private() {

@@ -1,5 +1,8 @@
-//! A node without a quorum asks who is at the addresses that it knows. It finds members that have moved, a successor of its
-//! cluster, or peers with another secret. A node with a quorum asks only at the addresses of silent members, and only for a recovery.
+//! Probes the known peer addresses to find out which nodes are running there.
+//!
+//! A node without a quorum probes all of them. It may find members that have moved, a cluster that has replaced its
+//! own, or peers with a different secret. A node with a quorum only probes unreachable members, to detect a cluster
+//! that was recovered without it.
 
 mod verdict;
 
@@ -31,7 +34,7 @@ use crate::services::{remedy, seeds};
 const INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 const FORMER_INTERVAL: Duration = Duration::from_secs(15);
-/// Enough for a new connection over a satellite link.
+/// The timeout for probing one address. It is long enough to open a connection over a satellite link.
 const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 
 async fn identify(dialer: &Dialer, address: &str) -> Answer {
@@ -60,11 +63,12 @@ struct Search {
     raft: Arc<RaftNode>,
     registry: Arc<Registry>,
     credentials: LiveCredentials,
-    /// A cluster that ran beside this one's quorum. It is no successor, also when that quorum is lost later.
+    /// The ID of a restored cluster that was seen while this cluster still had a quorum. It is assumed to be a test
+    /// restore, and is not treated as a replacement even if the quorum is lost later.
     drill: Mutex<Option<String>>,
 }
 
-/// The latest finding.
+/// Starts the job that probes peer addresses, and returns a receiver for its latest finding.
 pub(crate) fn start(
     config: &Config,
     raft: &Arc<RaftNode>,
@@ -115,9 +119,10 @@ impl Search {
         self.raft.sole_voter() == Some(self.raft.node_id())
     }
 
-    /// Whether to ask at a node's address although this node has a quorum.
+    /// Returns true if `node` is unreachable and its address should be probed even though this node has a quorum.
     fn misses(&self, node: NodeId) -> bool {
-        // Edges are offline for days, and no cluster is recovered from one. An only voter follows those that move.
+        // Skip edges, because they can be offline for days and a cluster is never recovered from an edge. A sole voter
+        // still probes them, to find edges whose address has changed.
         let is_skipped = |view: &dyn MetadataView| {
             let is_edge = query::node(view, node)?
                 .is_some_and(|known| known.profile.blobs == BlobDuty::Cache);
@@ -126,13 +131,15 @@ impl Search {
         !self.registry.responds(node) && matches!(log::read(&*self.raft, is_skipped), Ok(false))
     }
 
-    /// After a recovery, the lost nodes are registered but no members.
+    /// Returns true if this node has no quorum or a registered node is unreachable. It checks registered nodes rather
+    /// than Raft members, because the nodes lost in a recovery stay registered.
     fn is_due(&self) -> bool {
         let registered = log::read(&*self.raft, query::nodes).unwrap_or_default();
         !self.raft.has_quorum() || registered.iter().any(|known| self.misses(known.node))
     }
 
-    /// A recovered cluster that finds the bucket's owner alive is fenced itself, so the owner must stay.
+    /// Returns true if this cluster may still own its bucket. It must then keep running, because a recovered cluster is
+    /// locked out of the bucket while the owner is alive.
     fn may_own_bucket(&self) -> bool {
         self.registry.has_bucket()
             && self.raft.ownership() != Ownership::Fenced
@@ -146,7 +153,8 @@ impl Search {
         }
     }
 
-    /// It fences nothing: a disk that is recovered weeks later must not stop the cluster that has served since.
+    /// Probes the addresses of removed members for a competing cluster. A finding is only reported, because a disk that
+    /// is recovered weeks later must not stop the cluster that has served since.
     async fn ask_former_members(&self) -> Option<Finding> {
         let former = log::read(&*self.raft, former_members::to_watch).ok()?;
         if former.is_empty() {
@@ -164,7 +172,8 @@ impl Search {
     async fn round(&self) -> Option<Finding> {
         let own = log::read(&*self.raft, lineage::of).ok()??;
         let dialer = self.dialer()?;
-        // A member that has moved is known at its registered address only once it has responded there.
+        // Probe the registered addresses too. Raft only uses a moved member's new address after the member has
+        // responded there.
         let registered = log::read(&*self.raft, query::nodes).ok()?.into_iter();
         let mut members = Vec::from_iter(
             self.raft
@@ -222,7 +231,7 @@ impl Search {
         }
     }
 
-    /// Tries this peer's address, and those at which it reaches the others.
+    /// Looks for moved members at this peer's address, and at the addresses that the peer has for the other members.
     async fn follow(&self, address: &str, peer: &Identity) {
         let known = peer
             .members
@@ -250,16 +259,20 @@ impl Search {
             )),
         );
         match finding {
-            // The fence says the rest.
+            // This case is logged when the node fences itself and stops serving.
             Finding::Successor(_) => {}
-            Finding::Rival(..) => tracing::warn!(reason, "found a rival cluster"),
+            Finding::Rival(..) => tracing::warn!(
+                reason,
+                "found a rival cluster that serves the same registry after a restore or recovery"
+            ),
             Finding::OtherCluster(_) => {
                 tracing::warn!(reason, "failed to find this node's cluster")
             }
             Finding::OtherSecret(_) => tracing::warn!(
                 reason,
-                "failed to find this node's cluster. If its secret was rotated, or it was restored, copy the new secret to {secret}. \
-                 A restored cluster also needs the node to be empty. {}",
+                "failed to find this node's cluster. If the cluster secret was rotated, or the \
+                 cluster was restored, copy the new secret to {secret}. To join a restored \
+                 cluster, this node also needs an empty data directory. {}",
                 remedy::rejoin(&self.config)
             ),
         }

@@ -1,4 +1,4 @@
-//! The peers that a node asks to let it in: those in `cluster.members` and in `cluster.peers_file`.
+//! The seed peers that a node contacts to join its cluster. They come from `cluster.members` and `cluster.peers_file`.
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
@@ -19,7 +19,8 @@ use crate::services::volume;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// A comment for version 0.3.0.
+/// The prefix of the line in the peers file that records the data volume's mount point. It starts with `#` so that
+/// version 0.3.0 ignores it.
 const VOLUME: &str = "# volume: ";
 
 fn load(config: &Config) -> Result<Vec<u8>, String> {
@@ -38,7 +39,8 @@ pub(crate) fn read(config: &Config) -> Result<BTreeSet<String>, String> {
         .collect())
 }
 
-/// Why an empty data directory must not be used: the file remembers a volume that is not mounted.
+/// Returns an error message if the peers file records a data volume that is not mounted. The empty data directory must
+/// not be used then.
 pub(crate) fn missing_volume(config: &Config) -> Option<String> {
     let bytes = load(config).ok()?;
     let text = String::from_utf8_lossy(&bytes);
@@ -46,12 +48,13 @@ pub(crate) fn missing_volume(config: &Config) -> Option<String> {
         .split(['\r', '\n'])
         .find_map(|line| line.strip_prefix(VOLUME))?
         .trim();
-    // A directory that has since been configured on another volume is meant to be there.
+    // If the data directory is now on a different volume, assume that the operator moved it on purpose.
     let is_elsewhere = volume::of(&config.raw.node.data_dir)
         .is_some_and(|now| !Path::new(volume).starts_with(now));
     (volume::is_missing(volume) && !is_elsewhere).then(|| {
         format!(
-            "its volume is not mounted at {volume}; mount it, or delete the line `{}` from {} to rejoin without it",
+            "this node's data volume is not mounted at {volume}; mount it, or delete the line \
+             `{}` from {} to rejoin without that volume",
             VOLUME.trim(),
             config.raw.cluster.peers_file.display()
         )
@@ -65,7 +68,8 @@ pub(crate) fn text(addresses: &[String]) -> String {
     )
 }
 
-/// In place, because the service may not write the directory.
+/// Writes the peers file. It is overwritten in place, because the service may lack permission to create files in its
+/// directory.
 pub(crate) fn write(path: &Path, addresses: &[String], data: &Path) -> io::Result<()> {
     let (mut file, text) = (
         OpenOptions::new()
@@ -81,7 +85,8 @@ pub(crate) fn write(path: &Path, addresses: &[String], data: &Path) -> io::Resul
     file.sync_all()
 }
 
-/// As an operator: peers refuse the certificate of a removed node.
+/// Returns a dialer with an operator certificate, because peers would refuse this node's own certificate if it was
+/// removed.
 pub(crate) fn dialer(
     secret: &ClusterSecret,
     network: Arc<dyn Network>,

@@ -1,4 +1,5 @@
-//! What must be done before a node serves in place of another registry: the import of its storage, and its webhooks.
+//! Prepares a node to replace another registry. Before it serves requests, the node imports that registry's storage and
+//! sets up the configured webhooks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,11 +39,12 @@ impl Takeover<'_> {
             self.bucket.map(|(_, bucket)| bucket.clone()),
         );
         let is_empty = log::read(&*raft, query::stats).is_ok_and(|stats| stats.repositories == 0);
-        // An empty registry in front of a full bucket would look like lost data, and an import must not fill the disk.
+        // Wait for the bucket in two cases. An empty registry would look like data loss while its content is still in
+        // the bucket, and an import without the bucket could fill the local disk.
         let bucket = bucket.filter(|one| !one.bucket.is_in_use() && (is_empty || import.is_some()));
         let holds = import.is_some() || bucket.is_some() || (is_empty && !webhooks.is_empty());
         let (pending, receiver) = watch::channel(holds.then(|| "starting".to_owned()));
-        // Its first push must not go to the disk alone.
+        // A single node waits until the bucket is in use, so that its first push is not stored only on the local disk.
         let is_alone = self.config.raw.cluster.members.len() <= 1;
         let lacks_bucket = self.bucket.is_none();
         let jobs = work.clone();
@@ -69,7 +71,7 @@ impl Takeover<'_> {
                 let job = runtime::Job::new(
                     &jobs,
                     "bucket-setting",
-                    "check for a bucket",
+                    "check whether the cluster uses a bucket",
                     4 * BUCKET_INTERVAL,
                 );
                 await_misconfiguration(&raft, &pending, job.steady()).await;
@@ -102,14 +104,16 @@ impl Takeover<'_> {
     }
 }
 
-/// A node without `[bucket]` would promise blobs that it cannot read.
+/// Keeps a node without `[bucket]` from serving while the cluster uses a bucket, because the node could not read the
+/// blobs.
 async fn await_misconfiguration(
     raft: &RaftNode,
     pending: &watch::Sender<Option<String>>,
     mut job: runtime::Job,
 ) {
     let reason = "the cluster keeps its blobs in a bucket, and this node has no [bucket] in its configuration";
-    // It ends when the cluster leaves the bucket, which a node that catches up may not have applied yet.
+    // Keep checking, because the cluster can stop using the bucket, and a lagging node may not have applied that change
+    // yet.
     let check = async || {
         let is_in_use = log::read(raft, bucket::in_use)?.is_some();
         let previous = pending.send_replace(is_in_use.then(|| reason.to_owned()));
@@ -130,7 +134,8 @@ async fn await_bucket(
 ) {
     let bucket = &restorer.bucket;
     while !bucket.is_in_use() && !bucket.is_leaving() {
-        // The store's own errors may name hosts and keys, and the log has them.
+        // Clients can see this reason, so leave out the object store's errors, which may contain hosts and keys. They
+        // are in the log.
         let reason = match bucket.verify().await {
             Ok(()) if !until_in_use => return,
             Ok(()) | Err(BucketError::Log(_)) => {
@@ -162,7 +167,8 @@ async fn set_webhooks(
             query::nodes(view)?,
         ))
     })?;
-    // In a cluster, a node without any says nothing about the others'.
+    // Remove webhooks that are no longer configured. A cluster node that configures no webhooks removes none, because
+    // other nodes may have configured them.
     for stale in existing.iter().filter(|one| {
         (nodes.len() == 1 || !wanted.is_empty())
             && wanted.iter().all(|request| request.name != one.name)

@@ -1,10 +1,11 @@
-//! Tells an unmounted volume from a lost disk. Both leave an empty data directory, but only after the second may a node rejoin.
+//! Distinguishes an unmounted volume from a lost disk. Both leave the data directory empty, but a node may only rejoin
+//! as a new member if its disk is lost.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// Where the file system of `path`, or of its nearest existing parent, is mounted. By device, which ignores the bind mounts of a
-/// service's sandbox.
+/// Returns the mount point of `path`, or of its nearest existing parent. It compares device numbers, so the bind mounts
+/// of systemd's sandbox are ignored.
 fn mount_point(path: &Path) -> Option<PathBuf> {
     let existing = path
         .ancestors()
@@ -16,7 +17,7 @@ fn mount_point(path: &Path) -> Option<PathBuf> {
     same.last().map(Path::to_owned)
 }
 
-/// The mount point to remember for a data directory; `None` on the root file system.
+/// Returns the mount point of the data directory, or `None` if it is on the root file system.
 pub(crate) fn of(data: &Path) -> Option<String> {
     let point = mount_point(data).filter(|point| point.parent().is_some())?;
     point
@@ -25,7 +26,7 @@ pub(crate) fn of(data: &Path) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Whether nothing is mounted where a volume was.
+/// Returns true if no volume is mounted at the recorded mount point.
 pub(crate) fn is_missing(remembered: &str) -> bool {
     of(Path::new(remembered)).as_deref() != Some(remembered)
 }

@@ -1,4 +1,4 @@
-//! The commands of Docker's registry and its image: `garbage-collect` and `htpasswd`.
+//! Implements `garbage-collect` and `htpasswd`, for compatibility with the container image of Docker's registry.
 
 use std::ffi::OsString;
 use std::io::BufRead as _;
@@ -9,13 +9,13 @@ use std::process::{Command, ExitCode};
 use clap::Args;
 use node::config::Config;
 
-/// What `garbage-collect` takes besides the configuration.
+/// The flags of `argosy garbage-collect`, apart from the configuration flags.
 #[derive(Debug, Args)]
 pub(crate) struct GcFlags {
     /// Show what would be collected, and change nothing.
     #[arg(short, long)]
     dry_run: bool,
-    /// Accepted with a warning: gc.untagged decides that.
+    /// Ignored with a warning. To delete untagged manifests, set gc.untagged.
     #[arg(short = 'm', long)]
     delete_untagged: bool,
     /// Print only errors.
@@ -23,7 +23,7 @@ pub(crate) struct GcFlags {
     quiet: bool,
 }
 
-/// The flags of Apache's `htpasswd` that print a bcrypt entry.
+/// The arguments of `argosy htpasswd`. They are a subset of the arguments of Apache's `htpasswd`.
 #[derive(Debug, Args)]
 pub(crate) struct Htpasswd {
     /// Use bcrypt, which is also the default.
@@ -43,11 +43,12 @@ pub(crate) struct Htpasswd {
     cost: u32,
     /// User name.
     user: String,
-    /// Password, with -b.
+    /// The password, if -b is given.
     password: Option<String>,
 }
 
-/// The arguments, as if the program had been called by its own name.
+/// Returns the command-line arguments. Invocations written for Docker's registry or for `htpasswd` are translated to
+/// `argosy` commands.
 pub(crate) fn arguments() -> Vec<OsString> {
     let mut words: Vec<OsString> = std::env::args_os().collect();
     let is_yaml = |word: &OsString| {
@@ -58,7 +59,8 @@ pub(crate) fn arguments() -> Vec<OsString> {
     let is_one_of = |word: Option<&OsString>, names: &[&str]| {
         word.is_some_and(|word| names.iter().any(|name| Path::new(word).ends_with(name)))
     };
-    // Its image's entrypoint runs any command, so people name the program again.
+    // Drop a repeated program name. The image of Docker's registry runs any command, so existing setups often pass
+    // `registry serve ...`.
     while is_one_of(words.get(1), &["registry", "entrypoint.sh"]) {
         words.remove(1);
     }
@@ -74,7 +76,7 @@ pub(crate) fn arguments() -> Vec<OsString> {
     words
 }
 
-/// Go programs take `--flag=true` and `--flag=false`.
+/// Translates Go-style boolean flags: `--flag=true` becomes `--flag`, and `--flag=false` is dropped.
 fn plain_flag(word: OsString) -> Option<OsString> {
     match word.to_str().and_then(|word| word.split_once('=')) {
         Some((
@@ -89,7 +91,7 @@ fn plain_flag(word: OsString) -> Option<OsString> {
     }
 }
 
-/// Collection is online, so this asks the running node for a round.
+/// Runs `clusterctl gc` against the local node, because Argosy collects garbage while the node is running.
 pub(crate) fn garbage_collect(config: &Config, flags: &GcFlags) -> ExitCode {
     if flags.delete_untagged {
         eprintln!(

@@ -1,7 +1,8 @@
-//! `argosy`: one node of the registry.
+//! The `argosy` binary, which runs one node of the registry.
 //!
-//! Exit codes: 0 stopped in order, 1 a node failed or could not start, 2 the configuration or the command line is
-//! wrong. Of `fsck`: 0 nothing is wrong, 1 something is, 2 not everything could be checked.
+//! It exits with 0 after a graceful shutdown, with 1 if the node failed or could not start, and with 2 if the
+//! configuration or command line is invalid. `argosy fsck` exits with 0 if it found no errors, with 1 if it found
+//! errors, and with 2 if the check is incomplete.
 
 mod distribution_commands;
 mod recovery_commands;
@@ -23,7 +24,8 @@ use node::preflight;
 
 use crate::settings::Settings;
 
-/// See decision 15.
+/// Rust code allocates with mimalloc. `node/docs/decisions/0015-the-allocator-of-the-platform.md` compares it with
+/// glibc's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -47,6 +49,7 @@ enum Command {
     #[command(flatten)]
     Setup(setup_commands::Command),
     /// Run a node. Without configuration, runs a single-node registry on port 5000.
+    #[command(after_help = "Example:\n  argosy serve --config argosy.toml")]
     Serve(Settings),
     /// Validate or print the configuration.
     #[command(subcommand)]
@@ -55,22 +58,32 @@ enum Command {
     ///
     /// The copy must have been made while the node was stopped. The original must not have run since, and must never
     /// run again: a node that runs twice, or that forgets acknowledged writes, loses data.
+    #[command(after_help = "Example:\n  argosy accept-copy --data /var/lib/argosy --moved")]
     AcceptCopy(AcceptCopy),
     /// Recover from permanent quorum loss by making this node a new cluster. The node must be stopped.
     ///
     /// Writes that did not reach this node are lost. The cluster gets a new ID, and nodes of the old cluster cannot
     /// join it. Choose the node with the most recent log, and never start the other voters again.
+    #[command(after_help = "Example:\n  argosy recover --config /etc/argosy.toml --without 2,3")]
     Recover(Recover),
     /// Send blobs that a cluster has lost from this node's data directory to a running node. Safe to retry.
     ///
     /// Run it after `argosy recover`, for every surviving data directory, including those of edges. The directory
     /// is only read, and may be damaged. Exits with 1 if a blob that it may hold could not be sent.
+    #[command(
+        after_help = "Example:\n  argosy salvage --config /etc/argosy.toml --to 10.0.0.1:5100"
+    )]
     Salvage(Salvage),
     /// Check the data directories of stopped nodes, individually and against each other. Read-only.
     ///
     /// Exit codes: 0 no errors, 1 errors found, 2 check incomplete.
+    #[command(after_help = "Example:\n  argosy fsck --data /mnt/node1 /mnt/node2 /mnt/node3")]
     Fsck(Fsck),
-    /// Ask the running node for a round of garbage collection, as the command of Docker's registry did.
+    /// Ask the running node for a round of garbage collection. Replaces `registry garbage-collect` of Docker's
+    /// registry.
+    #[command(
+        after_help = "Example:\n  argosy garbage-collect --dry-run /etc/docker/registry/config.yml"
+    )]
     GarbageCollect {
         #[command(flatten)]
         settings: Settings,
@@ -78,6 +91,7 @@ enum Command {
         flags: distribution_commands::GcFlags,
     },
     /// Print an htpasswd entry with a bcrypt hash.
+    #[command(after_help = "Example:\n  argosy htpasswd -n ann < password.txt >> htpasswd")]
     Htpasswd(distribution_commands::Htpasswd),
     /// Print a shell completion script: source <(argosy completions bash).
     Completions {
@@ -92,19 +106,19 @@ enum Command {
     },
 }
 
-/// Which copy.
+/// The arguments of `argosy accept-copy`.
 #[derive(Debug, Args)]
 struct AcceptCopy {
     /// The copied data directory.
     #[arg(long = "data")]
     directory: PathBuf,
-    /// The copy was made after the node last ran. Otherwise it may be out of date, and the node pauses its sync rules,
-    /// backup schedule and retention, unless its peers or its bucket prove it current.
+    /// Confirm that the node has not run since the copy was made. Without this flag, the node pauses its sync rules,
+    /// backup schedule and retention, unless its peers or its bucket show that the copy is up to date.
     #[arg(long)]
     moved: bool,
 }
 
-/// What goes on, and without whom.
+/// The arguments of `argosy recover`.
 #[derive(Debug, Args)]
 struct Recover {
     #[command(flatten)]
@@ -114,7 +128,7 @@ struct Recover {
     without: Vec<u64>,
 }
 
-/// From where, and to where.
+/// The arguments of `argosy salvage`.
 #[derive(Debug, Args)]
 struct Salvage {
     #[command(flatten)]
@@ -124,7 +138,7 @@ struct Salvage {
     to: String,
 }
 
-/// What to check.
+/// The arguments of `argosy fsck`.
 #[derive(Debug, Args)]
 struct Fsck {
     /// Data directories. Pass all of a cluster's directories to compare them.
@@ -156,11 +170,14 @@ enum ConfigCommand {
     Check(Settings),
     /// Print every setting and its source. The default file is /etc/argosy.toml.
     Show(Settings),
-    /// Print the TOML file that equals a config.yml of Docker's registry and its REGISTRY_* variables, with their secrets.
+    /// Convert a config.yml of Docker's registry and its REGISTRY_* variables to Argosy's TOML, and print it. The
+    /// output includes secrets.
+    #[command(after_help = "Example:\n  argosy config convert /etc/docker/registry/config.yml")]
     Convert(Settings),
 }
 
-/// As a release build does. Unoptimised builds unwind, because they share their dependencies with the tests.
+/// Makes every panic abort the process, as in a release build. Unoptimised builds are compiled to unwind, because they
+/// share their dependencies with the tests.
 fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -234,7 +251,7 @@ fn print(loaded: &Loaded, text: &str) -> ExitCode {
 }
 
 fn completions(shell: clap_complete::Shell) -> ExitCode {
-    // Buffered, because `generate` panics when a write fails.
+    // Generate into a buffer, because `generate` panics when a write fails.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Arguments::command(), "argosy", &mut script);
     report_write(
@@ -255,7 +272,7 @@ fn man(dir: Option<&Path>) -> ExitCode {
     }
 }
 
-/// A closed pipe, as in `argosy man | head`, is not a failure.
+/// Reports a failed write and returns the exit code. A closed pipe, as in `argosy man | head`, is not a failure.
 fn report_write(target: &str, written: std::io::Result<()>) -> ExitCode {
     match written {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
@@ -271,7 +288,7 @@ fn refuse(error: &dyn std::error::Error) -> ExitCode {
     ExitCode::from(2)
 }
 
-/// One line about a command line that is wrong. Pages are for those who ask for them.
+/// Prints a one-line error for an invalid command line. The full help is only printed if the user asked for it.
 fn refuse_arguments(error: &clap::Error) -> ExitCode {
     if !error.use_stderr() {
         error.exit();
@@ -291,7 +308,8 @@ fn refuse_arguments(error: &clap::Error) -> ExitCode {
     ExitCode::from(2)
 }
 
-/// What a verdict is about. `file` may be empty, and then is no setting's source.
+/// Returns a line that names the configuration files that were checked. `file` is passed separately because an empty
+/// file does not appear in `loaded.sources`.
 fn checked(loaded: &Loaded, file: Option<PathBuf>) -> String {
     let sources = loaded.sources.values().filter_map(|source| match source {
         Source::File(path) => Some(path),
@@ -299,7 +317,8 @@ fn checked(loaded: &Loaded, file: Option<PathBuf>) -> String {
     });
     let files = BTreeSet::from_iter(sources.chain(&file).map(|path| path.display().to_string()));
     if files.is_empty() {
-        return "no file was read, only variables, flags and defaults; name one with --config"
+        return "no file was read, so only variables, flags and defaults were checked; name a \
+             configuration file with --config"
             .to_owned();
     }
     format!("checked {}", Vec::from_iter(files).join(" and "))
@@ -339,8 +358,10 @@ fn accept_copy(directory: &Path, is_move: bool) -> ExitCode {
             );
             if !is_move {
                 println!(
-                    "unless peers or the bucket prove this copy current, the node pauses its sync rules, backup schedule and \
-                     retention; if the node has not run since the copy was made, repeat this with --moved"
+                    "this copy may be out of date, so the node pauses its sync rules, backup \
+                     schedule and retention unless its peers or its bucket show that it is \
+                     current. If the node has not run since the copy was made, repeat this \
+                     command with --moved"
                 );
             }
             ExitCode::SUCCESS
@@ -352,7 +373,7 @@ fn accept_copy(directory: &Path, is_move: bool) -> ExitCode {
     }
 }
 
-/// Runs a command with logs and a runtime.
+/// Sets up logging and a tokio runtime, and runs `command` to completion.
 fn complete(loaded: &Loaded, command: impl Future<Output = ExitCode>) -> ExitCode {
     if let Err(error) = node::telemetry::start(&loaded.config.raw.telemetry) {
         return refuse(&error);

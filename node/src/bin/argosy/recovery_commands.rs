@@ -1,4 +1,4 @@
-//! The commands of `argosy` that follow a lost quorum: `recover` and `salvage`.
+//! Implements `argosy recover` and `argosy salvage`, which are used after a cluster has lost its quorum.
 
 use std::process::ExitCode;
 
@@ -26,13 +26,17 @@ pub(crate) async fn recover(config: &Config, without: Vec<u64>) -> ExitCode {
     let elsewhere = recovered.elsewhere;
     if elsewhere.blobs > 0 {
         println!(
-            "{} with {} bytes have no counted copy here. Run this for every data directory that survived, this \
-             one first, and those of edges too:",
+            "{} with {} bytes have no recorded copy on this node. Run the following command for \
+             this data directory first, and then for every other one that survived, including \
+             those of edges:",
             counted(elsewhere.blobs, "blob"),
             elsewhere.bytes
         );
         println!("    {}", remedy::salvage(config));
-        println!("`clusterctl backup fill --from URL` supplies the rest from a backup store.");
+        println!(
+            "`clusterctl backup fill --from URL` copies any blobs that are still missing from a \
+             backup store."
+        );
     }
     println!(
         "then remove the old members; `clusterctl repair status` lists the images that stay broken:"

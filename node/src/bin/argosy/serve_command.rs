@@ -11,10 +11,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::{refuse, runtime};
 
-/// How long threads that wait for a disk may hold up the end of the process.
+/// How long the process waits at exit for threads that are blocked on disk I/O.
 const EXIT_TIME: Duration = Duration::from_secs(30);
 
-/// SIGTERM and SIGINT.
+/// The listeners for SIGTERM and SIGINT.
 struct Signals(Signal, Signal);
 
 impl Signals {
@@ -24,7 +24,7 @@ impl Signals {
             .is_none()
     }
 
-    /// `None` if a signal comes first.
+    /// Runs `work` and returns its result, or `None` if a signal arrives first.
     async fn interrupt<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             done = work => Some(done),
@@ -59,14 +59,14 @@ pub(crate) fn serve(
         Ok(None) => return ExitCode::SUCCESS,
         Err(error) => return fail(&error, &config),
     };
-    // They label everything with the node ID.
+    // Start the exporters after enrolling, because they label all telemetry with the node ID.
     let exporters = match node::otlp::Exporters::start(&config, runtime.handle()) {
         Ok(exporters) => exporters,
         Err(error) => return refuse(&error),
     };
     let code = match runtime.block_on(run(&config, &mut signals)) {
         Ok(()) => ExitCode::SUCCESS,
-        // A restart would swallow a signal that came while the stores closed.
+        // Exit if a signal arrived while the stores were closing, because a restart would lose that signal.
         Err(StartupError::Retired | StartupError::Fenced(_))
             if runtime.block_on(signals.has_come()) =>
         {
@@ -82,13 +82,14 @@ pub(crate) fn serve(
         Err(error) => fail(&error, &config),
     };
     exporters.stop();
-    // A thread that a disk holds for ever must not keep whoever watches the process from starting it again.
+    // Use a timeout, so that a thread stuck on a hung disk cannot keep the process from exiting and being restarted by
+    // its supervisor.
     runtime.shutdown_timeout(EXIT_TIME);
     node::telemetry::flush();
     code
 }
 
-/// Ends every task and connection at once.
+/// Restarts the process with `exec`, which ends all tasks and connections immediately. Returns only if `exec` fails.
 fn restart() -> ExitCode {
     node::telemetry::flush();
     let mut words = std::env::args_os();
@@ -137,7 +138,8 @@ async fn enroll(config: &mut Config) -> Result<Option<Signals>, StartupError> {
 }
 
 async fn run(config: &Config, signals: &mut Signals) -> Result<(), StartupError> {
-    // A start may wait for other nodes. One that is cut off is finished by the next.
+    // Startup may wait for other nodes, so a signal must be able to interrupt it. The next start completes the
+    // interrupted work.
     let Some(node) = signals
         .interrupt(Box::pin(Node::start(config)))
         .await
@@ -148,7 +150,7 @@ async fn run(config: &Config, signals: &mut Signals) -> Result<(), StartupError>
     };
     signals.interrupt(Box::pin(node.run())).await.transpose()?;
     tracing::info!("stopping");
-    // A second signal means: now. What was acknowledged is durable at any moment.
+    // A second signal skips the graceful shutdown. That is safe, because acknowledged writes are already durable.
     if signals.interrupt(Box::pin(node.stop())).await.is_none() {
         tracing::warn!("forced shutdown");
     }

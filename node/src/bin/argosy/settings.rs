@@ -11,7 +11,7 @@ use node::setup::SERVICE_CONFIG;
 
 use crate::refuse;
 
-/// Where settings come from. Flags beat ARGOSY__SECTION__KEY variables, which beat the file.
+/// The flags that select the configuration. Flags override ARGOSY__SECTION__KEY variables, which override the file.
 #[derive(Debug, Args)]
 pub(crate) struct Settings {
     /// A config.yml of Docker's registry. REGISTRY_* variables override it, and Argosy's own settings override both.
@@ -41,25 +41,27 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// The file on the command line.
+    /// Returns the configuration file that was named on the command line, if any.
     pub(crate) fn file(&self) -> Option<PathBuf> {
         self.config.as_ref().or(self.distribution.as_ref()).cloned()
     }
 
-    /// The service's file, if this machine has one and no other is named.
+    /// Returns the systemd service's configuration file, if it exists and the command line names no other file.
     fn installed(&self) -> Option<&'static Path> {
-        // An error, such as a lack of permission, is for whoever reads the file to report.
+        // After an error such as "permission denied", assume that the file exists. Reading it will then report the
+        // error.
         let is_there = |path: &&Path| path.try_exists().unwrap_or(true);
         Some(Path::new(SERVICE_CONFIG)).filter(|path| self.file().is_none() && is_there(path))
     }
 
-    /// For commands that only look.
+    /// Falls back to the systemd service's configuration file if no file was named. Only read-only commands use this.
     pub(crate) fn or_installed(mut self) -> Settings {
         self.config = self.installed().map(Path::to_owned).or(self.config);
         self
     }
 
-    /// A node without a file keeps its released defaults, and says so.
+    /// Loads the configuration for `argosy serve`. For backward compatibility, the systemd service's file is not read
+    /// unless it is named. A warning says so if that file exists.
     pub(crate) fn load_to_serve(self) -> Result<Loaded, ConfigError> {
         let ignored = self.installed();
         let mut loaded = self.load()?;
@@ -95,7 +97,7 @@ impl Settings {
         .into_iter()
         .filter_map(|(flag, key, value)| value.map(|value| (flag, key, value)))
         .collect();
-        // Variables of others may be no text, over which `vars` panics.
+        // Use `vars_os`, because `vars` panics if any variable, even an unrelated one, is not valid UTF-8.
         let text = |text: OsString| text.to_string_lossy().into_owned();
         let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
         config::load_with_distribution(
@@ -110,7 +112,7 @@ impl Settings {
         self.load().map_or_else(
             |error| refuse(&error),
             |mut loaded| {
-                // A command that needs an intact data directory reports the damage itself.
+                // Ignore errors here. A command that needs an intact data directory reports the damage itself.
                 drop(node::enroll::identify(&mut loaded.config));
                 command(&loaded)
             },
@@ -118,7 +120,8 @@ impl Settings {
     }
 }
 
-/// The files that root creates may later keep the service from starting.
+/// Returns a warning if the process runs as root in a data directory that belongs to another user. Files that root
+/// creates there may later keep the service from starting.
 fn foreign_owner(data: &Path) -> Option<String> {
     let (owner, data) = (data.metadata().ok()?.uid(), data.display());
     (rustix::process::geteuid().is_root() && owner != 0).then(|| {

@@ -15,6 +15,9 @@ const TOKEN_MAX_BYTES: u64 = 32 << 10;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Create a cluster on this machine, with TLS, an administrator and autopilot, or restore one. Overwrites nothing.
+    #[command(after_help = "Example:\n  \
+        argosy init --host registry.example.com\n  \
+        argosy init --host registry.example.com --restore /mnt/backups --old-secret-file old.secret")]
     Init {
         #[command(flatten)]
         identity: Identity,
@@ -24,8 +27,9 @@ pub(crate) enum Command {
         source: Source,
     },
     /// Configure this machine to join a cluster when its node starts. Overwrites nothing.
+    #[command(after_help = "Example:\n  argosy join TOKEN --region eu --zone eu-2")]
     Join {
-        /// From `argosy init` or `clusterctl member token`; `-` reads it from standard input.
+        /// The join token from `argosy init` or `clusterctl member token`; `-` reads it from standard input.
         token: String,
         /// Join as an edge, which caches blobs and never votes.
         #[arg(long)]
@@ -53,11 +57,11 @@ pub(crate) async fn run(mut command: Command) -> ExitCode {
             Err(error) => return crate::refuse(&error),
         }
     }
-    // Dropping the command removes what it has written.
+    // A signal drops the command's future, which removes the files that it has written so far.
     tokio::select! {
         biased;
         Ok(()) = interrupted() => {
-            // The terminal may be gone.
+            // Ignore write errors, because the terminal may already be closed.
             drop(io::Write::write_all(&mut io::stderr(), b"argosy: interrupted; nothing was set up\n"));
             ExitCode::FAILURE
         }
@@ -70,7 +74,8 @@ async fn interrupted() -> io::Result<()> {
         signal(SignalKind::terminate())?,
         signal(SignalKind::hangup())?,
     );
-    // `nohup` asks to ignore the end of the terminal, and redirects the output.
+    // SIGHUP only interrupts the command if its output goes to a terminal. Under `nohup`, which redirects the output,
+    // it must keep running.
     let has_terminal = io::stdout().is_terminal() || io::stderr().is_terminal();
     tokio::select! {
         outcome = tokio::signal::ctrl_c() => outcome,
@@ -131,7 +136,8 @@ async fn complete(command: Command) -> ExitCode {
     }
 }
 
-/// The configuration's checks name keys of a file that does not exist yet.
+/// Formats the error, replacing a leading configuration key with the matching command-line flag. The user gave flags,
+/// and the configuration file does not exist yet.
 fn by_flag(error: &SetupError) -> String {
     const FLAGS: [(&str, &str); 10] = [
         ("tls.hosts", "--host"),
@@ -164,7 +170,12 @@ fn next_steps(machine: &Machine, config: &Config) -> String {
         )
     };
     let warnings = String::from_iter(machine.blocked_paths(config).iter().map(|path| {
-        format!("Warning: the sandbox of argosy.service keeps the node from using {}. Before the start, move it and edit {file}, or relax the unit with `systemctl edit argosy`.\n", quoted(path))
+        format!(
+            "Warning: the sandbox of argosy.service keeps the node from using {}. Before you \
+             start the node, move that path and update {file}, or relax the sandbox with \
+             `systemctl edit argosy`.\n",
+            quoted(path)
+        )
     }));
     format!(
         "{warnings}Wrote {file}. Peers reach this node at {address}. Start it, and watch the cluster form:\n\n    {start}\n    clusterctl{access} autopilot status\n"
@@ -187,7 +198,8 @@ fn report_restore(machine: &Machine, identity: &Identity, restored: &Restored) -
         .map(|file| format!("The CA certificate is in {}.", quoted(file)));
     let balancer = identity.load_balancer.is_empty().then(|| {
         format!(
-            "No --load-balancer was given. If there is one, set http.trusted_proxies and http.proxy_protocol in {} before the start.",
+            "No --load-balancer was given. If you use a load balancer, set http.trusted_proxies \
+             and http.proxy_protocol in {} before you start the node.",
             quoted(&machine.config)
         )
     });
@@ -234,7 +246,8 @@ fn report_init(machine: &Machine, identity: &Identity, founded: &Founded) -> Str
     }
     report
         + &format!(
-            "\nLog in there, or at https://{registry}/ui/. The password is not shown again.\n\n    docker login -u admin {registry}\n    Password: {password}\n"
+            "\nLog in on a client, or at https://{registry}/ui/. The password is not shown \
+             again.\n\n    docker login -u admin {registry}\n    Password: {password}\n"
         )
 }
 
@@ -253,7 +266,8 @@ async fn join(machine: &Machine, token: String, is_edge: bool) -> Result<String,
     }
     if !other_sections.is_empty() {
         report += &format!(
-            "Before the start, copy these sections from the other nodes' configuration: {other_sections}.\n"
+            "Before you start the node, copy these sections from the other nodes' configuration: \
+             {other_sections}.\n"
         );
     }
     Ok(report + &next_steps(machine, &config))
@@ -275,5 +289,5 @@ async fn secrets(
     if let Some(name) = admin {
         ensure_secret(&name, ("password", setup::random_password()), None).await?;
     }
-    Ok("the Secrets exist\n".to_owned())
+    Ok("the Kubernetes Secrets exist\n".to_owned())
 }

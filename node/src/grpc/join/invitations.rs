@@ -1,4 +1,5 @@
-//! Tokens for any number of nodes. Nothing is stored for them, so only a secret rotation revokes one.
+//! Join tokens that any number of nodes can use. The cluster does not store them, so they can only be revoked by
+//! rotating the cluster secret.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use trust::{ClusterSecret, Invitation};
 
 use super::{ANSWER_TIME, Tokens, lifetime_ms, refused, secret_of};
 
-/// Keeps the token short enough to paste.
+/// The maximum number of member addresses in a join token. It keeps the token short enough to paste.
 const ADDRESSES_MAX: usize = 3;
 
 fn failed(error: LogError) -> Status {
@@ -55,7 +56,8 @@ impl Tokens {
             .map_err(|error| status::of_trust(&error))
     }
 
-    /// The secret is handed out only after the audit log has the caller's address.
+    /// Verifies a join token and records the caller's address in the audit log. The cluster secret may only be sent
+    /// after this has succeeded.
     pub(super) async fn accept(
         &self,
         token: &str,

@@ -118,7 +118,8 @@ fn identify(path: &Path, directory: &OfflineDir, report: &mut Report) {
         Ok(Some(original)) => report.warning(
             path,
             format!(
-                "it is a copy of {}: run `argosy accept-copy` before starting a node on it",
+                "this directory is a copy of {}: run `argosy accept-copy` before starting a node \
+                 on it",
                 original.display()
             ),
         ),
@@ -173,8 +174,8 @@ fn against_log(
         Some(behind) => report.warning(
             path,
             format!(
-                "the state is {} behind the log: what follows is checked as of entry {applied}, and the \
-                 next start applies those that were committed",
+                "the state is {} behind the log, so the remaining checks use the state as of \
+                 entry {applied}. The node applies the committed entries at its next start",
                 input::counted(behind, "entry")
             ),
         ),
@@ -277,7 +278,8 @@ fn counted(
             if !whole.contains(&digest) {
                 lost += 1;
                 if lost <= LISTED {
-                    let what = "the state counts this copy, but it is missing or damaged";
+                    let what =
+                        "the metadata records a copy on this node, but it is missing or damaged";
                     not_here(path, is_behind, format!("blob {digest}: {what}"), report);
                 }
             }
@@ -287,12 +289,15 @@ fn counted(
         not_here(
             path,
             is_behind,
-            format!("{lost} counted copies are missing or damaged"),
+            format!("{lost} copies that the metadata records on this node are missing or damaged"),
             report,
         );
     }
     let count = counted.len();
-    report.note(path, format!("copies: the state counts {count} here"));
+    report.note(
+        path,
+        format!("copies: the metadata records {count} on this node"),
+    );
     Some(counted)
 }
 

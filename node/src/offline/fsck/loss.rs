@@ -1,4 +1,4 @@
-//! Blobs that no node can serve, as far as one directory can tell, and the images that they break.
+//! Finds the blobs that no node can serve according to one data directory, and the images that need those blobs.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ pub(super) fn check(checked: &Checked, report: &mut Report) {
         Err(error) => return report.error(&path, format!("state: {error}")),
     };
     for finding in findings {
-        // What follows in the log may count another copy.
+        // Only warn if the state lags behind the log, because an unapplied entry may record another copy.
         if checked.is_behind {
             report.warning(&path, finding);
         } else {

@@ -204,7 +204,7 @@ async fn a_copy_is_named_and_checked() {
     std::fs::remove_file(&place).unwrap();
     std::fs::write(&place, content).unwrap();
     let report = fsck(&[root.path()], true);
-    assert!(says(&report, "it is a copy of"), "{report}");
+    assert!(says(&report, "this directory is a copy of"), "{report}");
     assert_eq!(report.exit_code(), 0, "{report}");
 }
 
@@ -305,7 +305,7 @@ async fn a_file_without_a_reason_is_wrong_once_the_node_had_time() {
     grow(root.path(), 0..3, 2, Changes::default());
     assert!(says(&settled(), &digest.to_string()), "{}", settled());
     assert!(
-        says(&settled(), "it is staged, and no open ticket"),
+        says(&settled(), "it is staged, but belongs to no upload"),
         "{}",
         settled()
     );

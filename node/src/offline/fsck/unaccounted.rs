@@ -50,7 +50,7 @@ impl Unaccounted<'_> {
         let mut others = Vec::new();
         for name in &strays.staged {
             if !self.is_open(registry::ticket_of_name(name))? {
-                let why = "is staged, and no open ticket protects it";
+                let why = "is staged, but belongs to no upload or other operation in progress";
                 others.push(format!("uploads/{name}: it {why}"));
             }
         }
@@ -98,13 +98,15 @@ impl Unaccounted<'_> {
         if count == 0 {
             return report.note(self.path, "no orphaned files");
         }
-        let why = "orphaned: not counted on this node, and no open ticket protects it";
+        let why = "orphaned: the metadata records no copy on this node, and no operation in progress \
+             needs it";
         let blobs = found.blobs.iter();
         let blobs = blobs.map(|digest| format!("blob {digest}: {why}"));
         let listed = blobs.chain(found.others.iter().cloned());
         let listed = listed.take(LISTED).filter(|_| is_settled);
         let sum = format!(
-            "{count} orphaned files; a running node adopts or removes those that are blobs or uploads"
+            "{count} orphaned files; once the node runs, it records or removes the blobs and \
+             uploads among them"
         );
         for text in listed.chain([sum]) {
             match is_settled {

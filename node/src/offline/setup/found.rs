@@ -1,4 +1,4 @@
-//! Writes the first entries of a new cluster's log, so that it is secured before it first listens.
+//! Bootstraps a new cluster offline, so that authentication and TLS are set up before the node first opens a port.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::services::credentials;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Returns a join token, and the certificate of the cluster's CA if it needs one.
+/// Bootstraps the cluster. Returns a join token, and the CA certificate if the cluster acts as its own CA.
 pub(super) async fn cluster(
     config: &Config,
     password: String,
@@ -53,7 +53,7 @@ async fn secure(
     raft.require_level(FEATURE_LEVEL, runtime::now() + TIMEOUT)
         .await
         .map_err(failed)?;
-    // An ACME order has to wait until a port is open.
+    // Start without TLS, because an ACME certificate can only be ordered once a port is open.
     let Security { admin, access, .. } = Security::start(
         &Config {
             tls: None,

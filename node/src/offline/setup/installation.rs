@@ -1,4 +1,4 @@
-//! Writes the files of a new node, all or none.
+//! Writes the files of a new node, and removes them again if a step fails.
 
 use std::fs::{self, Permissions};
 use std::net::TcpListener;
@@ -22,19 +22,20 @@ const SERVICE_USER: &str = "argosy";
 const CA_EXTENSION: &str = "ca.crt";
 const HEADER: &str = "# `argosy config show --config FILE` lists all settings.\n\n";
 
-/// Removes what it has created, unless it is finished.
+/// An installation of a node in progress. If it is dropped before `finish`, it removes the files that it has created.
 pub(super) struct Installation<'a> {
     machine: &'a Machine,
     pub(super) config: Config,
     text: String,
     created: Vec<PathBuf>,
     owns_data: bool,
-    /// Its removal is what finishes the installation.
+    /// The marker file that flags the data directory as unfinished. Removing it commits the installation.
     mark: Option<Mark>,
 }
 
 impl<'a> Installation<'a> {
-    /// Removes what the same command has left when it was killed.
+    /// Builds and validates the node's configuration. Also removes any files that an earlier, killed run of the command
+    /// left behind.
     pub(super) fn plan(
         machine: &'a Machine,
         mut settings: Table,
@@ -46,7 +47,9 @@ impl<'a> Installation<'a> {
         let (raw, data) = (&config.raw, &config.raw.node.data_dir);
         if raw.cluster.secret_file.starts_with(data) {
             return Err(SetupError::Usage(
-                "--config must be outside --data, to survive the loss of that disk".to_owned(),
+                "--config must be outside --data, so that the configuration and the cluster \
+                 secret survive the loss of the data disk"
+                    .to_owned(),
             ));
         }
         let installation = Installation {
@@ -61,7 +64,7 @@ impl<'a> Installation<'a> {
         Ok(installation)
     }
 
-    /// The configuration, the secret, the peers and the CA.
+    /// Returns the paths of the configuration file, the cluster secret, the peers file and the CA certificate.
     fn files(&self) -> [PathBuf; 4] {
         let (config, cluster) = (&self.machine.config, &self.config.raw.cluster);
         [
@@ -72,14 +75,16 @@ impl<'a> Installation<'a> {
         ]
     }
 
-    /// No node has run on them, so nothing else is sealed with that secret.
+    /// Removes the files of an unfinished installation. Deleting its secret is safe, because no node has run with it
+    /// and encrypted other data.
     fn remove_leftovers(&self) -> Result<(), SetupError> {
         let (data, [config, secret, peers, authority]) =
             (&self.config.raw.node.data_dir, self.files());
         let Some(mark) = Mark::left_for(data, &config)? else {
             return Ok(());
         };
-        // `join` may have found a CA. `init` writes one only after the data directory.
+        // Only remove a CA file that `init` wrote, which it does after initialising the data directory. With `join`,
+        // the file may have existed before.
         let has_authority = matches!(assigned::owner(data), Ok(Some(_)));
         for file in [config, secret, peers]
             .into_iter()
@@ -91,7 +96,8 @@ impl<'a> Installation<'a> {
         Ok(mark.remove()?)
     }
 
-    /// Says all that is in the way, without writing.
+    /// Reports every problem that would make the installation fail, such as existing files or ports in use. Writes
+    /// nothing.
     pub(super) fn check(&self, writes_authority: bool) -> Result<(), SetupError> {
         let (raw, data) = (&self.config.raw, &self.config.raw.node.data_dir);
         let is_mount = |path: &Path| {
@@ -137,7 +143,7 @@ impl<'a> Installation<'a> {
             fs::create_dir(parent)?;
             self.created.push(parent.to_owned());
             if self.machine.is_service() {
-                // The service's user has to pass through, whatever the umask is.
+                // The service's user must be able to enter this directory, whatever the umask is.
                 fs::set_permissions(parent, Permissions::from_mode(0o755))?;
             }
         }
@@ -181,7 +187,8 @@ impl<'a> Installation<'a> {
         self.write(path.clone(), pem, 0o644).map(|()| path)
     }
 
-    /// Checks first, because a failure would not give an existing data directory back to its owner.
+    /// Makes the service's user the owner of the node's files. Access is checked first, because a later failure would
+    /// not restore the previous owner of the data directory.
     fn give_to_service(&self) -> Result<(), SetupError> {
         let (raw, data) = (&self.config.raw, &self.config.raw.node.data_dir);
         for path in self.config.tls.iter().flat_map(tls::TlsOptions::files) {

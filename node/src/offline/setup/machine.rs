@@ -1,4 +1,4 @@
-//! The flags that say where a new node's files go, and its address.
+//! The command-line flags for a new node's file locations and addresses.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf, absolute};
@@ -10,7 +10,7 @@ use crate::config::Config;
 use crate::config::shared::set;
 use crate::services::sandbox::{self, HIDDEN, READ_ONLY, RUNTIME_DIRECTORY};
 
-/// What the systemd unit reads.
+/// The path of the configuration file that the systemd unit uses.
 pub const SERVICE_CONFIG: &str = "/etc/argosy.toml";
 
 /// The flags that `init` and `join` share.
@@ -40,7 +40,7 @@ pub struct Machine {
     /// Serve this PEM certificate and chain, instead of one from the cluster's CA.
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
-    /// Its private key.
+    /// The private key for --tls-cert.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
 }
@@ -51,7 +51,7 @@ impl Machine {
         absolute(&self.config).is_ok_and(|path| path == Path::new(SERVICE_CONFIG))
     }
 
-    /// The paths of `config` that the sandbox of the systemd unit keeps the node from using.
+    /// Returns the configured paths that the node could not use inside the sandbox of the systemd unit.
     pub fn blocked_paths(&self, config: &Config) -> Vec<PathBuf> {
         let is_under = |path: &Path, places: &[&str]| {
             let real = sandbox::resolve(path);
@@ -132,10 +132,10 @@ impl Machine {
     }
 }
 
-/// The source address of the route to a peer, or else the machine's only address. Of several, the default route's is often
-/// the public one, so the operator chooses.
+/// Returns the IP address to advertise: the source address of the route to a peer, or else the machine's only address.
+/// If there are several, the operator must choose, because the default route often uses the public address.
 fn own_address(any: IpAddr, peers: &[String]) -> Result<IpAddr, SetupError> {
-    // Connecting a UDP socket sends nothing.
+    // Connecting a UDP socket selects the source address without sending a packet.
     let source = |peer: SocketAddr| {
         UdpSocket::bind((any, 0))
             .and_then(|socket| socket.connect(peer).and(socket.local_addr()))
@@ -164,7 +164,8 @@ fn own_address(any: IpAddr, peers: &[String]) -> Result<IpAddr, SetupError> {
     match &Vec::from_iter(interfaces.iter().map(if_addrs::Interface::ip))[..] {
         [only] => Ok(*only),
         all => Err(SetupError::Usage(format!(
-            "this machine has the addresses {all:?}; pass the one for its peers as --grpc ADDRESS:5100"
+            "this machine has the addresses {all:?}; choose the address that other nodes should \
+             connect to, and pass it as --grpc ADDRESS:5100"
         ))),
     }
 }

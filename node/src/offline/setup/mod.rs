@@ -1,4 +1,5 @@
-//! `argosy init` and `argosy join`: they prepare a machine, so that starting the service is all that is left.
+//! Implements `argosy init` and `argosy join`. They prepare a machine so that the operator only has to start the
+//! service.
 
 mod found;
 mod installation;
@@ -23,7 +24,7 @@ use crate::assemble::enroll::{self, RedeemError};
 use crate::config::shared::{self, set};
 use crate::config::{Config, ConfigError};
 
-/// Why a machine was not prepared. Nothing is left behind then.
+/// An error from `argosy init` or `argosy join`. A failed command leaves no files behind.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
     /// A flag has to be added or changed.
@@ -35,10 +36,10 @@ pub enum SetupError {
     /// The token cannot be read.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// It would be overwritten.
+    /// A file already exists and would be overwritten.
     #[error("{} already exists; to start over, stop the node and remove its files first", .0.display())]
     Exists(PathBuf),
-    /// The node would not start.
+    /// The node would fail to start with this configuration.
     #[error(transparent)]
     Startup(#[from] StartupError),
     /// A file cannot be written.
@@ -47,15 +48,15 @@ pub enum SetupError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Storage(#[from] storage::error::StorageError),
-    /// Any other step.
+    /// Another step of the setup failed.
     #[error("{0}")]
     Failed(String),
-    /// All that the checks have found, if that is more than one thing.
+    /// The checks found more than one problem.
     #[error("{}", Vec::from_iter(.0.iter().map(ToString::to_string)).join("\n"))]
     Several(Vec<SetupError>),
 }
 
-/// Fails with all of them.
+/// Succeeds if `problems` is empty, and otherwise returns one error that contains all of them.
 fn require_none(problems: Vec<SetupError>) -> Result<(), SetupError> {
     let mut all = Vec::new();
     for problem in problems {
@@ -70,7 +71,7 @@ fn require_none(problems: Vec<SetupError>) -> Result<(), SetupError> {
     all.pop().map_or(Ok(()), Err)
 }
 
-/// Where a test makes the command fail or die.
+/// A failpoint at which tests make the command fail or crash.
 fn between_steps() -> Result<(), SetupError> {
     storage::failpoints::hit("setup_between_steps").map_err(failed)
 }
@@ -85,13 +86,14 @@ pub struct Identity {
     /// The DNS name or IP address under which clients reach the registry. Repeat it for several.
     #[arg(long, required = true, value_delimiter = ',', value_name = "NAME", value_parser = bare_host)]
     pub host: Vec<String>,
-    /// The IP address or CIDR range of a load balancer, which the nodes then trust to name its clients. Repeat it for several.
+    /// The IP address or CIDR range of a load balancer. The nodes trust the client addresses that it reports. Repeat it
+    /// for several.
     #[arg(long, value_delimiter = ',', value_name = "ADDRESS", value_parser = balancer_address)]
     pub load_balancer: Vec<String>,
-    /// Order the certificate by ACME, with this contact. This accepts the CA's terms of service.
+    /// Order the certificate by ACME, with this contact address. This accepts the CA's terms of service.
     #[arg(long, value_name = "EMAIL", conflicts_with = "tls_cert")]
     acme: Option<String>,
-    /// The directory of another ACME CA than Let's Encrypt.
+    /// The directory URL of an ACME CA to use instead of Let's Encrypt.
     #[arg(long, value_name = "URL", requires = "acme")]
     acme_directory: Option<String>,
 }
@@ -104,10 +106,13 @@ fn bare_host(text: &str) -> Result<String, String> {
     };
     match rest.rsplit_once(':').filter(has_port) {
         Some((name, port)) => Err(format!(
-            "it takes a bare name; write --host {}, and for port {port} add --http :{port}",
+            "expected a bare name without a port; write --host {}, and for port {port} add --http \
+             :{port}",
             name.trim_matches(['[', ']'])
         )),
-        None if rest != text => Err(format!("it takes a bare name; write --host {rest}")),
+        None if rest != text => Err(format!(
+            "expected a bare name without a scheme or path; write --host {rest}"
+        )),
         None => Ok(text.to_owned()),
     }
 }
@@ -118,12 +123,14 @@ fn balancer_address(text: &str) -> Result<String, &'static str> {
         .parse::<IpNet>()
         .or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
     match range {
-        Ok(range) if range.prefix_len() == 0 || range.addr().is_unspecified() => {
-            Err("name the load balancer's own address, or any client could claim any address")
-        }
+        Ok(range) if range.prefix_len() == 0 || range.addr().is_unspecified() => Err(
+            "a wildcard would let any client forge its address; name the load balancer's own \
+             address, such as 10.0.0.10",
+        ),
         Ok(_) => Ok(text.to_owned()),
         Err(_) => Err(
-            "it takes the IP address from which the load balancer connects, such as 10.0.0.10, without a port",
+            "expected the IP address from which the load balancer connects, such as 10.0.0.10, \
+             without a port",
         ),
     }
 }
@@ -143,7 +150,8 @@ impl Identity {
                 .map_or(is_numeric, |address: IpAddr| address.is_unspecified())
             {
                 return Err(SetupError::Usage(format!(
-                    "--host {host} is no address that clients can reach"
+                    "--host {host} is not an address that clients can reach; use a DNS name or IP \
+                     address of the registry"
                 )));
             } else if chain
                 .first()
@@ -164,29 +172,29 @@ impl Identity {
     }
 }
 
-/// A new cluster of one node.
+/// The result of `argosy init`: a new cluster with one node.
 pub struct Founded {
-    /// As written.
+    /// The configuration that was written to the file.
     pub config: Config,
-    /// Of the user `admin`.
+    /// The generated password of the user `admin`.
     pub password: String,
-    /// For `argosy join`.
+    /// The token that other machines pass to `argosy join`.
     pub token: String,
     /// The certificate that clients have to trust, if the cluster is its own CA.
     pub ca_file: Option<PathBuf>,
 }
 
-/// A node that joins when it starts.
+/// The result of `argosy join`: a node that will join the cluster when it starts.
 pub struct Joining {
-    /// As written.
+    /// The configuration that was written to the file.
     pub config: Config,
-    /// Why no member has accepted the token yet.
+    /// The reason why no member has accepted the token yet, or `None` if it was accepted.
     pub unconfirmed: Option<String>,
     /// Sections of the inviting node's configuration that the token does not carry.
     pub other_sections: String,
 }
 
-/// About 140 bits.
+/// Generates an alphanumeric password with about 140 bits of entropy.
 pub fn random_password() -> String {
     Alphanumeric.sample_string(&mut rand::rng(), 24)
 }
@@ -223,7 +231,8 @@ fn plan<'a>(
     Ok(installation)
 }
 
-/// Makes a new cluster of a backup or a bucket, under a new secret and the same CA.
+/// Creates a new cluster from a backup or a bucket. It gets a new cluster secret, but keeps the CA unless `--new-ca` is
+/// given.
 pub async fn restore(
     machine: &Machine,
     identity: &Identity,
@@ -264,10 +273,15 @@ pub async fn init(machine: &Machine, identity: &Identity) -> Result<Founded, Set
     })
 }
 
-/// While no member is reachable, the token takes the place of the secret, and the node redeems it when it starts.
+/// Prepares this machine to join a cluster by exchanging the token for the cluster secret. If no member is reachable,
+/// the token is saved in the secret file, and the node exchanges it when it starts.
 pub async fn join(machine: &Machine, token: &str, is_edge: bool) -> Result<Joining, SetupError> {
     if trust::JoinToken::read(token).is_ok() {
-        return Err(SetupError::Usage("this token is for cluster.join_token_file; run `clusterctl member token` without a node ID".to_owned()));
+        return Err(SetupError::Usage(
+            "this token is for cluster.join_token_file, not for `argosy join`; to get the right \
+             kind, run `clusterctl member token` without a node ID"
+                .to_owned(),
+        ));
     }
     let (invitation, _) = Invitation::read(token)?;
     let (mut settings, other_sections) =
@@ -282,7 +296,7 @@ pub async fn join(machine: &Machine, token: &str, is_edge: bool) -> Result<Joini
         Err(RedeemError::Unreachable(why)) => (format!("{}\n", token.trim()), Some(why)),
         Err(RedeemError::Refused(why)) => {
             return Err(failed(format!(
-                "{why}; get a new one with `clusterctl member token`"
+                "{why}; get a new token with `clusterctl member token`"
             )));
         }
     };

@@ -1,7 +1,8 @@
-//! `argosy init --restore`: runs the new node on loopback ports while `clusterctl` restores a backup or a bucket into it.
+//! Implements `argosy init --restore`. It runs the new node on loopback ports while `clusterctl` restores a backup or a
+//! bucket into it.
 //!
-//! The restore is a transaction. Until its last step the node changes nothing outside this machine but the bucket's lease, so
-//! the same command can be repeated after any failure (decision 66).
+//! The command can be repeated after any failure. Until the last step, the only change outside this machine is that the
+//! node takes the bucket's lease. See decision 66 in `node/docs/decisions`.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -29,15 +30,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const OPERATOR: &Principal = &Principal::Operator;
 const PROBLEMS_SHOWN: usize = 20;
 
-/// A restored registry.
+/// The result of `argosy init --restore`.
 pub struct Restored {
-    /// As written.
+    /// The configuration that was written to the file.
     pub config: Config,
-    /// For `argosy join`.
+    /// The token that other machines pass to `argosy join`.
     pub token: String,
     /// The certificate that clients have to trust, if the cluster is its own CA.
     pub ca_file: Option<PathBuf>,
-    /// What was restored, and what is left to do.
+    /// Messages that tell the operator what was restored and what is left to do.
     pub notes: Vec<String>,
 }
 
@@ -56,13 +57,15 @@ async fn run_clusterctl(
     command.args(["--endpoints", &config.raw.grpc.listen, "--secret-file"]);
     command.arg(&config.raw.cluster.secret_file);
     let (report, has_succeeded) = source::output_of(command).await?;
-    // `bucket restore` fails for lost blobs even when they are allowed.
+    // `bucket restore` exits with an error if blobs are lost, even with `--allow-missing`.
     if has_succeeded || (source.allow_missing && report["lost_blobs"].as_u64() > Some(0)) {
         return Ok(report);
     }
     let lines = String::from_iter(missing(&report).iter().map(|line| format!("\n  {line}")));
     if lines.is_empty() {
-        return Err(failed("the restore failed, and this machine is as it was"));
+        return Err(failed(
+            "the restore failed, and nothing was changed on this machine",
+        ));
     }
     let store = backup.map_or("bucket", |_| "backup");
     Err(failed(format!(
@@ -77,8 +80,8 @@ fn missing(report: &Value) -> Vec<String> {
     lines
 }
 
-/// Fails if the restored state holds a CA or passwords, and `old` is not their secret. Older backups, and buckets, do not say
-/// beforehand which secret they need.
+/// Fails if the old cluster secret cannot decrypt the CA or the passwords in the restored state, unless `--new-ca` is
+/// given. This is checked after loading, because buckets and older backups do not record which secret they need.
 fn check_secret(node: &Node, source: &Source, checked: &Checked) -> Result<(), SetupError> {
     let (old, own) = (checked.old_secret.clone(), node.security.access.vault());
     let mut lost = node.security.admin.unreadable_secrets().map_err(failed)?;
@@ -94,7 +97,7 @@ fn check_secret(node: &Node, source: &Source, checked: &Checked) -> Result<(), S
         return Ok(());
     }
     let cause = if source.old_secret_file.is_some() {
-        "--old-secret-file is not the secret of that time"
+        "--old-secret-file is not the secret that the cluster used when this data was saved"
     } else {
         "--old-secret-file is missing"
     };
@@ -103,13 +106,15 @@ fn check_secret(node: &Node, source: &Source, checked: &Checked) -> Result<(), S
         .as_ref()
         .map_or("", |_| ", choose another backup with --backup");
     Err(failed(format!(
-        "nothing was restored, because {cause}. These would be lost: {}. Pass the cluster secret as it was then \
-         (`certs rotate` keeps earlier ones as FILE.old-*){other}, or go on without them with --new-ca",
+        "nothing was restored, because {cause}. These would be lost: {}. Pass the cluster secret \
+         that was in use when the data was saved (`certs rotate` keeps earlier secrets as \
+         FILE.old-*){other}, or accept the loss with --new-ca",
         lost.join(", ")
     )))
 }
 
-/// A free port that the kernel gives to no other program meanwhile. The node can bind it too, as this socket does not listen.
+/// Reserves a free loopback port for as long as the returned socket lives. The node can still bind the port, because
+/// this socket does not listen.
 fn reserve_port() -> std::io::Result<TcpSocket> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
@@ -117,7 +122,8 @@ fn reserve_port() -> std::io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// The node as it runs during the restore: no client and no old peer reaches it, and it deletes no tag.
+/// Returns the configuration to use during the restore. The node only listens on loopback, so that clients and old
+/// peers cannot reach it, and retention is off.
 fn secluded(config: &Config, port: &TcpSocket) -> Result<Config, SetupError> {
     let mut config = Config {
         tls: None,
@@ -134,18 +140,19 @@ fn secluded(config: &Config, port: &TcpSocket) -> Result<Config, SetupError> {
     Ok(config)
 }
 
-/// Ends every task when it is dropped, so that none writes to the data directory while that is emptied or handed over.
+/// A separate tokio runtime for the restoring node. Dropping it ends all tasks, so that none writes to the data
+/// directory while it is being emptied or given to the service's user.
 struct OwnRuntime(Option<Runtime>);
 
 impl Drop for OwnRuntime {
     fn drop(&mut self) {
-        // A runtime cannot be dropped on a thread of another.
+        // Use a new thread, because tokio does not allow dropping a runtime inside another runtime.
         let runtime = self.0.take();
         drop(std::thread::spawn(move || drop(runtime)).join());
     }
 }
 
-/// Restores into an installation that has begun, and finishes it.
+/// Runs the restore and finishes the installation. `Installation::begin` must have been called.
 pub(super) async fn install(
     installation: Installation<'_>,
     source: Source,
@@ -163,8 +170,9 @@ pub(super) async fn install(
                 format!("{error}\nThe bucket is as it was, and this command can be repeated.")
             }
             Err(cause) => format!(
-                "{error}\nThis command can be repeated. It failed to give the bucket's lease back ({cause}), so the old \
-                 cluster needs `clusterctl bucket claim` if it is started instead."
+                "{error}\nThis command can be repeated. However, it failed to return the bucket's \
+                 lease to the old cluster ({cause}). If you start the old cluster instead, run \
+                 `clusterctl bucket claim` on it."
             ),
         })),
         (outcome, _) => outcome,
@@ -193,7 +201,8 @@ async fn commit(
     })
 }
 
-/// Also returns the lease on the bucket, whatever the outcome is.
+/// Starts a temporary node, restores the data and stops the node. Returns the outcome and the bucket's lease, which the
+/// caller needs even if the restore failed.
 async fn run(
     config: &Config,
     source: &Source,
@@ -219,15 +228,16 @@ async fn run(
     let hold = restorer.bucket.take_hold().await;
     if let (Ok(outcome), None) = (&mut outcome, &hold) {
         outcome.notes.push(
-            "Warning: the bucket's argosy/owner is missing, damaged or out of date. If `clusterctl health` names it after the \
-             start, pushes fail until you run `clusterctl bucket claim`."
+            "Warning: the bucket's object argosy/owner is missing, damaged or out of date. Start \
+             the node and run `clusterctl health`. If it still reports that object, pushes fail \
+             until you run `clusterctl bucket claim`."
                 .to_owned(),
         );
     }
     Ok((outcome, hold))
 }
 
-/// Returns the report of `clusterctl`.
+/// Restores the data with `clusterctl`, checks the old secret, and returns the JSON report of `clusterctl`.
 async fn load(
     config: &Config,
     node: &Node,
@@ -237,7 +247,7 @@ async fn load(
     let has_state = || log::read(&*node.raft, query::cluster).is_ok_and(|one| one.is_some());
     let restoring = run_clusterctl(config, source, checked.backup.as_deref());
     let Some(restorer) = &node.bucket else {
-        // The state comes first, so a wrong secret shows before the blobs are copied.
+        // The metadata is restored first, so a wrong secret can be detected without waiting for the blobs to be copied.
         let check_early = async {
             while !has_state() {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -283,8 +293,7 @@ async fn complete(
         authority = ca.certificate().map_err(failed)?.filter(|_| !wants_new_ca);
         if authority.is_some() {
             notes.push(
-                "The CA is the one of that time. Clients that trusted it need no change."
-                    .to_owned(),
+                "The CA was restored too. Clients that trusted it need no change.".to_owned(),
             );
         } else {
             authority = Some(ca.create(OPERATOR.name()).await.map_err(failed)?);
@@ -313,7 +322,7 @@ async fn complete(
     })
 }
 
-/// From the JSON of `backup restore` or `bucket restore`.
+/// Turns the JSON report of `backup restore` or `bucket restore` into messages for the operator.
 fn describe(report: &Value) -> Vec<String> {
     let from = report["id"]
         .as_str()
@@ -328,11 +337,14 @@ fn describe(report: &Value) -> Vec<String> {
             .map(|problem| format!("Warning: {problem}.")),
     );
     if report["is_complete"] == false {
-        notes.push("Warning: later changes are lost.".to_owned());
+        notes.push(
+            "Warning: only an earlier state could be restored, so later changes are lost."
+                .to_owned(),
+        );
     }
     if let Some(count @ 1..) = report["rules_restored"].as_u64() {
         notes.push(format!(
-            "Restored {}. `clusterctl health` names those that need more nodes or regions.",
+            "Restored {}. `clusterctl health` lists the rules that need more nodes or regions.",
             counted(count, "placement rule")
         ));
     }

@@ -1,4 +1,4 @@
-//! What `argosy init --restore` restores, and all that can be checked before anything is written.
+//! Selects the backup or bucket for `argosy init --restore`, and checks it before anything is written.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use super::{SetupError, failed};
 use crate::config::RawConfig;
 use crate::config::shared::set;
 
-/// The least that a node needs beside its blobs, in order to start.
+/// The minimum disk space that a node needs for its databases in order to start.
 const DATABASES_BYTES: u64 = 16 << 20;
 
 /// The flags of `argosy init` that restore a registry.
@@ -32,24 +32,25 @@ pub struct Source {
     /// Make a new CA. The old secret is then optional; without it, the stored passwords are lost.
     #[arg(long, requires = "restore")]
     pub(super) new_ca: bool,
-    /// Restore what is intact, and list the rest.
+    /// Skip and list missing or corrupt data instead of failing.
     #[arg(long, requires = "restore")]
     pub(super) allow_missing: bool,
-    /// Restore without the placement rules, as for a drill. Blobs then leave the regions that the rules kept them in.
+    /// Restore without the placement rules, for example to test a restore. Blobs may then be stored outside the regions
+    /// that the rules allowed.
     #[arg(long, requires = "restore")]
     drop_placement_rules: bool,
 }
 
-/// What the checks have learnt.
+/// The information gathered while checking the backup or bucket to restore.
 #[derive(Clone, Default)]
 pub(super) struct Checked {
     pub(super) old_secret: Option<ClusterSecret>,
-    /// The backup's ID; `None` for a bucket.
+    /// The backup's ID, or `None` when restoring from a bucket.
     pub(super) backup: Option<String>,
-    /// The `[bucket]` section, for a bucket.
+    /// The `[bucket]` section for the new configuration. It is empty when restoring a backup.
     pub(super) settings: Table,
     pub(super) notes: Vec<String>,
-    /// What will be copied to this machine, as far as that is known.
+    /// The total size of the blobs to copy to this machine, or 0 if it is unknown.
     blob_bytes: u64,
 }
 
@@ -95,7 +96,7 @@ impl Source {
         self.restore.as_deref().unwrap_or_default()
     }
 
-    /// `clusterctl` with `backup restore`, or with `bucket restore` if there is no backup.
+    /// Builds the command `clusterctl backup restore`, or `clusterctl bucket restore` if `backup` is `None`.
     pub(super) fn command(&self, backup: Option<&str>) -> Command {
         let mut command = Command::new(crate::services::backups::clusterctl());
         command.arg("--output=json");
@@ -115,7 +116,8 @@ impl Source {
         command
     }
 
-    /// For a node in `region`. A bucket's content is checked only once it is loaded.
+    /// Checks that the source can be restored on a node in `region`, and returns the findings and all problems. A
+    /// bucket's content is only checked later, when it is loaded.
     pub(super) async fn check(&self, region: &str) -> (Checked, Vec<SetupError>) {
         let (mut checked, mut problems) = (Checked::default(), Vec::new());
         match self
@@ -129,7 +131,7 @@ impl Source {
         }
         if self.backup.as_ref().is_some_and(|id| id.starts_with('-')) {
             problems.push(SetupError::Usage(
-                "--backup takes an ID of `clusterctl backup list`".to_owned(),
+                "--backup takes an ID from the output of `clusterctl backup list`".to_owned(),
             ));
         } else if !self.find_bucket(&mut checked).await {
             let is_secret_usable = problems.is_empty();
@@ -161,12 +163,14 @@ impl Source {
         match output_of(command).await? {
             (report, true) => Ok(report),
             _ => Err(failed(
-                "failed to check the backup; clusterctl must have the version of argosy",
+                "failed to check the backup; make sure that clusterctl and argosy have the same \
+                 version",
             )),
         }
     }
 
-    /// Whether the store is a registry's bucket. What fails here fails for a backup store too, and is reported there.
+    /// Returns true if the source is a registry's bucket rather than a backup store, and saves its settings in
+    /// `checked`. Returns false after an error, which the backup check then reports.
     async fn find_bucket(&self, checked: &mut Checked) -> bool {
         let url = if self.backup.is_none() {
             self.store()
@@ -193,7 +197,8 @@ impl Source {
     }
 }
 
-/// Writes the harmless settings, and returns notes on them and on the others.
+/// Adds the non-secret settings in `further` to `bucket.options`. Returns messages that list the added settings, and
+/// the settings that the operator must add.
 fn add_options(settings: &mut Table, further: BTreeMap<String, String>) -> Vec<String> {
     let (written, others): (Vec<_>, Vec<_>) = further
         .into_iter()
@@ -206,22 +211,29 @@ fn add_options(settings: &mut Table, further: BTreeMap<String, String>) -> Vec<S
     let others = Vec::from_iter(others.into_iter().map(|(name, _)| name));
     let mut notes = Vec::new();
     if !options.is_empty() {
-        notes.push(format!("bucket.options has {}.", options.join(", ")));
+        notes.push(format!("bucket.options was set to {}.", options.join(", ")));
         set(settings, "bucket", "options", options);
     }
     if !others.is_empty() {
         notes.push(format!(
-            "Warning: the old cluster or this shell has further settings for the bucket. Add them to bucket.options before the start: {}.",
+            "Warning: the old cluster or this shell has further settings for the bucket, which \
+             were not copied. Add them to bucket.options before you start the node: {}.",
             others.join(", ")
         ));
     }
     if settings["bucket"].get("secret_access_key").is_none() {
-        notes.push("[bucket] has no credentials, and the service does not inherit this shell's. Unless the machine has an identity, add them before the start.".to_owned());
+        notes.push(
+            "[bucket] has no credentials, and the service does not inherit this shell's \
+             variables. Add credentials before you start the node, unless the machine has a cloud \
+             identity such as an IAM role."
+                .to_owned(),
+        );
     }
     notes
 }
 
-/// The service does not inherit this shell's variables. Temporary credentials would expire.
+/// Builds the `[bucket]` section from environment variables, because the service does not inherit them from this shell.
+/// Temporary credentials are left out, because they would expire.
 fn bucket_section(url: &str, variable: impl Fn(&str) -> Option<String>) -> Table {
     let mut settings = Table::new();
     set(&mut settings, "bucket", "url", url);
@@ -250,7 +262,7 @@ fn bucket_section(url: &str, variable: impl Fn(&str) -> Option<String>) -> Table
     {
         if let Some(value) = names.iter().find_map(|name| variable(name)) {
             let value = match *key {
-                // The service runs in another directory.
+                // The path must be absolute, because the service runs in a different working directory.
                 "ca_file" => std::path::absolute(value.trim())
                     .map_or(value, |path| path.display().to_string()),
                 _ => value,

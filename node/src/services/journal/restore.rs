@@ -1,4 +1,4 @@
-//! Makes an empty node the successor of the cluster whose metadata is in its bucket.
+//! Restores the metadata from a bucket onto an empty node, which then replaces the cluster that wrote it.
 
 use std::io::{self, BufReader};
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ use tokio_util::io::StreamReader;
 use crate::config::Config;
 
 const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
-/// After a failure that cost a download.
+/// The retry delay after a failure in which the metadata was downloaded but could not be loaded.
 const SLOW_RETRY: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
@@ -35,7 +35,8 @@ pub(crate) enum LoadError {
     Restore(#[from] RestoreError),
 }
 
-/// A state beside the node's own, so that a crash leaves the node empty.
+/// A temporary database into which the metadata is restored. It is separate from the node's own state, so that a crash
+/// leaves the node empty.
 struct Scratch {
     raft: Arc<RaftNode>,
     directory: PathBuf,
@@ -85,14 +86,16 @@ impl Loader for Scratch {
     }
 }
 
-/// Restores from the bucket, at the start or on request.
+/// Restores the metadata from the bucket, either automatically at startup or when an operator requests it.
 pub struct Restorer {
     raft: Arc<RaftNode>,
     pub(crate) bucket: Arc<Bucket>,
     directory: Mutex<PathBuf>,
-    /// It would form a cluster on its own.
+    /// True if the node restores automatically at startup. That applies if it would otherwise bootstrap a single-node
+    /// cluster.
     is_automatic: bool,
-    /// Why it has not done so yet. Clients see it, so it names no host or key.
+    /// The reason why the automatic restore has not finished yet. Clients can see it, so it must not contain host names
+    /// or keys.
     pub(crate) waiting: watch::Sender<Option<String>>,
 }
 
@@ -110,13 +113,15 @@ impl Restorer {
         }
     }
 
-    /// Returns when the node may join: it has a state, or the prefix is unused.
+    /// Runs the automatic restore, if it applies, before the node forms a cluster. Retries until the node has a state
+    /// or the bucket turns out to hold no metadata.
     pub(crate) async fn before_joining(&self) {
         let (mut backoff, mut reported) = (Backoff::new(RETRY.0, RETRY.1), String::new());
         while self.is_automatic && matches!(self.raft.prepare_restore(FROM_BUCKET), Ok(None)) {
             if self.waiting.borrow().is_none() {
                 self.waiting.send_replace(Some(
-                    "loading the registry from the bucket, once its last owner's lease has ended"
+                    "loading the registry from the bucket, as soon as the previous cluster's \
+                     lease on the bucket has ended"
                         .to_owned(),
                 ));
             }
@@ -146,7 +151,7 @@ impl Restorer {
                 ),
             };
             self.waiting.send_replace(Some(reason.to_owned()));
-            // An operator's restore ends the pause.
+            // Wait before retrying, but wake up early if an operator completes a manual restore.
             drop(
                 tokio::time::timeout(pause, self.waiting.subscribe().wait_for(Option::is_none))
                     .await,

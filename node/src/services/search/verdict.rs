@@ -1,4 +1,5 @@
-//! What the answers at the members' addresses mean for this node.
+//! Interprets the responses from probing the members' addresses, to decide whether another cluster has replaced this
+//! one.
 
 use metadata::ids::NodeId;
 use metadata::lineage::Lineage;
@@ -7,26 +8,27 @@ use proto::admin::Identity;
 #[derive(Debug)]
 pub(super) enum Answer {
     Identified(Identity),
-    /// Version 0.3.0 or older, with this secret.
+    /// The peer shares this node's secret, but runs version 0.3.0 or older and cannot identify itself.
     Old,
     OtherSecret,
     Silent,
 }
 
-/// What is at the addresses of the members in their place.
+/// An unexpected node or cluster that was found at a member's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Finding {
-    /// This cluster has taken over from that of this node.
+    /// The cluster with this ID has replaced this node's cluster.
     Successor(String),
-    /// At that member's address.
+    /// A node of another cluster is at the address of this member.
     OtherCluster(NodeId),
     OtherSecret(NodeId),
-    /// Another cluster of this registry is at that node's address, while this one has a quorum.
+    /// A restored or recovered copy of this registry runs at the given node's address, although this cluster still has
+    /// a quorum.
     Rival(NodeId, String),
 }
 
 impl Finding {
-    /// Clients see it, so it names no address or file.
+    /// Describes the finding. Clients can see the text, so it must not contain addresses or file paths.
     pub(crate) fn describe(&self) -> String {
         match self {
             Finding::Successor(cluster) => {
@@ -36,16 +38,19 @@ impl Finding {
                 format!("a node of another cluster is at the address of node {node}")
             }
             Finding::Rival(node, cluster) => format!(
-                "cluster {cluster}, a restored or recovered form of this registry, runs at the address of node {node}; stop it, or move it"
+                "cluster {cluster}, a restored or recovered form of this registry, runs at the \
+                 address of node {node}; stop that cluster, or move it to another address"
             ),
             Finding::OtherSecret(node) => format!(
-                "the peer at the address of node {node} has a different secret or CA; this node's log says how it rejoins"
+                "the peer at the address of node {node} has a different secret or CA; this node's \
+                 log explains how to rejoin the cluster"
             ),
         }
     }
 }
 
-/// A descendant of this node's cluster, or a working branch that was restored from a backup of one of its ancestors.
+/// Returns true if `other` may have replaced this node's cluster. Either it descends from this cluster, or it has a
+/// quorum and was restored from one of this cluster's ancestors.
 fn succeeds(other: &Lineage, own: &Lineage, has_quorum: bool) -> bool {
     let descends = |child: &Lineage, parent: &Lineage| {
         child
@@ -57,10 +62,12 @@ fn succeeds(other: &Lineage, own: &Lineage, has_quorum: bool) -> bool {
         || (has_quorum && other.registry_id == own.registry_id && !descends(own, other))
 }
 
-/// `answers` come with the member whose address was asked, if any.
+/// Derives a finding from the probe responses. Each response is paired with the member whose address was probed, if
+/// any.
 ///
-/// A restore drill has the same descent as a real successor. So one counts only at a member's address, and only while nothing shows
-/// that the old cluster lives. Another learner without a quorum shows nothing: two edges would wait for each other for ever.
+/// A test restore has the same lineage as a real replacement. A cluster therefore only counts as a successor if it is
+/// at a member's address and the old cluster shows no sign of life. A learner without a quorum is not such a sign,
+/// because two edges would otherwise wait for each other forever.
 pub(super) fn conclude(own: &Lineage, answers: &[(Option<NodeId>, Answer)]) -> Option<Finding> {
     let (mut findings, mut may_live) = (Vec::new(), false);
     for (member, answer) in answers {
@@ -92,7 +99,7 @@ pub(super) fn conclude(own: &Lineage, answers: &[(Option<NodeId>, Answer)]) -> O
         .min_by_key(|finding| !matches!(finding, Finding::Successor(_)))
 }
 
-/// The other clusters at the addresses of members.
+/// Returns the lineage of each other cluster that responded at a member's address, with that member's ID.
 pub(super) fn others<'a>(
     own: &'a Lineage,
     answers: &'a [(Option<NodeId>, Answer)],
@@ -106,7 +113,8 @@ pub(super) fn others<'a>(
         .filter(|(_, other)| other.cluster_id != own.cluster_id)
 }
 
-/// Whether `other` was recovered from this cluster. If both were recovered from a third, the one that has more of its log wins.
+/// Returns true if `other` takes precedence because it was recovered from this cluster. If both were recovered from the
+/// same cluster, the higher log index at the time of recovery wins.
 fn outranks(other: &Lineage, own: &Lineage) -> bool {
     let fork_of = |cluster_id: &str| {
         other
@@ -135,7 +143,8 @@ fn outranks(other: &Lineage, own: &Lineage) -> bool {
         })
 }
 
-/// Voters keep their quorum after another member was recovered without them. No drill may stop them.
+/// Finds a cluster that replaces this one through `argosy recover`. The old voters may still have a quorum in that
+/// case. Restored clusters are ignored, because a test restore must not stop a working cluster.
 pub(super) fn find_recovery(
     own: &Lineage,
     answers: &[(Option<NodeId>, Answer)],
@@ -144,7 +153,8 @@ pub(super) fn find_recovery(
     Some(Finding::Successor(winner.cluster_id.clone()))
 }
 
-/// A cluster that a recovery has set against this one, whichever would win. A restore drill is none.
+/// Finds a cluster that competes with this one after `argosy recover`, whichever of the two takes precedence. Clusters
+/// restored from a backup are ignored.
 pub(super) fn find_rival(own: &Lineage, answers: &[(Option<NodeId>, Answer)]) -> Option<Finding> {
     let (node, rival) =
         others(own, answers).find(|(_, other)| outranks(other, own) || outranks(own, other))?;
