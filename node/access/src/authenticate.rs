@@ -1,4 +1,4 @@
-//! From credentials to a session.
+//! Checks a request's credentials and turns them into a session.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -31,25 +31,25 @@ const IDENTITIES_BYTES: u64 = 16 << 20;
 const PERMISSIONS_BYTES: u64 = 32 << 20;
 const ACCEPTED_MAX: usize = 20_000;
 const REFUSED_MAX: usize = 1000;
-/// Each Argon2 hash takes 19 MiB.
+/// The maximum number of passwords that are hashed at once. Each Argon2 hash takes 19 MiB of memory.
 const HASHERS_MAX: usize = 4;
 const LDAP_CONNECTIONS: usize = 16;
 const OWN_CHANGE_INTERVAL: Duration = Duration::from_secs(60);
 const OWN_CHANGES_BURST: u32 = 30;
 const TEAM_CHANGES_BURST: u32 = 1000;
 
-/// What a request presents.
+/// The credentials that a client sent with a request.
 pub enum Credentials {
-    /// Nothing.
+    /// The request has no credentials.
     None,
     /// A user name, with a password, a personal or robot token, or an ID token.
     Basic {
-        /// Ignored with a personal or robot token.
+        /// The user name. It is ignored if the password is a personal or robot token.
         user: String,
-        /// The secret.
+        /// The password or token.
         password: String,
     },
-    /// A token of this cluster or of the token server.
+    /// A bearer token issued by this cluster or by the external token server.
     Bearer(String),
     /// The CN of a verified client certificate.
     Certificate(String),
@@ -57,7 +57,7 @@ pub enum Credentials {
     Session(String),
 }
 
-/// Whether requests are checked.
+/// Whether the cluster authenticates and authorizes requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// Everybody may do everything.
@@ -71,7 +71,7 @@ pub enum Mode {
 #[derive(Clone)]
 struct CachedIdentity {
     identity: Arc<Identity>,
-    /// Of the resources, when it was last checked against them.
+    /// The revision of the stored accounts and tokens against which this identity was last checked.
     revision: LogIndex,
     sources: u64,
     until_ms: u64,
@@ -92,7 +92,7 @@ impl Weighed for CachedIdentity {
 #[derive(Clone)]
 struct CachedPermissions {
     permissions: Arc<Permissions>,
-    /// What they were loaded for, besides the principal.
+    /// The groups that the user belonged to when these permissions were loaded.
     groups: Vec<Name>,
     revision: LogIndex,
 }
@@ -115,11 +115,13 @@ pub struct Access {
     pub(crate) clock: Clock,
     has_sources: bool,
     sources: RwLock<Arc<Sources>>,
-    /// By a salted hash of the credentials.
+    /// Recently authenticated identities, keyed by a salted hash of their credentials.
     identities: ByteCache<[u8; 32], CachedIdentity>,
-    /// By principal or token ID, and whether it is from the htpasswd file; all bearer tokens of a login share them.
+    /// Cached permissions, shared by all bearer tokens of a login. The key is the principal or token ID, plus a flag
+    /// that is true for users of the htpasswd file.
     permissions: ByteCache<(String, bool), CachedPermissions>,
-    /// Passwords that were right the last time. They are not throttled: behind a proxy, an attacker has their address.
+    /// Hashes of the credentials that were correct at their last check. Logins with these credentials are never
+    /// throttled, because behind a proxy a legitimate user may share an IP address with an attacker.
     pub(crate) accepted: Cache<[u8; 32], ()>,
     pub(crate) refused: Cache<[u8; 32], Refusal>,
     salt: [u8; 32],
@@ -130,12 +132,13 @@ pub struct Access {
     requests: Option<Limiter<String>>,
     pub(crate) own_changes: Limiter<String>,
     pub(crate) team_changes: Limiter<String>,
-    /// Unix milliseconds by token ID, until they are recorded.
+    /// The time at which each token was last used, in Unix milliseconds, keyed by token ID. Entries stay here until
+    /// they are written to the replicated state.
     pub(crate) token_uses: Mutex<HashMap<String, u64>>,
 }
 
 impl Access {
-    /// Reads the files of the login sources, and so blocks.
+    /// Creates the authenticator. Blocks while it reads the files of the login sources, such as the htpasswd file.
     pub fn new(
         log: Arc<dyn MetadataLog>,
         vault: Vault,
@@ -156,7 +159,7 @@ impl Access {
             refused: Cache::new(REFUSED_MAX),
             salt: rand::random(),
             equal_logins: EqualLogins::default(),
-            // Half the cores, so that a flood of logins leaves the rest to pulls.
+            // Hash passwords on at most half of the cores, so that a flood of logins cannot starve pulls.
             hashers: Pool::new((cores / 2).clamp(1, HASHERS_MAX)),
             ldap_connections: Pool::new(LDAP_CONNECTIONS),
             failed_logins: FailedLogins::new(),
@@ -169,7 +172,7 @@ impl Access {
         })
     }
 
-    /// The clock by which logins expire.
+    /// Returns the clock that is used to check whether a login has expired.
     pub fn clock(&self) -> &Clock {
         &self.clock
     }
@@ -184,14 +187,14 @@ impl Access {
         &self.vault
     }
 
-    /// Reads the files again, and so blocks. After an error the previous content stays in use.
+    /// Reloads the files of the login sources with blocking I/O. After an error, the previous content stays in use.
     pub fn reload(&self) -> Result<(), SourceError> {
         let sources = Arc::new(Sources::load(&self.options)?);
         *self.sources.write() = sources;
         Ok(())
     }
 
-    /// By this node's state.
+    /// Returns whether authentication is enforced, according to this node's copy of the replicated state.
     pub fn mode(&self) -> Result<Mode, AccessError> {
         Ok(if log::read(&*self.log, resource::is_login_required)? {
             Mode::Enforced
@@ -202,7 +205,7 @@ impl Access {
         })
     }
 
-    /// Hashes a new password in the pool.
+    /// Hashes a new password on a blocking thread, waiting first if too many hashes are already running.
     pub async fn hash_password(&self, password: String) -> Result<String, AccessError> {
         let (hash, _) = throttle::blocking(self.hashers.enter().await?, move || {
             password::hash(&password)
@@ -211,12 +214,12 @@ impl Access {
         hash.map_err(|error| AccessError::Unavailable(error.to_string()))
     }
 
-    /// Refuses what cannot be a local user's password.
+    /// Returns an error if `password` is not valid as a local user's password.
     pub fn check_password(password: &str) -> Result<(), Invalid> {
         password::check(password)
     }
 
-    /// The configured first password of the user `admin`.
+    /// Returns the initial password of the user `admin`, if one is configured.
     pub fn admin_password(&self) -> Option<String> {
         self.sources().admin_password.clone()
     }
@@ -239,7 +242,8 @@ impl Access {
             })
     }
 
-    /// Finds out who presents `credentials`, and what they may do by this node's state.
+    /// Verifies `credentials` and returns the caller's identity and permissions, according to this node's copy of the
+    /// state.
     pub async fn authenticate(
         &self,
         credentials: &Credentials,
@@ -256,7 +260,8 @@ impl Access {
             }
             Credentials::Bearer(token) => return self.bearer(key, &sources, token),
             Credentials::Session(token) => {
-                // Read first: a key that is revoked meanwhile must not be cached as checked.
+                // Read the revision before verifying the token. If the signing key is revoked in between, the cache
+                // entry then has an old revision and is checked again.
                 let revision = self.revision()?;
                 let identity = Identity::of(self.verify_session(token)?, None);
                 return self.remember(key, &sources, identity, revision, u64::MAX);
@@ -274,7 +279,8 @@ impl Access {
         self.admit(key, &sources, login, u64::MAX)
     }
 
-    /// What the configuration allows a user of this node's htpasswd file everywhere.
+    /// Returns the configured role that htpasswd users have on all repositories, or `None` if `name` is not in this
+    /// node's htpasswd file.
     pub fn htpasswd_role(&self, name: &Name) -> Option<Role> {
         self.options
             .htpasswd_role
@@ -317,7 +323,8 @@ impl Access {
         hasher.chain_update(secret).finalize().into()
     }
 
-    /// After a change of resources a remembered login is checked against the state, but not hashed again.
+    /// Returns the session for credentials that are in the cache. If accounts or other resources have changed since
+    /// they were cached, checks that the login has not been revoked, but does not hash the password again.
     pub(crate) fn cached(
         &self,
         key: &[u8; 32],
@@ -333,7 +340,7 @@ impl Access {
         if cached.revision == revision {
             return self.session(cached.identity, revision).map(Some);
         }
-        // A bearer token is verified again: its key may be gone.
+        // Bearer and session tokens must be verified again, because their signing key may have been revoked.
         if cached.identity.scopes.is_some() || cached.identity.session_id().is_some() {
             return Ok(None);
         }
@@ -343,7 +350,8 @@ impl Access {
         }
     }
 
-    /// Makes a session of a login that still holds, and remembers it until `until_ms` at most.
+    /// Creates a session for `login`, unless the login has expired or been revoked, and caches it until `until_ms` at
+    /// the latest.
     pub(crate) fn admit(
         &self,
         key: [u8; 32],
@@ -360,12 +368,15 @@ impl Access {
         )
     }
 
-    /// Decisions hold while this stays the same.
+    /// Returns the revision of the stored resources, such as accounts and grants. Access decisions can be cached until
+    /// it changes.
     pub fn revision(&self) -> Result<LogIndex, AccessError> {
         Ok(log::read(&*self.log, resource::revision)?)
     }
 
-    /// `revision` was read before any check, so that a revocation in between is not cached as seen.
+    /// Checks that `identity` has not expired or been revoked, caches it, and returns its session.
+    ///
+    /// The caller must read `revision` before any check, so that a concurrent revocation invalidates the cache entry.
     fn remember(
         &self,
         key: [u8; 32],

@@ -1,4 +1,4 @@
-//! A user name with a password, a personal or robot token, or an ID token.
+//! HTTP Basic authentication. The password may also be a personal token, a robot token or an OIDC ID token.
 
 use std::net::IpAddr;
 
@@ -15,20 +15,26 @@ use crate::sources::Sources;
 use crate::subject::{Name, Subject};
 use crate::{jwt, password, personal, throttle};
 
-/// Docker sends a wrong password five times for each layer. The repeats are not checked or counted again, so that the
-/// user is told 401 and not 429, and a directory does not lock the account.
+/// How long a wrong password is remembered, in milliseconds.
+///
+/// Docker sends a wrong password five times for each layer. Those repeats are not checked or counted again, so that the
+/// user gets 401 instead of 429, and an LDAP server does not lock the account.
 const REFUSAL_MS: u64 = 3000;
 
-/// A password that has just been found wrong.
+/// The cached result of a recent login with a wrong password.
 #[derive(Clone)]
 pub(crate) struct Refusal {
     reason: String,
-    /// Of the resources and of the login files. A change to either may have made the password right.
+    /// The versions of the stored accounts and of the login files when the password was refused. If either has changed,
+    /// the password may now be correct.
     state: (LogIndex, u64),
     since_ms: u64,
 }
 
-/// Takes `robot:NAME` or `user:NAME` as the name that goes with a token. Basic authentication splits it at its colon.
+/// Strips a `robot:` or `user:` prefix from the user name, and returns the name and the secret.
+///
+/// Basic authentication splits at the first colon, so `robot:NAME` with a token arrives as the user `robot` and the
+/// password `NAME:TOKEN`.
 fn without_kind<'a>(user: &'a str, password: &'a str) -> (&'a str, &'a str) {
     let is_token = |secret| personal::id_of(secret).is_some() || jwt::header(secret).is_ok();
     match password.split_once(':') {
@@ -67,7 +73,8 @@ impl Access {
         if password.len() > password::MAX_BYTES {
             return Err(AccessError::bad("the password is too long"));
         }
-        // A result that is not remembered is not worth waiting for.
+        // Concurrent logins with the same credentials wait for the first one and reuse its cached result. If LDAP
+        // caching is turned off, there is no result to reuse, so they do not wait.
         let ldap = sources.ldap.as_ref();
         let is_cached = ldap.is_none_or(|ldap| !ldap.options.cache_time.is_zero());
         let mut _turn = None;
@@ -117,7 +124,8 @@ impl Access {
         })
     }
 
-    /// Refuses an entry that was removed under any of its names.
+    /// Returns the LDAP account's groups that have grants. Fails if any of the account's login names is disabled or
+    /// locked out.
     fn directory_groups(&self, account: &Account) -> Result<Vec<Name>, AccessError> {
         for name in &account.names {
             self.require_enabled(&Subject::User(name.clone()))?;
@@ -134,7 +142,8 @@ impl Access {
         self.groups_with_grants(&account.groups)
     }
 
-    /// The first source that has the name decides: local users, the htpasswd file, LDAP.
+    /// Checks a password against the first source that knows the user name. The order is local users, the htpasswd
+    /// file, then LDAP.
     async fn password(
         &self,
         key: [u8; 32],
@@ -160,14 +169,15 @@ impl Access {
             self.failed_logins.check(client, &name)?;
         }
         let permit = pool.enter().await?;
-        // Without a turn, an equal login may have ended meanwhile.
+        // Check the cache again: a login with the same credentials may have finished while this one was waiting.
         if let Some(session) = self.cached(&key, sources)? {
             return Ok(session);
         }
         if is_counted {
             self.failed_logins.charge(client, &name)?;
         }
-        // Before the check, so that a removal during it counts.
+        // Read the user's state before checking the password, so that removing the user during the check still revokes
+        // this login.
         let fresh = log::read(&*self.log, |view| Login::external(view, &name, Proof::Ldap))?;
         let (outcome, _permit) = match ldap {
             Some(ldap) => {
@@ -198,7 +208,8 @@ impl Access {
     }
 }
 
-/// Blocks. `known` is the user's hash and where it is from.
+/// Checks a password, blocking while it is hashed. `known` holds the user's hash and its source. An unknown user is
+/// checked against `decoy`, so that timing does not reveal which users exist.
 fn verify(
     login: Login,
     password: &str,
@@ -212,7 +223,7 @@ fn verify(
             "wrong password for {}",
             login.subject
         ))),
-        // Without the name: it may be a password in the wrong field.
+        // Keep the user name out of the log: the user may have typed a password into the name field.
         (_, None) => Err(AccessError::bad("unknown user")),
     }
 }

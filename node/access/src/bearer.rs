@@ -21,16 +21,19 @@ use crate::subject::{Name, Subject};
 use crate::vault::VaultError;
 
 const KEYS: &str = "token-keys";
-/// The keys are next, current and previous: a node that lags behind a rotation already knows the key that signs.
+/// The index of the signing key in the key list, which is ordered next, current, previous. The next key is distributed
+/// in advance, so that a node that has not yet applied a rotation can still verify new tokens.
 const SIGNING: usize = 1;
-/// In log time. Longer than any token lives.
+/// The interval between rotations of the signing key, measured on the cluster's replicated clock. It is longer than any
+/// token's lifetime.
 const ROTATE_AFTER_MS: u64 = 24 * 3_600_000;
 const ISSUER: &str = "argosy";
 
 #[derive(Serialize, Deserialize)]
 struct Claims {
     iss: String,
-    /// The cluster ID: a cluster restored from a backup has the same keys.
+    /// The cluster ID. A cluster restored from a backup has the same signing keys, so only this claim distinguishes its
+    /// tokens.
     aud: String,
     sub: String,
     iat: u64,
@@ -41,7 +44,7 @@ struct Claims {
     groups: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     jti: Option<String>,
-    /// [`Login::removal`].
+    /// The revision that is used to detect whether the user was removed after logging in. See [`Login::removal`].
     #[serde(default)]
     removal: u64,
 }
@@ -59,14 +62,15 @@ pub struct IssuedToken {
 }
 
 impl Access {
-    /// Issues a token for the part of `requested` that the caller may do. Requests with it are still checked against
-    /// the grants of their moment.
+    /// Issues a bearer token for those of the `requested` scopes that the caller is allowed. Each request that uses the
+    /// token is still checked against the current grants.
     pub fn issue_token(
         &self,
         session: &Session,
         requested: &[Scope],
     ) -> Result<IssuedToken, AccessError> {
-        // A token that could renew itself would outlive an LDAP account.
+        // Do not issue a bearer token in exchange for another. A user could otherwise keep renewing a token after their
+        // LDAP account was deleted.
         let identity = &session.identity;
         let (Some(login), Some(permissions), None) =
             (&identity.login, &session.permissions, &identity.scopes)
@@ -118,7 +122,8 @@ impl Access {
         })
     }
 
-    /// A directory may list hundreds of groups, and proxies limit a header to 8 KiB.
+    /// Returns only the groups that have at least one grant. This keeps tokens small: a directory may list hundreds of
+    /// groups, and proxies limit a header to 8 KiB.
     pub(crate) fn groups_with_grants(&self, groups: &[Name]) -> Result<Vec<Name>, AccessError> {
         Ok(log::read(&*self.log, |view| {
             let mut kept = Vec::new();
@@ -167,7 +172,8 @@ impl Access {
         token.ok_or_else(|| AccessError::Unavailable("failed to sign a token".to_owned()))
     }
 
-    /// `None` unless this cluster has signed it. The caller checks the expiry, for cached tokens too.
+    /// Returns a token's claims, or `None` if this cluster did not sign it. Expiry is left to the caller, which must
+    /// also check it for cached tokens.
     pub(crate) fn decode<C: DeserializeOwned>(
         &self,
         issuer: &str,
@@ -208,7 +214,8 @@ impl Access {
         Ok((slot.revision, keys))
     }
 
-    /// Why this node can neither issue nor verify tokens, as after a restore until the leader has replaced the keys.
+    /// Returns an error message if this node cannot read the keys that sign and verify tokens. This happens after a
+    /// restore, for example, until the leader has replaced the keys.
     pub fn token_obstacle(&self) -> Option<String> {
         let is_needed = matches!(self.mode(), Ok(Mode::Enforced));
         let error = is_needed.then(|| self.token_keys().err()).flatten()?;
@@ -225,7 +232,8 @@ impl Access {
         Ok(())
     }
 
-    /// Signs with the next key from now on. Issued tokens stay valid unless `revoke` is set. Returns the revision.
+    /// Rotates the token signing keys and returns their new revision. Tokens that were already issued stay valid unless
+    /// `revoke` is set.
     pub async fn rotate_token_keys(
         &self,
         revoke: bool,

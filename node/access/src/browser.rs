@@ -1,4 +1,5 @@
-//! Browser sessions: tokens like the bearer tokens, so every node accepts them, but under another issuer and without scopes.
+//! Browser sessions. A session token is signed like a bearer token, so every node accepts it, but it has a different
+//! issuer and no scopes.
 
 use crate::authenticate::Access;
 use crate::bearer::IssuedToken;
@@ -13,9 +14,9 @@ pub const SESSION_PREFIX: &str = "argosy-session.";
 const ISSUER: &str = "argosy-ui";
 
 impl Logouts {
-    /// Whether the session of this ID would have expired anyway.
+    /// Returns true if the session `id` has expired, so that its logout record is no longer needed.
     pub fn is_obsolete(id: &str, unix_ms: u64) -> bool {
-        // An hour covers the clocks of other nodes.
+        // Keep the record for an extra hour to allow for clock skew between nodes.
         let expiry = id
             .split_once('-')
             .and_then(|(seconds, _)| seconds.parse::<u64>().ok());
@@ -24,10 +25,12 @@ impl Logouts {
 }
 
 impl Access {
-    /// Starts a session for a caller who has just proved who they are. It ends with what their login rests on.
+    /// Issues a session token to a caller who has just logged in. The session ends early if the account or token used
+    /// to log in is revoked.
     pub fn start_session(&self, session: &Session) -> Result<IssuedToken, AccessError> {
         let identity = &session.identity;
-        // A session would work without a certificate's key, and outlive it.
+        // A client certificate cannot start a session, because the session token would work without the private key and
+        // could outlive the certificate.
         let login = identity.login.as_ref().filter(|login| {
             identity.scopes.is_none()
                 && session.id().is_none()
@@ -50,22 +53,24 @@ impl Access {
         )
     }
 
-    /// Counts a change that needs no role, such as a logout: each is an audit event, and old events make room for new ones.
+    /// Applies the rate limit for changes that any user may make, such as a logout. Each change creates an audit event,
+    /// so an unlimited user could push older events out of the audit log.
     pub fn count_own_change(&self, principal: &str) -> Result<(), AccessError> {
         let taken = self.own_changes.take(&principal.to_owned());
         taken.map_err(|retry_after| AccessError::Throttled {
-            reason: "too many changes to your own account",
+            reason: "rate limit exceeded: too many changes to your own account",
             retry_after,
         })
     }
 
-    /// Counts the resources that an owner writes, for the same reason.
+    /// Counts `count` changes against the rate limit of a user with the `owner` role, so that an owner cannot flood the
+    /// audit log.
     pub fn count_owner_changes(&self, owner: &str, count: usize) -> Result<(), AccessError> {
         let taken = self
             .team_changes
             .take_many(&owner.to_owned(), u32::try_from(count).unwrap_or(u32::MAX));
         taken.map_err(|retry_after| AccessError::Throttled {
-            reason: "too many changes by this owner",
+            reason: "rate limit exceeded: too many changes by this owner",
             retry_after,
         })
     }

@@ -5,7 +5,7 @@ use std::hash::Hash;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 
-/// Roughly a value's bytes in memory, its key included.
+/// A cache value that can estimate its memory use in bytes, including its key.
 pub(crate) trait Weighed {
     fn weight(&self) -> usize;
 }
@@ -21,14 +21,17 @@ impl<K, V: Weighed> Weighter<K, V> for ByBytes {
 
 pub(crate) type ByteCache<K, V> = Cache<K, V, ByBytes>;
 
-/// One shard, because a value must fit into its shard; hits take only a read lock.
+/// Creates a cache that holds at most `bytes` bytes. It has a single shard, because a value cannot be larger than its
+/// shard. Cache hits take only a read lock, so they do not contend.
 pub(crate) fn of_bytes<K: Eq + Hash, V: Weighed + Clone>(bytes: u64) -> ByteCache<K, V> {
     let mut options = OptionsBuilder::new();
     options
         .shards(1)
         .estimated_items_capacity(16_000)
         .weight_capacity(bytes);
-    let options = options.build().expect("both capacities are set");
+    let options = options
+        .build()
+        .expect("the cache's item capacity and weight capacity are both set");
     Cache::with_options(
         options,
         ByBytes,

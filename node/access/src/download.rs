@@ -1,4 +1,5 @@
-//! The right to one blob, which a redirect carries in its URL because clients drop their login on the way.
+//! Signed tokens that authorize the download of one blob. A redirect includes such a token in its URL, because clients
+//! do not send their credentials to the redirect's target.
 
 use oci::{Digest, RepositoryName};
 use serde::{Deserialize, Serialize};
@@ -6,9 +7,11 @@ use serde::{Deserialize, Serialize};
 use crate::authenticate::Access;
 use crate::error::AccessError;
 
-/// Keeps these apart from bearer tokens and sessions, which the same keys sign.
+/// The JWT issuer of download tokens. It distinguishes them from bearer and session tokens, which are signed with the
+/// same keys.
 const ISSUER: &str = "argosy-download";
-/// A download only has to start within it. It allows for the clock skew that `health` tolerates.
+/// How long a download token is valid. The download must start within this time, but may finish later. The value allows
+/// for the clock skew that `clusterctl health` tolerates.
 const LIFETIME_SECONDS: u64 = 300;
 
 #[derive(Serialize, Deserialize)]
@@ -21,7 +24,7 @@ struct Claims {
 }
 
 impl Access {
-    /// Lets whoever has the result download this blob for a few minutes, in the name of `principal`.
+    /// Returns a token that lets its bearer download this blob on behalf of `principal` for five minutes.
     pub fn sign_download(
         &self,
         principal: &str,
@@ -37,7 +40,8 @@ impl Access {
         })
     }
 
-    /// The principal of a right to this blob; `None` if it is forged, expired or for another.
+    /// Verifies a download token and returns the principal it was issued to. Returns `None` if the token is forged,
+    /// expired or for another blob.
     pub fn verify_download(
         &self,
         signed: &str,

@@ -1,4 +1,4 @@
-//! Why a request is refused, or a login source cannot be loaded.
+//! Errors from checking requests and from loading login sources.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use oci::RepositoryName;
 use crate::policy::Role;
 use crate::vault::VaultError;
 
-/// Why a request is refused.
+/// An authentication or authorization failure.
 #[derive(Debug, thiserror::Error)]
 pub enum AccessError {
     /// The caller has not logged in.
@@ -18,25 +18,25 @@ pub enum AccessError {
     /// The credentials are wrong. The reason is for the log: clients must not learn which accounts exist.
     #[error("{0}")]
     BadCredentials(String),
-    /// The caller may do it, but not with this bearer token.
+    /// The caller has the required role, but the bearer token's scope does not cover the request.
     #[error("the token's scope does not cover this request")]
     InsufficientScope,
-    /// No grant allows it.
+    /// The caller lacks the required role on the repository.
     #[error("{principal} needs the role {role} on {repository}")]
     Denied {
-        /// Who asked.
+        /// The identity of the caller.
         principal: String,
-        /// The least role that would do.
+        /// The lowest role that allows the request.
         role: Role,
-        /// Where.
+        /// The repository that the caller tried to access.
         repository: RepositoryName,
     },
     /// Too many requests or failed logins.
     #[error("{reason}")]
     Throttled {
-        /// Which limit.
+        /// A message that names the exceeded limit.
         reason: &'static str,
-        /// When to retry.
+        /// How long the client should wait before it retries.
         retry_after: Duration,
     },
     /// A login source or the state cannot be read. The text is for the log.
@@ -62,7 +62,7 @@ impl From<VaultError> for AccessError {
     }
 }
 
-/// Why a configured login source is unusable.
+/// An error from loading a configured login source, such as an htpasswd file.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
     /// A file cannot be read.
@@ -71,9 +71,9 @@ pub enum SourceError {
     /// A file has the wrong content.
     #[error("{}: {message}", path.display())]
     Malformed {
-        /// Which file.
+        /// The path of the malformed file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the problem.
         message: String,
     },
     /// A TLS client cannot be set up.

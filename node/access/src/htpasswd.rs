@@ -7,25 +7,29 @@ use metadata::resource::Invalid;
 use crate::password;
 use crate::subject::Name;
 
-/// The largest file: about 30,000 users.
+/// The maximum size of an htpasswd file, which is enough for about 30,000 users.
 pub const MAX_BYTES: usize = 3 << 20;
 
-/// The users of a file.
+/// A parsed htpasswd file.
 #[derive(Default)]
 pub struct Htpasswd {
-    /// Their hashes. Of two lines for one user the later counts.
+    /// The password hash of each user. If a user is listed twice, the later line wins.
     pub users: BTreeMap<Name, String>,
-    /// Lines that were skipped, each with its remedy.
+    /// A warning for each invalid or duplicate line.
     pub warnings: Vec<String>,
-    /// The hash with the highest cost, which an unknown user is checked against to take as long.
+    /// The hash with the highest bcrypt cost. Passwords of unknown users are checked against it, so that timing does
+    /// not reveal which users exist.
     pub(crate) slowest: Option<String>,
 }
 
 impl Htpasswd {
-    /// Accepts a BOM, CRLF, blank lines and comments. No message shows a hash.
+    /// Parses an htpasswd file. Accepts a BOM, CRLF, blank lines and comments. Errors and warnings never contain a
+    /// password hash.
     pub fn parse(bytes: &[u8]) -> Result<Htpasswd, Invalid> {
         if bytes.len() > MAX_BYTES {
-            return Err(Invalid(format!("larger than {MAX_BYTES} bytes")));
+            return Err(Invalid(format!(
+                "the file is larger than {MAX_BYTES} bytes"
+            )));
         }
         let text = decode(bytes);
         let mut file = Htpasswd::default();
@@ -57,7 +61,8 @@ impl Htpasswd {
 
     fn add(&mut self, name: &str, hash: &str) -> Result<(), Invalid> {
         let name = Name::account(name)?;
-        // Also for an unusable line: it was meant to replace the earlier password.
+        // Drop the user's earlier password even if this line is invalid, because the line was meant to replace that
+        // password.
         let was_known = self.users.remove(&name).is_some();
         if password::bcrypt_cost(hash).is_none() {
             return Err(Invalid(format!(
@@ -74,7 +79,8 @@ impl Htpasswd {
     }
 }
 
-/// Windows PowerShell redirects output as UTF-16.
+/// Decodes the file as UTF-8, or as UTF-16 if it starts with that BOM. Windows PowerShell writes redirected output as
+/// UTF-16.
 fn decode(bytes: &[u8]) -> String {
     match bytes.strip_prefix(b"\xff\xfe") {
         Some(wide) => {

@@ -1,4 +1,5 @@
-//! Verifies JWTs that others signed. Keys come from the caller, never from the token.
+//! Verifies JWTs from external issuers. The caller supplies the trusted keys; keys embedded in a token are never used
+//! here.
 
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{AlgorithmFamily, DecodingKey, Header, Validation};
@@ -55,17 +56,21 @@ pub(crate) fn key_set(json: &[u8]) -> Result<Vec<PublicKey>, String> {
     Ok(keys)
 }
 
-/// The header, if its algorithm is asymmetric.
+/// Parses a JWT's header. Fails unless the signature algorithm is asymmetric.
 pub(crate) fn header(token: &str) -> Result<Header, AccessError> {
     let header =
         jsonwebtoken::decode_header(token).map_err(|_| AccessError::bad("malformed JWT"))?;
     if header.alg.family() == AlgorithmFamily::Hmac {
-        return Err(AccessError::bad("the JWT is not signed with a public key"));
+        return Err(AccessError::bad(
+            "the JWT is signed with a shared secret (HMAC); only public-key algorithms are \
+             accepted",
+        ));
     }
     Ok(header)
 }
 
-/// The claims, if one of `keys` signed the token, for this issuer and audience, and it is valid now.
+/// Verifies a JWT and returns its claims. The token must be signed by one of `keys`, match `issuer` and `audience`, and
+/// be currently valid.
 pub(crate) fn verify<'k, C: DeserializeOwned>(
     token: &str,
     keys: impl IntoIterator<Item = &'k DecodingKey>,
@@ -98,7 +103,7 @@ pub(crate) fn verify<'k, C: DeserializeOwned>(
     Err(AccessError::bad("no trusted key signed the JWT"))
 }
 
-/// Go writes an empty list as `null`.
+/// Deserializes `null` as the default value, because Go programs write an empty list as `null`.
 pub(crate) fn or_empty<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
 ) -> Result<T, D::Error> {

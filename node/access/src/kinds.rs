@@ -24,11 +24,12 @@ pub struct Grants;
 /// Members of local groups, by [`Memberships::name`].
 pub struct Memberships;
 
-/// Browser sessions that were ended, by their ID, which starts with their expiry.
+/// Browser sessions that were logged out, keyed by session ID. An ID starts with the session's expiry time.
 pub struct Logouts;
 
 metadata::plain_kind! {
-    /// Removed users, by name. Its revision ends the logins from other sources that came before.
+    /// Records of removed users, keyed by name. A record revokes the user's earlier logins through external sources,
+    /// such as LDAP.
     pub Removals(pb::UserRemoval) = "user-removal",
     const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
 }
@@ -37,7 +38,7 @@ metadata::plain_kind! {
     pub Locks(pb::UserLock) = "user-lock", const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
 }
 metadata::plain_kind! {
-    /// The provider's account that owns a single sign-on name, by that name.
+    /// Maps each single sign-on user name to the account at the identity provider that owns the name.
     pub SsoIdentities(pb::SsoIdentity) = "sso-identity",
     const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
     fn summary(body: &pb::SsoIdentity) -> String {
@@ -50,7 +51,7 @@ metadata::plain_kind! {
     pub TokenUses(pb::TokenUse) = "token-use", const IS_BOOKKEEPING: bool = true;
 }
 metadata::plain_kind! {
-    /// Accounts that cannot log in, by their subject.
+    /// Disabled accounts, keyed by subject, such as `user:alice`.
     pub Disabled(pb::DisabledAccount) = "disabled", const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
 }
 metadata::plain_kind! {
@@ -153,7 +154,7 @@ impl Kind for Tokens {
 }
 
 impl Grants {
-    /// Those that name exactly this subject.
+    /// Returns the grants made directly to `subject`, excluding grants to its groups.
     pub fn of(
         view: &dyn MetadataView,
         subject: &Subject,
@@ -187,7 +188,8 @@ impl Kind for Grants {
 }
 
 impl Memberships {
-    /// Starts with the member, so that one scan finds a caller's groups.
+    /// Returns the key of a membership. The key starts with the member, so that one prefix scan finds all of a caller's
+    /// groups.
     pub fn name(member: &Subject, group: &Name) -> String {
         format!("{}{group}", member.prefix())
     }
@@ -223,7 +225,8 @@ fn is_named(name: &str, expected: &str) -> Result<(), Invalid> {
 fn check_description(text: &str) -> Result<(), Invalid> {
     if text.len() > DESCRIPTION_MAX_BYTES || text.chars().any(char::is_control) {
         return Err(Invalid(format!(
-            "a description is one line of at most {DESCRIPTION_MAX_BYTES} bytes"
+            "the description is too long or has control characters; use one line of at most \
+             {DESCRIPTION_MAX_BYTES} bytes"
         )));
     }
     Ok(())

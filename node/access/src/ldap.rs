@@ -45,11 +45,12 @@ impl Ldap {
     }
 
     pub(crate) async fn login(&self, name: &Name, password: &str) -> Result<Account, AccessError> {
-        // An empty password is an unauthenticated bind, which succeeds.
+        // Reject an empty password, because LDAP treats it as an unauthenticated bind and reports success.
         if password.is_empty() {
             return Err(AccessError::bad("empty password"));
         }
-        // Directories normalise Unicode, which would give one account several principals.
+        // Accept only ASCII names. LDAP servers normalise Unicode, so one account could otherwise log in under several
+        // different names.
         if !name.as_str().is_ascii() {
             return Err(AccessError::bad("LDAP user names must be ASCII"));
         }
@@ -70,7 +71,7 @@ impl Ldap {
             .set_starttls(self.options.starttls);
         let (connection, mut ldap) =
             LdapConnAsync::with_settings(settings, &self.options.url).await?;
-        // Driven here, not in a task, so that a timeout closes the connection.
+        // Drive the connection in this future instead of a spawned task, so that a timeout closes the connection.
         let check = async move {
             let outcome = self.check(&mut ldap, name, password).await;
             let _ = ldap.unbind().await;
@@ -97,7 +98,9 @@ impl Ldap {
         )
         .await?;
         let [user] = users.as_slice() else {
-            return Ok(Err("LDAP has no such user, or several"));
+            return Ok(Err(
+                "the LDAP search found either no user or more than one user with this name",
+            ));
         };
         let mut groups = Vec::new();
         if let Some(base) = &self.options.group_base {
@@ -121,7 +124,7 @@ impl Ldap {
 }
 
 pub(crate) struct Account {
-    /// All names under which the entry can log in.
+    /// All user names with which this LDAP account can log in.
     pub(crate) names: Vec<Name>,
     pub(crate) groups: Vec<Name>,
 }
@@ -158,7 +161,8 @@ struct Entry {
 }
 
 impl Entry {
-    /// `SearchEntry::construct` panics on a DN that is not UTF-8, which old directories have.
+    /// Parses an LDAP search result. This replaces `SearchEntry::construct`, which panics on the non-UTF-8 DNs found in
+    /// old directories.
     fn read(entry: ResultEntry) -> Option<Entry> {
         let text = |tag: StructureTag| String::from_utf8(tag.expect_primitive()?).ok();
         let mut parts = entry.0.expect_constructed()?.into_iter();
@@ -174,7 +178,8 @@ impl Entry {
     }
 }
 
-/// The name goes first: it has no braces, while a DN may contain `{user}`.
+/// Fills in the `{user}` and `{dn}` placeholders of an LDAP filter. `{user}` is replaced first, because a DN may itself
+/// contain the text `{user}`, whereas a user name cannot contain braces.
 fn fill(filter: &str, name: &Name, dn: &str) -> String {
     let filter = filter.replace("{user}", &ldap_escape(name.as_str()));
     filter.replace("{dn}", &ldap_escape(dn))

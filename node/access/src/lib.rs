@@ -1,9 +1,10 @@
 //! Authentication and authorization: who a caller is, and what they may do.
 //!
-//! [`Access::authenticate`] turns [`Credentials`] into a [`Session`], which decides. Both follow the state that this
-//! node has applied; the caller makes that state fresh enough first. A login source that fails is an error, never a pass.
+//! [`Access::authenticate`] turns [`Credentials`] into a [`Session`], which authorizes requests. Both read this node's
+//! copy of the replicated state, so the caller must first make sure that the copy is recent enough. If a login source
+//! fails, the login fails too.
 //!
-//! This crate must not know HTTP servers, gRPC, Raft or the registry. See `node/docs/security.md`.
+//! This crate must not depend on HTTP servers, gRPC, Raft or the registry. See `node/docs/security.md`.
 
 mod authenticate;
 mod basic;

@@ -1,4 +1,4 @@
-//! Tokens that may do less than their owner.
+//! Restricts a token to a subset of its owner's permissions.
 
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::Invalid;
@@ -9,7 +9,7 @@ use crate::subject::Subject;
 
 const PATTERNS_MAX: usize = 32;
 
-/// The most that a token may do.
+/// The highest role that a token may use, and the repositories that it may access.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenLimit {
     role: Role,
@@ -17,16 +17,17 @@ pub struct TokenLimit {
 }
 
 impl TokenLimit {
-    /// `None` for a token that may do all that its owner may.
+    /// Returns the token's restrictions, or `None` if the token has all of its owner's permissions.
     pub fn of(token: &AccessToken) -> Result<Option<TokenLimit>, Invalid> {
         if token.repositories.len() > PATTERNS_MAX {
             return Err(Invalid(format!(
-                "a token has at most {PATTERNS_MAX} patterns"
+                "the token has too many repository patterns; give at most {PATTERNS_MAX} patterns"
             )));
         }
         let role = match token.role.as_str() {
             "" if token.repositories.is_empty() => Role::Admin,
-            // An owner's token could make robots that outlive it, so that must be asked for.
+            // Default to `maintain`. A token with the `owner` role can create robots that outlive the token, so that
+            // role must be requested explicitly.
             "" => Role::Maintain,
             role => role.parse()?,
         };
@@ -40,12 +41,13 @@ impl TokenLimit {
         Ok(is_limited.then_some(TokenLimit { role, patterns }))
     }
 
-    /// A grant counts where its pattern contains one of the token's, or lies within it.
+    /// Returns the part of the owner's permissions, `held`, that the token may use. A grant is kept if its repository
+    /// pattern contains one of the token's patterns, or the reverse. The narrower pattern then applies.
     pub(crate) fn apply(&self, held: &Permissions) -> Permissions {
         let mut limited = Permissions::default();
         limited.subjects.clone_from(&held.subjects);
         for rule in held.rules() {
-            // A login must not take away what needs none.
+            // Keep grants to anonymous users unchanged, so that a token never allows less than no login at all.
             if rule.subject == Subject::Anonymous {
                 limited.add(rule.clone());
                 continue;

@@ -1,4 +1,4 @@
-//! A successful login, and whether the state still backs it.
+//! Represents a successful login, and checks whether it has since been revoked.
 
 use metadata::ids::LogIndex;
 use metadata::resource;
@@ -10,12 +10,14 @@ use crate::htpasswd::Htpasswd;
 use crate::kinds::{Disabled, Locks, Logouts, Removals, Robots, SsoIdentities, Tokens, Users};
 use crate::subject::{Name, Subject};
 
-/// What a login rests on. Bearer tokens carry it, so that they end with it.
+/// The credential with which a user logged in. Bearer tokens record it, so that revoking the credential also revokes
+/// those tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Proof {
     None,
-    /// A local user or a robot's OIDC trust, at this revision.
+    /// A local user's password or a robot's OIDC ID token. The value is the account's revision at the time of the
+    /// login.
     Account(u64),
     /// A personal or robot token.
     Token(String),
@@ -28,14 +30,15 @@ pub(crate) enum Proof {
 #[derive(Clone, Debug)]
 pub(crate) struct Login {
     pub(crate) subject: Subject,
-    /// From the login source, besides local groups.
+    /// The groups reported by the login source, such as LDAP. Local groups are not included.
     pub(crate) groups: Vec<Name>,
     pub(crate) proof: Proof,
     /// When the credential expires, in Unix milliseconds.
     pub(crate) expires_ms: u64,
-    /// Set for a browser's session.
+    /// The session ID, if this login is a browser session.
     pub(crate) session_id: Option<String>,
-    /// The revision of the name's last removal or binding before this login. A later one ends it.
+    /// The revision at which the user name was last removed, or bound to a single sign-on account, before this login. A
+    /// removal or binding at a later revision revokes the login.
     pub(crate) removal: LogIndex,
 }
 
@@ -51,7 +54,7 @@ impl Login {
         }
     }
 
-    /// A login that a source outside the cluster has just confirmed.
+    /// Creates a login for a user whom an external source, such as LDAP, has just authenticated.
     pub(crate) fn external(
         view: &dyn MetadataView,
         name: &Name,
@@ -70,11 +73,12 @@ impl Login {
         }
     }
 
-    /// Whether `user remove` has locked its name out.
+    /// Returns true if `clusterctl user remove` has locked this user out.
     pub(crate) fn is_locked(&self, view: &dyn MetadataView) -> Result<bool, ViewError> {
         match (&self.proof, &self.subject) {
             (Proof::Htpasswd | Proof::Ldap | Proof::Certificate, Subject::User(name)) => {
-                // A local account of the name is a new one, and its certificate counts.
+                // If a local account has this name, it was created after the removal, so the lock does not apply to its
+                // certificate.
                 Ok(resource::get::<Locks>(view, name.as_str())?.is_some()
                     && account(view, &self.subject)?.is_none())
             }
@@ -82,7 +86,7 @@ impl Login {
         }
     }
 
-    /// False once the account or token was removed or changed.
+    /// Returns true if the login is still valid. Removing or changing its account or token invalidates it.
     pub(crate) fn holds(
         &self,
         view: &dyn MetadataView,
@@ -101,7 +105,8 @@ impl Login {
         {
             return Ok(false);
         }
-        // Whoever signed on before the name was bound may have been another account.
+        // Reject logins from before the user name was bound to an account at the identity provider, because they may
+        // have come from a different account.
         if let (Proof::Oidc, Subject::User(name)) = (&self.proof, &self.subject)
             && resource::get::<SsoIdentities>(view, name.as_str())?
                 .is_some_and(|bound| self.removal < bound.revision)
@@ -116,7 +121,7 @@ impl Login {
                 let AccessToken { owner_created, .. } = token.body;
                 account.map_or(0, |(created, _)| created.0) == owner_created
             }),
-            // A local user hides those of the same name in other sources.
+            // A local user takes precedence over users of the same name in other login sources.
             (Proof::Htpasswd, Subject::User(name)) => {
                 account.is_none() && htpasswd.is_none_or(|file| file.users.contains_key(name))
             }
@@ -131,7 +136,7 @@ fn removal(view: &dyn MetadataView, name: &Name) -> Result<LogIndex, ViewError> 
     Ok(stored.map_or(resource::ABSENT, |stored| stored.revision))
 }
 
-/// When a local user or robot was created and last changed.
+/// Returns the revisions at which a local user or robot was created and last changed.
 pub(crate) fn account(
     view: &dyn MetadataView,
     subject: &Subject,

@@ -1,4 +1,5 @@
-//! OIDC issuers: discovery, keys, and ID tokens of CI systems and Kubernetes as the passwords of robots.
+//! Discovers OIDC issuers and their keys, and verifies ID tokens. Robots can use an ID token from a CI system or
+//! Kubernetes as their password.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,9 +20,10 @@ use crate::jwt::{self, PublicKey};
 
 /// Keys are fetched again after this time.
 const KEYS_FRESH: Duration = Duration::from_secs(600);
-/// While the issuer is unreachable, keys serve up to this age.
+/// The maximum age of cached keys that are still used while the issuer is unreachable.
 const KEYS_USABLE: Duration = Duration::from_secs(3600);
-/// The least time between two fetches, which unknown key IDs trigger.
+/// The minimum interval between fetches of an issuer's keys. Without it, every token with an unknown key ID would cause
+/// a fetch.
 const FETCH_INTERVAL: Duration = Duration::from_secs(2);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_MAX_BYTES: usize = 256 * 1024;
@@ -37,10 +39,12 @@ pub(crate) fn validate(trust: &OidcTrust) -> Result<(), Invalid> {
         let message = "issuer, audience and claims must each be one line of 1 to 512 bytes";
         return Err(Invalid(message.to_owned()));
     }
-    // Public issuers sign tokens with any audience for anybody.
+    // Require a claim that restricts who can log in. The audience is not enough, because public issuers let anybody
+    // choose it.
     let narrows = |claim: &Claim| claim.pattern.chars().any(|c| c != '*');
     if trust.claims.len() > 32 || !trust.claims.iter().any(narrows) {
-        let message = "give 1 to 32 claims, one of them narrower than *: else every user of the issuer could log in";
+        let message = "give 1 to 32 claims, at least one of them narrower than *; otherwise every user of \
+             the issuer could log in";
         return Err(Invalid(message.to_owned()));
     }
     if trust.jwks.is_empty() {
@@ -61,11 +65,11 @@ pub(crate) fn secure_url(text: &str) -> Result<Url, String> {
     url.ok_or_else(|| format!("{text:?} is not an https URL"))
 }
 
-/// What is known of one issuer.
+/// The cached metadata and keys of one OIDC issuer.
 #[derive(Default)]
 struct Issuer {
     discovered: Mutex<Option<(Instant, Arc<Discovered>)>>,
-    /// When the last fetch ended, and how. Held during a fetch.
+    /// The end time and result of the last fetch. The lock is held during a fetch, so only one runs at a time.
     fetched: tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>,
 }
 
@@ -79,7 +83,7 @@ impl Issuer {
     }
 }
 
-/// What an issuer publishes.
+/// An issuer's OIDC discovery document and public keys.
 pub(crate) struct Discovered {
     pub(crate) metadata: Value,
     keys: Vec<PublicKey>,
@@ -99,7 +103,7 @@ impl Oidc {
         })
     }
 
-    /// Returns when the token expires, in Unix milliseconds.
+    /// Verifies an ID token against `trust`, and returns its expiry time in Unix milliseconds.
     pub(crate) async fn verify(&self, trust: &OidcTrust, token: &str) -> Result<u64, AccessError> {
         let claims = self.claims(trust, token).await?;
         if let Some(claim) = trust.claims.iter().find(|claim| !matches(claim, &claims)) {
@@ -111,7 +115,7 @@ impl Oidc {
         Ok(claims["exp"].as_u64().unwrap_or(0).saturating_mul(1000))
     }
 
-    /// The claims of a valid token of this issuer and audience.
+    /// Verifies the token's signature, issuer, audience and expiry, and returns its claims.
     pub(crate) async fn claims(
         &self,
         trust: &OidcTrust,
@@ -128,7 +132,8 @@ impl Oidc {
         jwt::verify(token, keys, &trust.issuer, &trust.audience)
     }
 
-    /// Fetches again unless a known key `is_named`.
+    /// Returns an issuer's metadata and keys. Fetches them again if the cache is stale or no cached key satisfies
+    /// `is_named`.
     pub(crate) async fn discover(
         &self,
         url: &str,
@@ -179,7 +184,10 @@ impl Oidc {
         );
         let metadata = json(client.get(secure_url(&url)?)).await?;
         if metadata["issuer"] != issuer {
-            return Err(format!("{url} names the issuer {}", metadata["issuer"]));
+            return Err(format!(
+                "{url} names the issuer {}, which differs from the configured issuer",
+                metadata["issuer"]
+            ));
         }
         let keys = body(client.get(endpoint(&metadata, "jwks_uri")?)).await?;
         Ok(Discovered {
@@ -193,7 +201,7 @@ pub(crate) fn endpoint(metadata: &Value, name: &str) -> Result<Url, String> {
     secure_url(
         metadata[name]
             .as_str()
-            .ok_or_else(|| format!("the issuer has no {name}"))?,
+            .ok_or_else(|| format!("the issuer has no {name} in its OIDC discovery document"))?,
     )
 }
 
@@ -212,13 +220,15 @@ async fn body(request: RequestBuilder) -> Result<Vec<u8>, String> {
     while let Some(chunk) = response.chunk().await.map_err(described)? {
         body.extend_from_slice(&chunk);
         if body.len() > RESPONSE_MAX_BYTES {
-            return Err(format!("{url} is larger than {RESPONSE_MAX_BYTES} bytes"));
+            return Err(format!(
+                "the response from {url} is larger than {RESPONSE_MAX_BYTES} bytes"
+            ));
         }
     }
     if status.is_success() {
         return Ok(body);
     }
-    // OAuth names the cause, such as invalid_client.
+    // An OAuth error response gives the cause, such as `invalid_client`, in its `error` field.
     let cause = Limits::SMALL
         .json::<Value>(&body)
         .ok()
@@ -238,7 +248,8 @@ pub(crate) fn claim<'c>(claims: &'c Value, name: &str) -> Option<&'c Value> {
     claims.get(name).or_else(|| claims.pointer(name))
 }
 
-/// A list matches if one of its items does.
+/// Returns true if the token's claim matches the required pattern. A claim that is a list matches if any of its items
+/// does.
 fn matches(claim: &Claim, claims: &Value) -> bool {
     let is_match = |value: &Value| match value {
         Value::String(text) => glob_matches(&claim.pattern, text),

@@ -1,4 +1,4 @@
-//! What a node's configuration says about logins.
+//! A node's authentication settings.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,23 +12,23 @@ pub struct AccessOptions {
     pub token_lifetime: Duration,
     /// How long a browser stays logged in.
     pub session_lifetime: Duration,
-    /// Requests a second for each principal; 0: unlimited.
+    /// The maximum number of requests per second for each principal, or 0 for no limit.
     pub requests_per_second: u32,
-    /// Users in a file.
+    /// The path of an htpasswd file whose users may log in.
     pub htpasswd_file: Option<PathBuf>,
-    /// What they may do in every repository, besides their grants.
+    /// The role that users of the htpasswd file have on every repository, in addition to their grants.
     pub htpasswd_role: Option<Role>,
-    /// Further CAs for OIDC issuers.
+    /// A file of additional CA certificates to trust when connecting to OIDC issuers.
     pub oidc_ca_file: Option<PathBuf>,
     /// The password with which the user `admin` is created when this node turns authentication on.
     pub admin_password_file: Option<PathBuf>,
     /// Whether a verified client certificate logs in as the user that its CN names.
     pub certificate_login: bool,
-    /// Users in a directory.
+    /// The LDAP directory whose users may log in.
     pub ldap: Option<LdapOptions>,
-    /// Users of an OIDC provider, who log in with a browser.
+    /// The OIDC provider whose users may log in with a browser (single sign-on).
     pub sso: Option<SsoOptions>,
-    /// Another server that issues tokens.
+    /// An external token server whose bearer tokens are accepted.
     pub token_server: Option<TokenServerOptions>,
 }
 
@@ -73,18 +73,18 @@ impl AccessOptions {
     }
 }
 
-/// A way to log in that a node's configuration adds.
+/// An authentication method that can be enabled in a node's configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LoginSource {
-    /// `auth.htpasswd_file`.
+    /// An htpasswd file, configured with `auth.htpasswd_file`.
     Htpasswd,
-    /// `auth.admin_password_file`.
+    /// The initial password of the user `admin`, configured with `auth.admin_password_file`.
     AdminPassword,
-    /// `[ldap]`.
+    /// An LDAP directory, configured in the `[ldap]` section.
     Ldap,
     /// Single sign-on.
     Oidc,
-    /// `[token_server]`.
+    /// An external token server, configured in the `[token_server]` section.
     TokenServer,
     /// Client certificates.
     Certificates,
@@ -100,7 +100,7 @@ impl LoginSource {
         LoginSource::Certificates,
     ];
 
-    /// As `auth status` prints it, and as nodes report it to each other.
+    /// Returns the source's name, which `clusterctl auth status` prints and nodes report to each other.
     pub fn name(self) -> &'static str {
         match self {
             LoginSource::Htpasswd => "htpasswd",
@@ -119,7 +119,8 @@ impl LoginSource {
             .find(|source| source.name() == name)
     }
 
-    /// Whether it lets in a name that is no local user, without single sign-on.
+    /// Returns true if this source identifies users by name alone, without a local account or a single sign-on
+    /// identity.
     pub fn admits_by_name(self) -> bool {
         matches!(
             self,
@@ -131,23 +132,23 @@ impl LoginSource {
 /// An LDAP directory.
 #[derive(Clone, Debug)]
 pub struct LdapOptions {
-    /// `ldap://` or `ldaps://`.
+    /// The server's URL, starting with `ldap://` or `ldaps://`.
     pub url: String,
-    /// Upgrade an `ldap://` connection.
+    /// True if an `ldap://` connection is upgraded to TLS with StartTLS.
     pub starttls: bool,
-    /// CAs instead of the system's.
+    /// A file of CA certificates to trust instead of the system's root certificates.
     pub ca_file: Option<PathBuf>,
-    /// The account that searches, and the file with its password; `None`: anonymous.
+    /// The DN of the account used for searches, and the path of its password file. If `None`, searches are anonymous.
     pub bind: Option<(String, PathBuf)>,
-    /// Where users are.
+    /// The base DN under which to search for users.
     pub user_base: String,
-    /// Finds one user; contains `{user}`.
+    /// The search filter that finds a user. `{user}` is replaced with the login name.
     pub user_filter: String,
-    /// Where groups are; `None`: no groups.
+    /// The base DN under which to search for groups. If `None`, groups are not looked up.
     pub group_base: Option<String>,
-    /// Finds a user's groups by `{dn}` or `{user}`.
+    /// The search filter that finds a user's groups. It may use the placeholders `{dn}` and `{user}`.
     pub group_filter: String,
-    /// For one whole login.
+    /// The timeout for a whole login, including the connection, searches and bind.
     pub timeout: Duration,
     /// How long a successful login is remembered.
     pub cache_time: Duration,
@@ -156,33 +157,34 @@ pub struct LdapOptions {
 /// An OIDC provider for single sign-on.
 #[derive(Clone, Debug)]
 pub struct SsoOptions {
-    /// Exactly as its tokens name it.
+    /// The provider's issuer URL, exactly as it appears in the `iss` claim of its tokens.
     pub issuer: String,
-    /// This registry at the provider.
+    /// The OAuth client ID under which this registry is registered with the provider.
     pub client_id: String,
-    /// `None` for a public client.
+    /// The file that contains the OAuth client secret, or `None` for a public client.
     pub client_secret_file: Option<PathBuf>,
-    /// Requested besides `openid`.
+    /// The scopes to request in addition to `openid`.
     pub scopes: Vec<String>,
     /// The claim with the user's name.
     pub user_claim: String,
-    /// The claim with their groups.
+    /// The claim that lists the user's groups.
     pub groups_claim: String,
-    /// The longest life of their personal tokens: the registry never learns that the provider removed a user.
+    /// The maximum lifetime of personal tokens created by single sign-on users. It is limited because the provider does
+    /// not notify the registry when it removes a user.
     pub token_max_lifetime: Duration,
 }
 
 /// An external token server.
 #[derive(Clone, Debug)]
 pub struct TokenServerOptions {
-    /// Where clients get tokens.
+    /// The URL from which clients request tokens.
     pub realm: String,
     /// The tokens' audience.
     pub service: String,
     /// The tokens' issuer.
     pub issuer: String,
-    /// Certificates that sign tokens, or issue the certificates that do.
+    /// A file of trusted certificates: either the token signing certificates or the CAs that issue them.
     pub certificates_file: Option<PathBuf>,
-    /// Keys that sign tokens.
+    /// A JSON Web Key Set file with the public keys that verify tokens.
     pub jwks_file: Option<PathBuf>,
 }

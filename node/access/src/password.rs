@@ -8,7 +8,7 @@ use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _};
 use metadata::resource::Invalid;
 
 pub(crate) const MAX_BYTES: usize = 1024;
-/// The highest that `htpasswd -C` takes: seconds for each login.
+/// The highest bcrypt cost that `htpasswd -C` accepts. At this cost, each login takes seconds.
 const BCRYPT_MAX_COST: u32 = 17;
 
 pub(crate) fn hash(password: &str) -> Result<String, argon2::password_hash::Error> {
@@ -17,12 +17,13 @@ pub(crate) fn hash(password: &str) -> Result<String, argon2::password_hash::Erro
         .to_string())
 }
 
-/// Without a hash it fails as slowly as with one, so that timing does not tell which users exist.
+/// Returns true if `password` matches the stored hash. If there is no stored hash, checks a dummy hash and returns
+/// false, so that timing does not reveal which users exist.
 pub(crate) fn verify(password: &str, stored: Option<&str>) -> bool {
     static DECOY: LazyLock<String> = LazyLock::new(|| hash("").unwrap_or_default());
     let hash = stored.unwrap_or_else(|| &DECOY);
     let matches = if bcrypt_cost(hash).is_some() {
-        // Only the first 72 bytes count, as for `htpasswd` and Docker's registry.
+        // bcrypt uses only the first 72 bytes of the password, as it does in `htpasswd` and Docker's registry.
         bcrypt::verify(password, hash).unwrap_or(false)
     } else {
         PasswordHash::new(hash).is_ok_and(|hash| {
@@ -34,7 +35,7 @@ pub(crate) fn verify(password: &str, stored: Option<&str>) -> bool {
     matches && stored.is_some()
 }
 
-/// `None` unless `hash` is a usable bcrypt hash.
+/// Returns the cost of a bcrypt hash, or `None` if the hash is not bcrypt or its cost is out of range.
 pub(crate) fn bcrypt_cost(hash: &str) -> Option<u32> {
     let is_bcrypt = ["$2a$", "$2b$", "$2y$"]
         .iter()
@@ -53,11 +54,12 @@ pub(crate) fn check_hash(hash: &str) -> Result<(), Invalid> {
     }
 }
 
-/// Refuses what cannot be a local user's password.
+/// Returns an error if `password` is not valid as a local user's password.
 pub(crate) fn check(password: &str) -> Result<(), Invalid> {
     if password.is_empty() || password.len() > MAX_BYTES || password.chars().any(char::is_control) {
         return Err(Invalid(format!(
-            "a password is one line of 1 to {MAX_BYTES} bytes"
+            "the password is empty, too long or has control characters; use one line of 1 to \
+             {MAX_BYTES} bytes"
         )));
     }
     if crate::personal::id_of(password).is_some() {

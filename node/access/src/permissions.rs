@@ -1,4 +1,4 @@
-//! The permissions of a login: its grants, what the configuration adds, and what its token takes away.
+//! Computes a login's permissions from its grants, the configured htpasswd role and the restrictions of its token.
 
 use metadata::pattern::RepositoryPattern;
 use metadata::{log, resource};

@@ -3,20 +3,20 @@
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
-/// Lets secret scanners find leaked tokens.
+/// The fixed prefix of every token, which lets secret scanners recognize leaked tokens.
 pub(crate) const PREFIX: &str = "argosy_";
 
 /// A token that was just made.
 pub struct NewToken {
-    /// The name of its resource.
+    /// The token's public ID, under which its record is stored.
     pub id: String,
-    /// Shown once, and never stored.
+    /// The full secret token. It is shown to the user once and never stored.
     pub token: String,
-    /// Stored.
+    /// The SHA-256 hash of the token, which is stored in place of the token.
     pub sha256: Bytes,
 }
 
-/// Makes a token.
+/// Generates a new random token.
 pub fn generate() -> NewToken {
     let id = hex::encode(rand::random::<[u8; 8]>());
     let token = format!("{PREFIX}{id}_{}", hex::encode(rand::random::<[u8; 32]>()));
@@ -27,13 +27,13 @@ pub fn generate() -> NewToken {
     }
 }
 
-/// The ID, if `text` has the form of a token.
+/// Returns the token's public ID, or `None` if `text` does not have the format of a token.
 pub fn id_of(text: &str) -> Option<&str> {
     let (id, secret) = text.strip_prefix(PREFIX)?.split_once('_')?;
     (id.len() == 16 && secret.len() == 64).then_some(id)
 }
 
-/// `text` with only the ID of each token in it.
+/// Returns `text` with the secret part of each token redacted. Token IDs are kept.
 pub fn without_secrets(text: &str) -> String {
     let mut parts = text.split(PREFIX);
     let mut shown = parts.next().unwrap_or_default().to_owned();
@@ -50,7 +50,8 @@ pub fn without_secrets(text: &str) -> String {
     shown
 }
 
-/// A random token needs no slow hash, and comparing hashes leaks nothing of it.
+/// Hashes a token with SHA-256. A token is random, so it needs no slow password hash, and the time taken to compare
+/// hashes reveals nothing about it.
 pub(crate) fn hash(token: &str) -> Bytes {
     Bytes::copy_from_slice(&Sha256::digest(token))
 }

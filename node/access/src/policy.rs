@@ -1,4 +1,5 @@
-//! Roles, and the grants that apply to one caller. Grants only allow; whatever none allows is denied.
+//! Roles, and the grants that apply to one caller. There are no deny rules: a request is denied unless a grant allows
+//! it.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -13,20 +14,21 @@ use proto::resource as pb;
 use crate::kinds::{Grants, Memberships};
 use crate::subject::{Name, Subject};
 
-/// What a grant allows. Each role includes those before it.
+/// A level of access to repositories. Each role includes the roles listed before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Read and list.
+    /// May pull and list content.
     Pull,
-    /// Upload, and create tags.
+    /// May upload content and create new tags.
     Create,
-    /// Move existing tags too.
+    /// May also overwrite existing tags.
     Push,
-    /// Delete.
+    /// May also delete tags, manifests and blobs.
     Maintain,
-    /// Manage the grants, robots, rules, releases and webhooks within the pattern. `Admin` includes it only on `*`.
+    /// May manage grants, robots, rules, releases and webhooks for the matching repositories. `Admin` includes this
+    /// role only when granted on `*`.
     Owner,
-    /// On every repository: administer the registry.
+    /// May administer the registry, if the role is granted on all repositories (`*`).
     Admin,
 }
 
@@ -40,7 +42,7 @@ impl Role {
         (Role::Admin, "admin"),
     ];
 
-    /// The least role for an action, which may also be named by that role.
+    /// Returns the lowest role that allows `action`. The name of a role is accepted as an action too.
     pub fn for_action(action: &str) -> Result<Role, Invalid> {
         match action.to_lowercase().as_str() {
             "overwrite" => Ok(Role::Push),
@@ -77,16 +79,16 @@ impl fmt::Display for Role {
 /// A parsed grant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// For whom.
+    /// The user, robot or group that receives the role.
     pub subject: Subject,
-    /// What.
+    /// The role that is granted.
     pub role: Role,
-    /// Where.
+    /// The repositories on which the role is granted.
     pub repositories: RepositoryPattern,
 }
 
 impl Rule {
-    /// From the three words of `clusterctl grant add`.
+    /// Parses a grant from the three arguments of `clusterctl grant add`.
     pub fn parse(subject: &str, role: &str, repositories: &str) -> Result<Rule, Invalid> {
         Ok(Rule {
             subject: Subject::parse(subject)?,
@@ -95,7 +97,7 @@ impl Rule {
         })
     }
 
-    /// Refuses a new grant that would let everybody administer.
+    /// Returns an error if this grant would give the `owner` or `admin` role to anonymous users.
     pub fn check_new(&self) -> Result<(), Invalid> {
         if self.subject == Subject::Anonymous && self.role >= Role::Owner {
             return Err(Invalid(format!("anonymous cannot be an {}", self.role)));
@@ -103,17 +105,17 @@ impl Rule {
         Ok(())
     }
 
-    /// The rule of a stored grant.
+    /// Parses a stored grant.
     pub fn of(grant: &pb::Grant) -> Result<Rule, Invalid> {
         Rule::parse(&grant.subject, &grant.role, &grant.repositories)
     }
 
-    /// Whether it makes its subject an owner of its pattern.
+    /// Returns true if this grant gives its subject owner rights on the matching repositories.
     pub fn owns(&self) -> bool {
         self.role == Role::Owner || (self.role == Role::Admin && self.repositories.matches_all())
     }
 
-    /// The name of its resource.
+    /// Returns the key under which this grant is stored.
     pub fn name(&self) -> String {
         format!(
             "{}{}:{}",
@@ -123,7 +125,7 @@ impl Rule {
         )
     }
 
-    /// The body of its resource.
+    /// Converts this rule to the protobuf message that is stored.
     pub fn grant(&self) -> pb::Grant {
         pb::Grant {
             subject: self.subject.to_string(),
@@ -134,17 +136,19 @@ impl Rule {
     }
 }
 
-/// The grants of one caller, indexed by the literal start of their patterns: a decision does not slow down with their number.
+/// The grants of one caller. They are indexed by the literal prefix of their repository patterns, so that access checks
+/// stay fast with many grants.
 #[derive(Debug, Default)]
 pub struct Permissions {
     by_prefix: HashMap<String, Vec<Rule>>,
     prefix_lengths: BTreeSet<usize>,
-    /// The caller, and all that they belong to.
+    /// All subjects whose grants apply: the caller, their groups, `anonymous` and, after a login, `authenticated`.
     pub(crate) subjects: BTreeSet<Subject>,
 }
 
 impl Permissions {
-    /// What `subject` holds itself, through its local groups and `more_groups`, and as anybody.
+    /// Loads all grants that apply to `subject`: its own, those of its local groups and of `more_groups`, and those
+    /// made to everybody.
     pub fn load(
         view: &dyn MetadataView,
         subject: &Subject,
@@ -162,7 +166,7 @@ impl Permissions {
         let mut permissions = Permissions::default();
         for subject in &subjects {
             for stored in Grants::of(view, subject)? {
-                // A role of a later version allows nothing here.
+                // Skip a grant that cannot be parsed, such as one with a role that a newer version introduced.
                 if let Ok(rule) = Rule::of(&stored.body) {
                     permissions.add(rule);
                 }
@@ -186,7 +190,8 @@ impl Permissions {
             .max_by_key(|rule| rule.role)
     }
 
-    /// The grants that apply to a repository, or to all that a pattern matches.
+    /// Returns the grants that apply to every repository that `pattern` matches. `pattern` may be a plain repository
+    /// name.
     pub fn covering(&self, pattern: &str) -> impl Iterator<Item = &Rule> {
         let lengths = self.prefix_lengths.iter();
         let prefixes = lengths.map_while(|length| pattern.get(..*length));
@@ -196,24 +201,24 @@ impl Permissions {
             .filter(|rule| rule.repositories.contains(pattern))
     }
 
-    /// Whether the caller is this subject, or belongs to it.
+    /// Returns true if `subject` names the caller or a group that includes the caller.
     pub fn is(&self, subject: &str) -> bool {
         Subject::parse(subject).is_ok_and(|subject| self.subjects.contains(&subject))
     }
 
-    /// The role on a repository.
+    /// Returns the caller's highest role on `repository`.
     pub fn role(&self, repository: &RepositoryName) -> Option<Role> {
         self.best(repository).map(|rule| rule.role)
     }
 
-    /// The role that holds on every repository.
+    /// Returns the highest role that the caller was granted on all repositories (`*`).
     pub fn global_role(&self) -> Option<Role> {
         let rules = self.by_prefix.get("")?.iter();
         let global = rules.filter(|rule| rule.repositories.matches_all());
         global.map(|rule| rule.role).max()
     }
 
-    /// Every grant that applies.
+    /// Returns all grants that apply to the caller.
     pub fn rules(&self) -> impl Iterator<Item = &Rule> {
         self.by_prefix.values().flatten()
     }

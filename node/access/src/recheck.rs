@@ -1,4 +1,4 @@
-//! Checks a login against the state again.
+//! Checks that an earlier login has not been revoked since.
 
 use metadata::log;
 
@@ -7,7 +7,8 @@ use crate::sources::Sources;
 use crate::{Access, AccessError, Credentials, Session, Subject};
 
 impl Access {
-    /// The session that `credentials` gave, by this node's state now. Expiry does not count: an upload may outlast its token.
+    /// Checks that `session` has not been revoked, and returns it with up-to-date permissions. Token expiry is ignored,
+    /// because an upload may take longer than its token's lifetime.
     pub fn recheck(
         &self,
         credentials: &Credentials,
@@ -16,7 +17,7 @@ impl Access {
         let revision = self.revision()?;
         if let Some(login) = &session.identity.login {
             if let Credentials::Bearer(token) = credentials {
-                // Its key may be revoked.
+                // Verify the token again, because its signing key may have been revoked.
                 self.verify_token(token)?;
             }
             self.require_unrevoked(login, &self.sources())?;

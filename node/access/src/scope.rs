@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::policy::Role;
 
-/// The most scopes in one request.
+/// The maximum number of scopes in one token request.
 const SCOPES_MAX: usize = 100;
 const REPOSITORY: &str = "repository";
 const ACTIONS: [(&str, Role); 3] = [
@@ -40,36 +40,38 @@ impl Scope {
         }
     }
 
-    /// What a client should request for an operation that needs `role`.
+    /// Returns the scope that a client must request for an operation that needs `role`.
     pub fn for_role(repository: &RepositoryName, role: Role) -> Scope {
         Scope::new(REPOSITORY, repository.as_str(), ["pull", action_of(role)])
     }
 
-    /// What a client should request for the catalog.
+    /// Returns the scope that a client must request to list the catalog.
     pub fn catalog() -> Scope {
         Scope::new("registry", "catalog", ["*"])
     }
 
-    /// Reads repeated and space-separated scopes, and merges those of one resource. What is no scope is skipped: clients
-    /// add scopes for other registries.
+    /// Parses `scope` parameters, each a space-separated list, and merges scopes for the same resource. Malformed
+    /// scopes are skipped, because clients also send scopes meant for other registries.
     pub fn parse_all<'a>(values: impl IntoIterator<Item = &'a str>) -> Result<Vec<Scope>, Invalid> {
         let mut merged: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
         for text in values.into_iter().flat_map(str::split_whitespace) {
-            // A name may contain a colon, before a port.
+            // Split at the first and last colons only, because the name may contain `host:port`.
             let parts = text
                 .split_once(':')
                 .and_then(|(kind, rest)| Some((kind, rest.rsplit_once(':')?)));
             let Some((kind, (name, actions))) = parts else {
                 continue;
             };
-            // `repository(plugin)` is a class of repository.
+            // Ignore the resource class in parentheses, as in `repository(plugin)`.
             let kind = kind.split('(').next().unwrap_or(kind);
             merged
                 .entry((kind, name))
                 .or_default()
                 .extend(actions.split(','));
             if merged.len() > SCOPES_MAX {
-                return Err(Invalid(format!("more than {SCOPES_MAX} scopes")));
+                return Err(Invalid(format!(
+                    "the token request has more than {SCOPES_MAX} scopes"
+                )));
             }
         }
         let scopes = merged.into_iter();
@@ -78,7 +80,7 @@ impl Scope {
             .collect())
     }
 
-    /// The repository that it is about, if any.
+    /// Returns the repository that this scope names, or `None` if it is not a repository scope.
     pub fn repository(&self) -> Option<RepositoryName> {
         RepositoryName::parse(&self.name)
             .ok()
@@ -93,7 +95,8 @@ impl Scope {
         self.kind == REPOSITORY && self.name == repository.as_str() && self.has(action_of(role))
     }
 
-    /// The part that `held` allows. Pulling comes with any action: clients look before they push or delete.
+    /// Returns this scope with only the actions that the role `held` allows. `pull` is always included, because clients
+    /// read before they push or delete.
     pub(crate) fn limited_to(&self, held: Role) -> Scope {
         let allowed = ACTIONS.into_iter().filter(|(_, needed)| *needed <= held);
         let allowed = allowed.filter(|(action, needed)| *needed == Role::Pull || self.has(action));

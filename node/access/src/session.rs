@@ -1,4 +1,4 @@
-//! An authenticated caller, and the decisions about them.
+//! An authenticated caller, with methods that check their permissions.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -12,15 +12,16 @@ use crate::policy::{Permissions, Role};
 use crate::scope::Scope;
 use crate::subject::{Name, Subject};
 
-/// What credentials prove.
+/// The identity of a caller whose credentials have been verified.
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) principal: String,
-    /// `None` for a token of an external token server: its scopes alone decide.
+    /// The caller's login. It is `None` for a token from an external token server, whose scopes alone determine its
+    /// permissions.
     pub(crate) login: Option<Login>,
-    /// What the bearer token is limited to; `None` for other credentials.
+    /// The scopes of the bearer token, or `None` for other kinds of credentials.
     pub(crate) scopes: Option<Vec<Scope>>,
-    /// The minute of Unix time in which the use of its token was last noted.
+    /// The time at which a use of this identity's token was last recorded, in minutes since the Unix epoch.
     pub(crate) noted_minute: AtomicU64,
 }
 
@@ -42,9 +43,9 @@ impl Identity {
 /// A user who logged in with a local password or by OIDC, and so may manage their own tokens.
 #[derive(Clone, Copy, Debug)]
 pub struct Person<'s> {
-    /// Their name.
+    /// The user's name.
     pub name: &'s Name,
-    /// From the provider; `None` for a local user.
+    /// The groups reported by the OIDC provider, or `None` for a local user.
     pub oidc_groups: Option<&'s [Name]>,
 }
 
@@ -61,12 +62,12 @@ impl Session {
         &self.identity.principal
     }
 
-    /// Whether nobody logged in.
+    /// Returns true if the caller has not logged in.
     pub fn is_anonymous(&self) -> bool {
         self.principal() == Subject::Anonymous.to_string()
     }
 
-    /// Whether the caller is this principal, or belongs to this subject of grants.
+    /// Returns true if `subject` names the caller or a group that includes the caller.
     pub fn is(&self, subject: &str) -> bool {
         match &self.permissions {
             Some(held) => held.is(subject),
@@ -74,12 +75,13 @@ impl Session {
         }
     }
 
-    /// The ID of a browser's session, for a logout.
+    /// Returns the ID of the browser session, which is needed to log it out.
     pub fn id(&self) -> Option<&str> {
         self.identity.session_id()
     }
 
-    /// The personal or robot token that the caller has presented itself.
+    /// Returns the ID of the personal or robot token that the caller sent. Returns `None` for other credentials,
+    /// including a bearer or session token obtained with such a token.
     pub fn token_id(&self) -> Option<&str> {
         let login = self.identity.login.as_ref()?;
         login
@@ -87,7 +89,8 @@ impl Session {
             .filter(|_| self.identity.scopes.is_none() && self.id().is_none())
     }
 
-    /// `None` for any token: it must not extend its own life.
+    /// Returns the user if they logged in with a local password or single sign-on. Returns `None` for personal, robot
+    /// and bearer tokens, so that a token cannot be used to create its own replacement.
     pub fn person(&self) -> Option<Person<'_>> {
         let login = self
             .identity
@@ -107,7 +110,8 @@ impl Session {
         }
     }
 
-    /// Refuses unless the caller has `role` on `repository`, and their token covers it.
+    /// Returns an error unless the caller has `role` on `repository` and, if they use a bearer token, its scope allows
+    /// that access.
     pub fn require(&self, repository: &RepositoryName, role: Role) -> Result<(), AccessError> {
         if self
             .permissions
@@ -117,7 +121,7 @@ impl Session {
             if self.is_anonymous() {
                 return Err(AccessError::LoginRequired);
             }
-            // The token may be limited to less than its account has.
+            // Mention the token in the error, because a personal token may have fewer permissions than its user.
             let is_token = self.identity.login.as_ref().is_some_and(|login| {
                 matches!(
                     (&login.subject, &login.proof),
@@ -134,7 +138,8 @@ impl Session {
         self.require_scope(|scope| scope.covers(repository, role))
     }
 
-    /// Whether the caller has `role` on `repository`, whatever their token covers. Of a token server's caller only the token is known.
+    /// Returns true if the caller has `role` on `repository`, ignoring the bearer token's scope. Callers from an
+    /// external token server have no grants here, so their token's scope is used instead.
     pub fn is_granted(&self, repository: &RepositoryName, role: Role) -> bool {
         match &self.permissions {
             Some(held) => held.role(repository) >= Some(role),
@@ -142,7 +147,8 @@ impl Session {
         }
     }
 
-    /// Whether the caller's bearer token was requested for `role` on `repository`. A runtime asks only for pulls.
+    /// Returns true if the caller uses a bearer token that allows `role` on `repository`. This distinguishes pushing
+    /// clients from container runtimes, which request only the pull scope.
     pub fn is_scoped_for(&self, repository: &RepositoryName, role: Role) -> bool {
         self.identity.scopes.is_some() && self.require(repository, role).is_ok()
     }
@@ -159,7 +165,7 @@ impl Session {
         }
     }
 
-    /// Whether the caller has `role` on every repository. No bearer token does.
+    /// Returns true if the caller has `role` on every repository. Always returns false for a bearer token.
     pub fn has_global(&self, role: Role) -> bool {
         let held = self
             .permissions
@@ -168,7 +174,7 @@ impl Session {
         self.identity.scopes.is_none() && held >= Some(role)
     }
 
-    /// The patterns that the caller owns. A bearer token owns none.
+    /// Returns the repository patterns on which the caller has owner rights. The list is empty for a bearer token.
     pub fn owned(&self) -> Vec<RepositoryPattern> {
         let held = self
             .permissions
@@ -180,7 +186,8 @@ impl Session {
         owning.map(|rule| rule.repositories.clone()).collect()
     }
 
-    /// The patterns of the repositories that the catalog shows; `None`: all.
+    /// Returns the patterns of the repositories that the caller may see in the catalog, or `None` if the caller may see
+    /// all of them.
     pub fn catalog(&self) -> Result<Option<Vec<RepositoryPattern>>, AccessError> {
         self.require_scope(Scope::is_catalog)?;
         let Some(held) = self

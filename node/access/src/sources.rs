@@ -12,7 +12,7 @@ use crate::password;
 use crate::token_server::TokenServer;
 
 pub(crate) struct Sources {
-    /// New with each load: logins that were cached under another one are checked again.
+    /// A random number that changes on every reload. Logins cached under a different generation are checked again.
     pub(crate) generation: u64,
     pub(crate) admin_password: Option<String>,
     pub(crate) htpasswd: Option<Htpasswd>,
@@ -23,7 +23,7 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// Blocks.
+    /// Reads the files of all configured login sources, using blocking I/O.
     pub(crate) fn load(options: &AccessOptions) -> Result<Sources, SourceError> {
         let load_htpasswd = |path: &Path| {
             let bytes = read(path).map_err(|error| SourceError::malformed(path, error))?;
@@ -62,7 +62,7 @@ impl Sources {
 }
 
 impl AccessOptions {
-    /// Reads the files that a start would read.
+    /// Checks that the files of the login sources can be loaded, as they would be at startup.
     pub fn check_files(&self) -> Result<(), SourceError> {
         Sources::load(self).map(drop)
     }
@@ -71,7 +71,7 @@ impl AccessOptions {
         self.sso.as_ref()?.client_secret_file.as_ref()
     }
 
-    /// The files to watch.
+    /// Returns the files whose modification should trigger a reload of the login sources.
     pub fn files(&self) -> Vec<PathBuf> {
         let (ldap, server) = (self.ldap.as_ref(), self.token_server.as_ref());
         let files = [
@@ -87,7 +87,7 @@ impl AccessOptions {
     }
 }
 
-/// One line, as an editor or `echo` saves it.
+/// Reads a password from a one-line file, ignoring a BOM and trailing newlines.
 fn read_password(path: &Path) -> Result<String, SourceError> {
     let bytes = read(path).map_err(|error| SourceError::malformed(path, error))?;
     let text = String::from_utf8(bytes).map_err(|_| SourceError::malformed(path, "not UTF-8"))?;

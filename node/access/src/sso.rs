@@ -23,22 +23,24 @@ use crate::options::SsoOptions;
 use crate::session::Session;
 use crate::subject::{Name, Subject};
 
-/// OpenID Connect Core, section 2.
+/// The maximum length of the `sub` claim (OpenID Connect Core, section 2).
 const SUBJECT_MAX_BYTES: usize = 255;
-/// For one account at the provider, which must neither hoard names nor flood the audit log.
+/// The maximum number of user names that one account at the identity provider can claim. The limit stops an account
+/// from hoarding names or flooding the audit log.
 const NAMES_MAX: usize = 5;
 const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One login. Only the browser that started it has its seed, from which the state, nonce and verifier follow.
+/// A single sign-on login in progress. The OAuth state, nonce and PKCE verifier are derived from a seed that only the
+/// user's browser stores.
 pub struct SsoAttempt {
-    /// Random.
+    /// The random secret from which the state, nonce and PKCE verifier are derived.
     pub seed: String,
     /// Where the provider sends the browser back to.
     pub redirect_uri: String,
 }
 
 impl SsoAttempt {
-    /// With a new seed.
+    /// Starts a login attempt with a new random seed.
     pub fn new(redirect_uri: String) -> SsoAttempt {
         SsoAttempt {
             seed: URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()),
@@ -81,7 +83,7 @@ impl Access {
             .ok_or_else(|| AccessError::bad("single sign-on is not configured on this node"))
     }
 
-    /// The provider's login page.
+    /// Returns the URL of the provider's login page for this attempt.
     pub async fn sso_url(&self, attempt: &SsoAttempt) -> Result<String, AccessError> {
         let options = self.sso()?;
         let provider = self
@@ -116,7 +118,8 @@ impl Access {
         Ok(url.into())
     }
 
-    /// Redeems the code that the browser brought back.
+    /// Completes a single sign-on login: exchanges the authorization code for an ID token, and returns the user's
+    /// session.
     pub async fn sso_finish(
         &self,
         attempt: &SsoAttempt,
@@ -133,7 +136,7 @@ impl Access {
         let name = name.ok_or_else(|| {
             AccessError::bad(format!("the provider sent no claim {}", options.user_claim))
         })?;
-        // Some providers send the flag as text.
+        // Some providers send `email_verified` as a string instead of a boolean.
         if options.user_claim == "email"
             && (claims["email_verified"] == false || claims["email_verified"] == "false")
         {
@@ -168,8 +171,9 @@ impl Access {
         self.admit(rand::random(), &sources, login, 0)
     }
 
-    /// A name belongs to the provider's account that used it first: many providers let users choose theirs. Returns
-    /// the revision of the binding.
+    /// Binds a user name to an account at the identity provider, and returns the revision of the binding. Fails if
+    /// another account used the name first: many providers let users choose their name, so the name alone does not
+    /// identify a user.
     async fn bind(&self, name: &Name, identity: SsoIdentity) -> Result<LogIndex, AccessError> {
         let owner = || {
             log::read(&*self.log, |view| {
@@ -181,7 +185,9 @@ impl Access {
         })? {
             return Ok(resource::ABSENT);
         } else if !(1..=SUBJECT_MAX_BYTES).contains(&identity.subject.len()) {
-            return Err(AccessError::bad("the provider sent no valid claim sub"));
+            return Err(AccessError::bad(
+                "the provider sent no valid `sub` claim in the ID token",
+            ));
         }
         if owner()?.is_none() {
             self.count_own_change(&format!("sso:{}", identity.subject))?;
@@ -190,7 +196,8 @@ impl Access {
             })?;
             if all.iter().filter(|bound| bound.body == identity).count() >= NAMES_MAX {
                 return Err(AccessError::bad(format!(
-                    "this account has signed on under {NAMES_MAX} names; an administrator can free one with `clusterctl user unbind`"
+                    "this account has already signed on under {NAMES_MAX} names, which is the \
+                     limit; an administrator can free one with `clusterctl user unbind`"
                 )));
             }
             let put = resource::put::<SsoIdentities>(
@@ -203,7 +210,8 @@ impl Access {
                 runtime::now() + BIND_TIMEOUT,
             );
             let unavailable = |error: LogError| AccessError::Unavailable(error.to_string());
-            // If it is rejected, somebody else came first.
+            // A rejected proposal means that a concurrent login bound the name first. The owner is checked below in
+            // either case.
             let outcome = self
                 .log
                 .propose(put.map_err(AccessError::bad)?, &principal, deadline)
@@ -222,7 +230,8 @@ impl Access {
         )))
     }
 
-    /// The claims of the ID token, completed from the UserInfo endpoint.
+    /// Exchanges the authorization code for an ID token and returns its claims. Missing claims are fetched from the
+    /// UserInfo endpoint.
     async fn redeem(&self, attempt: &SsoAttempt, code: &str) -> Result<Value, AccessError> {
         let (options, sources) = (self.sso()?, self.sources());
         let metadata = &sources

@@ -10,24 +10,26 @@ use crate::personal;
 const NAME_MAX_BYTES: usize = 128;
 const ACCOUNT: &str = "._-@+$";
 const OLD_GROUP: &str = "._-@+$/&(): ";
-/// What Entra ID and Active Directory allow, but for braces and the backtick. The backslash is for `DOMAIN\user`.
+/// The punctuation allowed in user names. It matches Entra ID and Active Directory, except that braces and the backtick
+/// are excluded. The backslash permits `DOMAIN\user`.
 const USER: &str = "._-@+$'!#^~&%()\\ ";
-/// A group may also be named by its DN.
+/// The punctuation allowed in group names, which may be full LDAP DNs.
 const GROUP: &str = "._-@+$'!#^~&%()\\ /:,=;[]";
 
-/// A name in lower case: directories ignore case, and a second spelling must not be a second account.
+/// The name of a user, robot or group. It is stored in lower case, because LDAP ignores case and two spellings must not
+/// become two accounts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Name(String);
 
 impl Name {
-    /// The name of a local user or a robot.
+    /// Parses the name of a local user or a robot.
     pub fn account(text: &str) -> Result<Name, Invalid> {
         Name::parse(text, ACCOUNT)
     }
 
-    /// The name of a user of any source.
+    /// Parses a user name from any login source.
     pub fn user(text: &str) -> Result<Name, Invalid> {
-        // A directory takes a run of spaces for one, which would give an account many names.
+        // LDAP treats consecutive spaces as a single space, so allowing them would give one account many names.
         if text.contains("  ") {
             return Err(Invalid(
                 "invalid name: it has two spaces in a row".to_owned(),
@@ -36,12 +38,12 @@ impl Name {
         Name::parse(text, USER)
     }
 
-    /// The name of a group, which in a directory often has spaces, and at a provider colons.
+    /// Parses a group name. Spaces and colons are allowed, because LDAP and OIDC groups often contain them.
     pub fn group(text: &str) -> Result<Name, Invalid> {
         Name::parse(text, GROUP)
     }
 
-    // The error omits the text: it may be a password in the wrong field.
+    // The error does not quote `text`, because the user may have typed a password into the name field.
     fn parse(text: &str, punctuation: &str) -> Result<Name, Invalid> {
         let name = text.to_lowercase();
         let is_allowed = |c: char| {
@@ -55,7 +57,7 @@ impl Name {
             && name.trim() == name
             && !name.starts_with(personal::PREFIX);
         is_valid.then_some(Name(name)).ok_or_else(|| {
-            // It may look like a letter.
+            // Report a rejected non-ASCII character by its code point, because it may look like an ordinary letter.
             let named = refused
                 .filter(|c| !c.is_ascii())
                 .map(|c| format!("; U+{:04X} is not allowed", u32::from(c)));
@@ -69,7 +71,7 @@ impl Name {
         })
     }
 
-    /// The name as one word of a shell command.
+    /// Returns the name quoted for use as a shell argument.
     pub fn quoted(&self) -> String {
         input::shell_word(&self.0)
     }
@@ -86,12 +88,13 @@ impl fmt::Display for Name {
     }
 }
 
-/// False for a letter that only folds to another, as the Kelvin sign does to `k`: it would take that name's grants.
+/// Returns false for a character that lowercases to a different letter, as the Kelvin sign does to `k`. A name with
+/// such a character would receive another user's grants.
 fn is_plain_case(c: char) -> bool {
     c.to_lowercase().eq([c]) || c.to_lowercase().flat_map(char::to_uppercase).eq([c])
 }
 
-/// Whom a grant is for.
+/// The user, robot or group of callers to which a grant applies.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Subject {
     /// Everybody, logged in or not.
@@ -100,7 +103,7 @@ pub enum Subject {
     Authenticated,
     /// A person, from any login source.
     User(Name),
-    /// A machine.
+    /// A service account for automation, such as a CI job.
     Robot(Name),
     /// A local or LDAP group.
     Group(Name),
@@ -122,7 +125,7 @@ impl Subject {
         }
     }
 
-    /// A user or robot. A bare name is a user.
+    /// Parses `user:NAME` or `robot:NAME`. A name without a prefix is treated as a user.
     pub fn account(text: &str) -> Result<Subject, Invalid> {
         if !text.contains(':') {
             return Name::user(text).map(Subject::User);
@@ -133,8 +136,8 @@ impl Subject {
         }
     }
 
-    /// Nodes below level 4 cannot parse a group with a colon, and would take its grants for another group's. Those below level 5
-    /// know fewer other characters.
+    /// Returns the cluster feature level required to store this subject. Nodes below level 4 misparse a group name with
+    /// a colon and would apply its grants to another group. Nodes below level 5 accept less punctuation in names.
     pub(crate) fn feature_level(text: &str) -> u32 {
         let (kind, name) = text.split_once(':').unwrap_or_default();
         let known = if kind == "group" { OLD_GROUP } else { ACCOUNT };
@@ -150,7 +153,8 @@ impl Subject {
         }
     }
 
-    /// What the names of its grants and memberships start with. Those of `group:a` share it with those of `group:a:b`.
+    /// Returns the key prefix of this subject's grants and memberships. Note that the prefix of `group:a` also matches
+    /// the keys of `group:a:b`.
     pub fn prefix(&self) -> String {
         format!("{self}:")
     }

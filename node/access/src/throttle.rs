@@ -14,13 +14,14 @@ use tokio::time::Instant;
 use crate::error::AccessError;
 use crate::subject::Name;
 
-/// Keys that one limiter remembers.
+/// The maximum number of keys that one rate limiter tracks.
 const KEYS_MAX: usize = 20_000;
-/// Logins that may wait for a pool, and for how long.
+/// The maximum number of logins that may wait for a free slot in a [`Pool`].
 const WAITING_MAX: usize = 256;
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// A token bucket for each key (GCRA), with refunds, which a failed-login limit needs and `governor` lacks.
+/// A rate limiter with a token bucket for each key (GCRA). Unlike the `governor` crate, it can refund a token, which is
+/// needed to count only failed logins.
 pub(crate) struct Limiter<K> {
     interval: Duration,
     burst: u32,
@@ -37,12 +38,12 @@ impl<K: Hash + Eq + Clone> Limiter<K> {
         }
     }
 
-    /// Takes a token, or says how long until there is one.
+    /// Takes one token from the bucket of `key`. If the bucket is empty, returns the time until a token is available.
     pub(crate) fn take(&self, key: &K) -> Result<(), Duration> {
         self.take_many(key, 1)
     }
 
-    /// Takes all of them, or none.
+    /// Takes `count` tokens at once. If too few are available, takes none and returns how long to wait.
     pub(crate) fn take_many(&self, key: &K, count: u32) -> Result<(), Duration> {
         let (mut buckets, now) = (self.lock(), Instant::now());
         let full_at = buckets.get(key).map_or(now, |at| now.max(*at)) + self.interval * count;
@@ -65,7 +66,8 @@ impl<K: Hash + Eq + Clone> Limiter<K> {
     }
 }
 
-/// One IPv6 client has a whole /64.
+/// Returns the address by which a client is rate limited. IPv6 addresses are truncated to their /64 prefix, because one
+/// client controls a whole /64.
 pub(crate) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -73,7 +75,8 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Limits failed password logins. Never by user alone: anybody could then lock a user out.
+/// Rate limits failed password logins per client address, and per address and user. There is no limit per user alone,
+/// because anybody could use it to lock a user out.
 pub(crate) struct FailedLogins {
     by_account: Limiter<(IpAddr, Name)>,
     by_client: Limiter<IpAddr>,
@@ -87,7 +90,8 @@ impl FailedLogins {
         }
     }
 
-    /// Counts an attempt as failed in advance, so that hanging up does not avoid the count.
+    /// Counts a login attempt as failed before the password is checked, so that a client cannot avoid the limit by
+    /// disconnecting. A successful login is refunded.
     pub(crate) fn charge(&self, client: IpAddr, name: &Name) -> Result<(), AccessError> {
         let (client, account) = (network(client), (network(client), name.clone()));
         let taken = self.by_account.take(&account).and_then(|()| {
@@ -100,7 +104,8 @@ impl FailedLogins {
         })
     }
 
-    /// Refuses a throttled client before it takes a place in a queue.
+    /// Returns an error if the client is rate limited, without counting an attempt. This keeps such clients out of the
+    /// login queue.
     pub(crate) fn check(&self, client: IpAddr, name: &Name) -> Result<(), AccessError> {
         self.charge(client, name)
             .map(|()| self.refund(client, name))
@@ -112,7 +117,7 @@ impl FailedLogins {
     }
 }
 
-/// Lets a few callers work, a bounded number wait, and refuses the rest.
+/// A concurrency limit with a bounded wait queue. Callers are refused when the queue is full.
 pub(crate) struct Pool {
     working: Arc<Semaphore>,
     waiting: Semaphore,
@@ -140,8 +145,8 @@ fn busy() -> AccessError {
     }
 }
 
-/// Lets one of the logins with the same credentials go on at a time. The others take no place in a [`Pool`] meanwhile, and
-/// find its result.
+/// Serializes concurrent logins that use the same credentials. Later logins wait without occupying a slot in a
+/// [`Pool`], and then reuse the first login's cached result.
 #[derive(Default)]
 pub(crate) struct EqualLogins(Mutex<HashMap<[u8; 32], Weak<Semaphore>>>);
 
@@ -162,7 +167,7 @@ impl EqualLogins {
     }
 }
 
-/// Runs `work` off the async threads. It keeps the permit even if the caller goes away.
+/// Runs `work` on a blocking thread. The thread holds `permit` until the work ends, even if the caller is cancelled.
 pub(crate) async fn blocking<T: Send + 'static>(
     permit: OwnedSemaphorePermit,
     work: impl FnOnce() -> T + Send + 'static,

@@ -1,4 +1,4 @@
-//! Tokens of an external token server, which decides by itself what they allow.
+//! Verifies tokens issued by an external token server. That server decides which access each token allows.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -46,7 +46,8 @@ impl TokenServer {
         })
     }
 
-    /// Servers derive key IDs in several ways, so every configured key is tried.
+    /// Verifies a token and returns its claims. Every configured key is tried, because token servers differ in how they
+    /// compute key IDs.
     pub(crate) fn verify(&self, token: &str) -> Result<Claims, AccessError> {
         let header = jwt::header(token)?;
         let chain = header.x5c.iter().flatten().take(CHAIN_MAX);

@@ -1,4 +1,5 @@
-//! When tokens were last used. Each node collects its own, and records them in batches.
+//! Tracks when each token was last used. Every node collects the uses it sees and writes them to the replicated state
+//! in batches.
 
 use std::sync::atomic::Ordering;
 
@@ -7,7 +8,8 @@ use crate::login::Login;
 use crate::session::Identity;
 
 impl Access {
-    /// Takes the lock once a minute for each credential.
+    /// Records that the identity's token was just used. To limit lock contention, this is done at most once a minute
+    /// for each identity.
     pub(crate) fn note_use(&self, identity: &Identity) {
         if let Some(id) = identity.login.as_ref().and_then(Login::token_id) {
             let now_ms = self.clock.unix_ms();
@@ -21,7 +23,8 @@ impl Access {
         }
     }
 
-    /// Up to `limit` token IDs with their last use, in Unix milliseconds.
+    /// Returns up to `limit` token uses that have not been replicated yet, as pairs of token ID and time in Unix
+    /// milliseconds.
     pub fn pending_token_uses(&self, limit: usize) -> Vec<(String, u64)> {
         self.token_uses
             .lock()
@@ -31,7 +34,7 @@ impl Access {
             .collect()
     }
 
-    /// Forgets the uses that were recorded.
+    /// Removes token uses from the pending list after they have been written to the replicated state.
     pub fn settle_token_uses(&self, recorded: &[(String, u64)]) {
         let mut uses = self.token_uses.lock();
         for (id, _) in recorded {

@@ -1,4 +1,5 @@
-//! Secrets that must be readable again. The state and backups hold them encrypted under each cluster secret.
+//! Stores secrets that cannot be hashed because their value is needed later, such as signing keys. The replicated state
+//! and backups hold one encrypted copy for each cluster secret in use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +14,13 @@ use metadata::view::ViewError;
 use proto::resource as pb;
 use trust::{ClusterSecret, SealingKey, TrustError};
 
-/// The prefix of the CAs that issue certificates for the registry port.
+/// The name prefix of the secrets that hold the CAs for the registry's HTTPS certificates.
 pub const AUTHORITIES: &str = "tls-ca/";
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The node's cluster secret at this moment; `None` with an external CA and no encryption key.
+/// A function that returns the node's current cluster secret. It returns `None` if the node uses an external CA and has
+/// no encryption key.
 pub type SecretSource = Arc<dyn Fn() -> Option<ClusterSecret> + Send + Sync>;
 
 struct Secrets;
@@ -35,25 +37,25 @@ impl Kind for Secrets {
 /// Why a secret cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum VaultError {
-    /// This node has no key.
+    /// This node has no encryption key.
     #[error(
         "with an external CA, stored secrets need cluster.encryption_key_file on every node; create one with \
          `clusterctl certs new --out FILE`"
     )]
     NoKey,
-    /// None of this node's keys opens it.
+    /// None of this node's keys can decrypt the secret.
     #[error("the stored secret {0} is encrypted with another cluster secret")]
     Unreadable(String),
-    /// Somebody else wrote it meanwhile.
+    /// The secret was modified concurrently.
     #[error("the stored secret {0} changed concurrently")]
     Conflict(String),
-    /// It is too large.
+    /// The secret is too large.
     #[error(transparent)]
     Invalid(#[from] Invalid),
     /// Encryption failed.
     #[error(transparent)]
     Encrypt(#[from] TrustError),
-    /// The log did not decide.
+    /// The write could not be confirmed through the Raft log.
     #[error(transparent)]
     Log(#[from] LogError),
     /// The state cannot be read.
@@ -61,15 +63,16 @@ pub enum VaultError {
     View(#[from] ViewError),
 }
 
-/// A secret as this node finds it.
+/// The result of reading a stored secret on this node.
 pub struct Slot {
-    /// [`ABSENT`] if there is none.
+    /// The revision at which the secret was last written, or [`ABSENT`] if it does not exist.
     pub revision: LogIndex,
-    /// `None` if there is none, or if it came from a backup of a cluster with another secret.
+    /// The decrypted value. It is `None` if the secret does not exist or cannot be decrypted, for example after
+    /// restoring another cluster's backup.
     pub value: Option<Vec<u8>>,
 }
 
-/// Reads and writes secrets. Clones share everything.
+/// Reads and writes encrypted secrets in the replicated state. Clones use the same state and keys.
 #[derive(Clone)]
 pub struct Vault {
     log: Arc<dyn MetadataLog>,
@@ -77,7 +80,7 @@ pub struct Vault {
 }
 
 impl Vault {
-    /// A vault in the state of `log`.
+    /// Creates a vault that stores its secrets through `log` and encrypts them with the cluster secret from `secret`.
     pub fn new(log: Arc<dyn MetadataLog>, secret: SecretSource) -> Vault {
         Vault { log, secret }
     }
@@ -92,12 +95,12 @@ impl Vault {
         })
     }
 
-    /// The names of the secrets that none of this node's keys opens.
+    /// Returns the names of the secrets that this node cannot decrypt.
     pub fn unreadable(&self) -> Result<Vec<String>, ViewError> {
         self.names(false)
     }
 
-    /// The names of all the others.
+    /// Returns the names of the secrets that this node can decrypt.
     pub fn readable(&self) -> Result<Vec<String>, ViewError> {
         self.names(true)
     }
@@ -113,12 +116,13 @@ impl Vault {
         Ok(found.map(|stored| stored.name).collect())
     }
 
-    /// As [`ClusterSecret::key_ids`], for this node.
+    /// Returns the IDs of this node's keys. See [`ClusterSecret::key_ids`].
     pub fn key_ids(&self) -> Vec<String> {
         (self.secret)().map_or_else(Vec::new, |secret| secret.key_ids())
     }
 
-    /// Whether `old` opens the last CA that this node cannot read, or there is none. An earlier secret opens only a retired CA.
+    /// Returns true if the cluster secret `old` decrypts the newest of the CAs that this node cannot decrypt, or if
+    /// there is no such CA. Only the newest is checked, because older CAs are retired.
     pub fn can_adopt_authority(&self, old: Option<&ClusterSecret>) -> Result<bool, ViewError> {
         let keys = self.keys().unwrap_or_default();
         let mut all = log::read(&*self.log, |view| {
@@ -130,7 +134,7 @@ impl Vault {
         Ok(last.is_none_or(|stored| open(&old, &stored.name, &stored.body).is_some()))
     }
 
-    /// Whether there are secrets under `prefix`, and none of this node's keys opens any of them.
+    /// Returns true if secrets exist under `prefix` but this node can decrypt none of them.
     pub fn has_lost(&self, prefix: &str) -> Result<bool, ViewError> {
         let keys = self.keys().unwrap_or_default();
         let all = log::read(&*self.log, |view| {
@@ -142,7 +146,8 @@ impl Vault {
                 .all(|stored| open(&keys, &stored.name, &stored.body).is_none()))
     }
 
-    /// Encrypts a secret of another cluster under this one's secret, if `old` opens it.
+    /// Re-encrypts a secret from another cluster with this cluster's secret. Does nothing if `old`, the other cluster's
+    /// secret, cannot decrypt it.
     pub async fn adopt(
         &self,
         name: &str,
@@ -168,7 +173,7 @@ impl Vault {
             .map(|stored| stored.name))
     }
 
-    /// Writes a secret if it is still at `expected`, and returns its new revision.
+    /// Writes a secret if its current revision is `expected`, and returns its new revision.
     pub async fn put(
         &self,
         name: &str,
@@ -215,8 +220,8 @@ impl Vault {
         )?)
     }
 
-    /// Encrypts every readable secret under exactly the cluster secrets that this node has. It must have run on a node
-    /// with both secrets of a rotation before any node drops the old one.
+    /// Re-encrypts every readable secret with this node's current cluster secrets. During a rotation, this must run on
+    /// a node that has both the old and the new cluster secret before any node drops the old one.
     pub async fn reseal(&self) -> Result<(), VaultError> {
         let Ok(keys) = self.keys() else { return Ok(()) };
         let all = log::read(&*self.log, |view| {
