@@ -1,4 +1,5 @@
-//! Asks the `access` crate about every request under `/v2/`, and turns its refusals into challenges.
+//! Authorizes every request under `/v2/` with the `access` crate, and turns failures into `WWW-Authenticate`
+//! challenges.
 
 use std::sync::Arc;
 
@@ -19,29 +20,30 @@ use super::peer::Peer;
 use super::request::{Head, has_role};
 use super::{Front, challenge, headers, token};
 
-/// The `service` of this registry's own tokens.
+/// The `service` parameter in challenges for tokens that this registry issues itself.
 const SERVICE: &str = "argosy";
 
-/// Access control for a front.
+/// The authenticator and access control settings of the HTTP server.
 pub struct Gate {
-    /// Authenticates and decides.
+    /// The authenticator that checks credentials and permissions.
     pub access: Arc<Access>,
     /// How clients are asked to log in.
     pub challenge: Challenge,
-    /// Whose `X-Forwarded-For` counts.
+    /// The networks of the proxies whose `X-Forwarded-For` header is trusted.
     pub trusted_proxies: Vec<IpNet>,
     /// Which requests are logged.
     pub access_log: AccessLog,
 }
 
-/// What a route requires.
+/// The permission that a route requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Need {
     /// Valid credentials, or an anonymous token.
     Credentials,
     Catalog,
     Role(RepositoryName, Role),
-    /// The role pull on any of `repositories`. The challenge names `scopes`.
+    /// The caller needs the `pull` role on at least one of `repositories`. A 401 challenge asks for a token for the
+    /// repositories in `scopes`.
     Pull {
         repositories: Vec<RepositoryName>,
         scopes: Vec<RepositoryName>,
@@ -49,7 +51,8 @@ pub(super) enum Need {
 }
 
 impl Need {
-    /// No wildcard arm: a new route does not compile until it says what it needs.
+    /// Returns the permission that `route` requires, and how fresh the state must be to check it. The match has no
+    /// wildcard arm, so that a new route cannot be added without a permission.
     pub(super) fn of(route: &Route) -> (Need, Freshness) {
         let (repository, role, freshness) = match route {
             Route::Base => return (Need::Credentials, Freshness::Blob),
@@ -94,7 +97,8 @@ impl Need {
                 let checks = repositories
                     .iter()
                     .map(|name| session.require(name, Role::Pull));
-                // A token with the right scope may still help.
+                // If every check fails, prefer `InsufficientScope`, because the client can fix that error by requesting
+                // another token.
                 let rank = |check: &Result<(), AccessError>| match check {
                     Ok(()) => 2,
                     Err(AccessError::InsufficientScope) if self.names_its_repositories() => 1,
@@ -124,7 +128,8 @@ impl Need {
     }
 }
 
-/// With the referrers, where clients find signatures.
+/// Returns true if the route is part of an image pull. Listing referrers counts, because clients use it to find
+/// signatures.
 pub(super) fn is_pull(route: &Route) -> bool {
     matches!(
         route,
@@ -138,7 +143,8 @@ pub(super) fn is_pull(route: &Route) -> bool {
 }
 
 impl Front {
-    /// Lets the request in or refuses it. On an open cluster `head` gets no session.
+    /// Authenticates and authorizes a request, and stores its session in `head`. If authentication is disabled, allows
+    /// the request without a session.
     pub(super) async fn admit(
         &self,
         head: &mut Head,
@@ -148,7 +154,8 @@ impl Front {
         let Some(gate) = &self.gate else {
             return Ok(());
         };
-        // A header must not make a node that missed `auth enable` serve from its old state.
+        // A client can ask for a stale read with the `Argosy-Read` header. Sync with the leader at least once since
+        // startup anyway, because authentication may have been enabled while this node was down.
         if head.caller.wish.is_some() && gate.is_open()? {
             self.registry
                 .refresh(&head.caller, Freshness::SinceStart)
@@ -159,7 +166,8 @@ impl Front {
         }
         let refuse = |error| self.refusal(error, &head.parts, need);
         let credentials = credentials(&head.parts, &gate.access).map_err(refuse)?;
-        // Clients log in only after a challenge here, even where anonymous pulls are allowed.
+        // Challenge requests to `/v2/` without credentials even if anonymous pulls are allowed, because clients log in
+        // only after this challenge.
         if *need == Need::Credentials && !gate.is_presented(&credentials) {
             return Err(refuse(AccessError::LoginRequired));
         }
@@ -176,7 +184,7 @@ impl Front {
         Ok(())
     }
 
-    /// Checks the credentials against a fresh state, and counts the request.
+    /// Refreshes this node's state, checks the credentials, and counts the request against the caller's rate limit.
     pub(super) async fn authenticate(
         &self,
         gate: &Gate,
@@ -185,7 +193,8 @@ impl Front {
         need: &Need,
         freshness: Freshness,
     ) -> Result<Session, HttpError> {
-        // At the level `tags`, the challenge that starts a pull costs no round trip this way.
+        // Check credentials first at the weaker freshness used for reads by digest. With the read level `tags`, the 401
+        // response that starts every pull then needs no round trip to the leader.
         let first = if freshness == Freshness::Configured {
             Freshness::Digest
         } else {
@@ -208,7 +217,7 @@ impl Front {
                     .await
                     .map(|()| true)?
         } else {
-            // The account or the grant may be newer than this node's state.
+            // Catch up before refusing, because this node may not have applied a new account or grant yet.
             let stricter = if freshness == Freshness::Recent {
                 Freshness::Current
             } else {
@@ -227,12 +236,14 @@ impl Front {
         Ok(session)
     }
 
-    /// Before a refusal that a newer state might not give. False without a quorum.
+    /// Refreshes this node's state, so that a request is not refused because of stale data. Returns false if there is
+    /// no quorum or the refresh fails.
     pub(super) async fn catch_up(&self, head: &Head, freshness: Freshness) -> bool {
         self.registry.has_quorum() && self.registry.refresh(&head.caller, freshness).await.is_ok()
     }
 
-    /// Checks a manifest push again when its body is in, and returns whether it may move tags.
+    /// Authorizes a manifest push again after its body has been received. Returns true if the caller may overwrite
+    /// existing tags.
     pub(super) async fn admit_again(
         &self,
         head: &mut Head,
@@ -261,7 +272,8 @@ impl Front {
         Ok(may_push)
     }
 
-    /// Has the request's write commit only while the caller has these roles. `None` stands for all repositories.
+    /// Attaches a check to the request, so that its write commits only if the caller still has `roles`. A repository of
+    /// `None` means all repositories.
     pub(super) fn permit(
         &self,
         head: &mut Head,
@@ -289,18 +301,20 @@ impl Front {
         Ok(())
     }
 
-    /// A request that was let in while the cluster was open may itself have brought `auth enable` to this node.
+    /// Refuses a request that was admitted without authentication, if authentication turns out to be enabled. This node
+    /// may have applied that change only while catching up to serve the request.
     pub(super) fn recheck_open(
         &self,
         head: &Head,
         need: &Need,
         has_failed: bool,
     ) -> Result<(), HttpError> {
-        // A write that succeeded came before it in the log.
+        // A successful write needs no second check, because it was committed before authentication was enabled.
         let is_undecided = has_failed || matches!(head.parts.method, Method::GET | Method::HEAD);
         match &self.gate {
             Some(gate) if head.session.is_none() && is_undecided && !gate.is_open()? => {
-                // Its credentials were never checked and may be good, as on a node that has just joined.
+                // If the request has credentials, ask the client to retry: they were never checked and may be valid.
+                // This can happen on a node that has just joined.
                 let error = match credentials(&head.parts, &gate.access) {
                     Ok(credentials) if gate.is_presented(&credentials) => AccessError::Unavailable(
                         "authentication was enabled during the request".to_owned(),
@@ -373,7 +387,7 @@ impl Front {
                 )
             }
         };
-        // The realm may come from the request's headers.
+        // Forbid caching, because the realm URL may be built from this client's request headers.
         refusal
             .header(WWW_AUTHENTICATE, &challenge)
             .header(CACHE_CONTROL, "no-store")
@@ -381,7 +395,8 @@ impl Front {
 }
 
 impl Gate {
-    /// An error while a configured login source is not active on the whole cluster yet.
+    /// Returns true if authentication is disabled. Returns an error if this node has a login source but the cluster has
+    /// not enabled authentication yet.
     pub(super) fn is_open(&self) -> Result<bool, HttpError> {
         match self.access.mode()? {
             Mode::Open => Ok(true),
@@ -399,16 +414,16 @@ impl Gate {
     }
 }
 
-/// Why a node with a login source serves nothing.
-pub const PENDING: &str =
-    "authentication is not enabled yet; that needs a quorum, and every node upgraded";
+/// The error message of a node that has a login source and is waiting for the cluster to enable authentication.
+pub const PENDING: &str = "authentication is not enabled yet; it will be enabled once the cluster has a quorum and \
+         every node is upgraded";
 
-/// The `Authorization` header, or else the client certificate.
+/// Returns the credentials from the `Authorization` header, or from the client certificate if the header is absent.
 pub(super) fn credentials(parts: &Parts, access: &Access) -> Result<Credentials, AccessError> {
     let malformed = || AccessError::BadCredentials("malformed Authorization header".to_owned());
     let certificate = || {
         let peer = Peer::of(parts);
-        // A connection may outlive its certificate.
+        // Check expiry on every request, because the certificate may expire while the connection is open.
         let valid = peer
             .certificate
             .filter(|client| access.clock().unix_ms() < client.not_after_ms);
@@ -434,7 +449,7 @@ pub(super) fn credentials(parts: &Parts, access: &Access) -> Result<Credentials,
         .and_then(|bytes| String::from_utf8(bytes).ok())
         .ok_or_else(malformed)?;
     match decoded.split_once(':').ok_or_else(malformed)? {
-        // What some clients send when they have no login.
+        // Some clients send an empty user name and password when they have no credentials.
         ("", "") => Ok(certificate()),
         (user, password) => Ok(Credentials::Basic {
             user: user.to_owned(),
@@ -443,7 +458,7 @@ pub(super) fn credentials(parts: &Parts, access: &Access) -> Result<Credentials,
     }
 }
 
-/// Says at start that the cluster is open.
+/// Logs a warning at startup that authentication is disabled.
 pub fn warn_about_open_access(address: &str) {
     tracing::warn!(
         address,

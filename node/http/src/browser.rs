@@ -1,4 +1,4 @@
-//! What protects browsers: security headers and the origin check.
+//! Browser protections: security headers, and the origin check against cross-site request forgery.
 
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, COOKIE, ORIGIN, REFERRER_POLICY,
@@ -30,8 +30,10 @@ pub(super) fn add_security_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// Refuses changes that another site's page makes a browser send. Browsers send `Sec-Fetch-Site` to HTTPS and loopback,
-/// and `Origin` everywhere; no page can forge either. Unlike a token, this also covers the login form and open clusters.
+/// Refuses cross-site requests that would change state (CSRF protection).
+///
+/// Browsers send `Sec-Fetch-Site` to HTTPS and loopback URLs, and `Origin` to all URLs. A page cannot forge either
+/// header. Unlike a CSRF token, this check also protects the login form and clusters without authentication.
 pub(super) fn check_origin(parts: &Parts, own_origin: &str, cors: &Cors) -> Result<(), HttpError> {
     let (origin, is_api) = (
         parts.headers.get(ORIGIN),
@@ -44,7 +46,7 @@ pub(super) fn check_origin(parts: &Parts, own_origin: &str, cors: &Cors) -> Resu
     };
     let is_own = match (headers::text(&parts.headers, "sec-fetch-site"), origin) {
         (Some(site), _) => matches!(site, "same-origin" | "none"),
-        // By host alone: a proxy that ends TLS may not report the scheme.
+        // Compare only the hosts, because a proxy that terminates TLS may not report the original scheme.
         (None, Some(origin)) => origin.to_str().ok().and_then(host).is_some_and(|given| {
             let direct = Locations::OfRequest.origin(parts).unwrap_or_default();
             [own_origin, &direct]
@@ -54,7 +56,8 @@ pub(super) fn check_origin(parts: &Parts, own_origin: &str, cors: &Cors) -> Resu
         }),
         (None, None) => is_api || !parts.headers.contains_key(COOKIE),
     };
-    // Under `*`, only what a page cannot send without a preflight, which forbids it the browser's credentials.
+    // If CORS allows any origin (`*`), accept only requests that need a preflight. The preflight response stops the
+    // browser from attaching the user's credentials.
     let is_preflighted = parts.method != http::Method::POST
         || headers::text(&parts.headers, http::header::CONTENT_TYPE)
             .is_some_and(|text| text.starts_with("application/json"));

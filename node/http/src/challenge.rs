@@ -1,12 +1,13 @@
-//! Which clients cannot follow a Bearer challenge to a registry with a private CA.
+//! Detects clients that cannot use Bearer authentication when the registry's certificate comes from a private CA.
 
-/// BuildKit and Docker's containerd image store trust `certs.d` for the registry, but not for its token endpoint. With
-/// a Basic challenge they need no token. Docker's classic store and plain containerd do not match.
+/// Returns true for clients that need a Basic challenge: BuildKit, and Docker with the containerd image store. They
+/// trust the CAs in `certs.d` for registry requests but not for token requests. Docker's classic store and plain
+/// containerd are not affected.
 pub(super) fn needs_basic(user_agent: &str) -> bool {
     let mut words = user_agent.split(' ');
     match words.next() {
         Some(first) if first.starts_with("buildkit/") => true,
-        // The rest describes the program that called dockerd.
+        // Ignore everything from `UpstreamClient(` on, which describes the program that called dockerd.
         Some(first) if first.starts_with("docker/") => words
             .take_while(|word| !word.starts_with("UpstreamClient("))
             .any(|word| word.starts_with("containerd-client/")),

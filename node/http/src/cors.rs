@@ -1,4 +1,4 @@
-//! Which other origins' pages may call `/v2/` and `/api/`. The UI is never shared.
+//! CORS rules for `/v2/` and `/api/`. Cross-origin requests to the web UI are never allowed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,8 @@ impl Cors {
         }
     }
 
-    /// Only a named origin may use the browser's own credentials, such as a client certificate.
+    /// Returns true if `origin` is listed explicitly rather than through `*`. Only such origins may send the browser's
+    /// credentials, such as a client certificate.
     pub(super) fn names(&self, origin: &HeaderValue) -> bool {
         self.named.iter().any(|named| origin == named)
     }

@@ -1,4 +1,5 @@
-//! One request from its head to its last byte, for the access log and for the list of recent requests.
+//! Tracks a request until its response has been sent, then records it in the access log and the list of recent
+//! requests.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -26,19 +27,21 @@ use super::peer::Peer;
 use super::request::Head;
 use super::{Front, measure, token, trace};
 
-/// The target of the lines for requests.
+/// The `tracing` target of access log lines.
 pub const ACCESS_LOG: &str = "access_log";
 
-/// nginx's status for a client that left before the response.
+/// The status logged when a client disconnects before the response, following nginx.
 const CLIENT_LEFT: u16 = 499;
-/// A request is slow if it takes longer than this, and its bytes at [`SLOW_BYTES_PER_MS`].
+/// A request counts as slow if it takes longer than this duration plus the time to transfer its bytes at
+/// [`SLOW_BYTES_PER_MS`].
 const SLOW: Duration = Duration::from_secs(1);
-/// 80 Mbit/s.
+/// The transfer rate below which a request counts as slow: 80 Mbit/s.
 const SLOW_BYTES_PER_MS: u64 = 10_000;
 
 const DETAIL_MAX_CHARS: usize = 300;
 
-/// Records its request when it is dropped: after the last byte, or when the client leaves.
+/// A request in progress. It is logged when this value is dropped, after the last byte is sent or the client
+/// disconnects.
 pub(super) struct Exchange {
     pub(super) head: Head,
     front: Arc<Front>,
@@ -47,17 +50,17 @@ pub(super) struct Exchange {
     received: Option<Arc<AtomicU64>>,
     sent_bytes: u64,
     outcome: Outcome,
-    /// The client is served for as long as this lives.
+    /// A guard that counts the client as being served until the request ends.
     _visit: Option<Visit>,
 }
 
 #[derive(Default)]
 struct Outcome {
-    /// `None` until there is a response.
+    /// The response status, or `None` if there is no response yet.
     status: Option<StatusCode>,
     length_bytes: u64,
     digest: Option<HeaderValue>,
-    /// Why access was refused, which the client may not learn.
+    /// The reason why access was refused. It is meant for the log and may be hidden from the client.
     refusal: Option<String>,
     error: Option<String>,
 }
@@ -75,7 +78,8 @@ impl Carried for Exchange {
         self.sent_bytes += bytes as u64;
     }
 
-    /// An upstream's download fails with another type of error, and is no fault of the cluster.
+    /// Records an error that interrupted the response body. Only a `RegistryError` is recorded, because a failed
+    /// download from an upstream registry is not the cluster's fault.
     fn fail(&mut self, error: &axum::Error) {
         let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
         if let Some(cause) = causes.find_map(|cause| cause.downcast_ref::<RegistryError>()) {
@@ -117,7 +121,8 @@ impl Exchange {
     }
 
     fn note_fault(&self, fault: Option<Fault>) {
-        // `health` reports a lost quorum by itself, and a client can ask for a state that no node has.
+        // Two kinds of failure do not count against this node's health. A lost quorum is already reported separately. A
+        // client that sets consistency headers may ask for a revision that no node has.
         let is_excused = !self.front.registry.has_quorum() || self.head.asks_for_consistency();
         let Some(mut fault) = fault.filter(|_| !is_excused) else {
             return;
@@ -142,12 +147,12 @@ impl Exchange {
         )
     }
 
-    /// For a response whose status does not show that access was refused.
+    /// Records that access was refused, for responses whose HTTP status does not show it, such as gRPC-Web responses.
     pub(super) fn note_refusal(&mut self, reason: String) {
         self.outcome.refusal = Some(reason);
     }
 
-    /// Ends with the response's body.
+    /// Attaches this exchange to the response body, so that the request is logged when the body ends.
     pub(super) fn respond(mut self, mut response: Response) -> Response {
         if let Some((_, node)) = self.front.requests.get() {
             response
@@ -161,7 +166,7 @@ impl Exchange {
             .unwrap_or(0);
         self.outcome.status = Some(response.status());
         self.outcome.digest = response.headers().get(DOCKER_CONTENT_DIGEST).cloned();
-        // A download must not keep the caller's right to write.
+        // Release the write permit now, so that it is not held for the length of a download.
         self.head.caller.permit = None;
         carried::carry(self, response)
     }
@@ -172,7 +177,7 @@ impl Exchange {
             .map_or(0, |bytes| bytes.load(Ordering::Relaxed))
     }
 
-    /// `None` for what is routine.
+    /// Classifies the request as refused, failed, not found or slow. Returns `None` for a routine request.
     fn kind(&self, duration: Duration) -> Option<Kind> {
         let (parts, outcome) = (&self.head.parts, &self.outcome);
         let (path, bytes) = (parts.uri.path(), self.received_bytes() + self.sent_bytes);
@@ -181,9 +186,9 @@ impl Exchange {
             _ if outcome.refusal.is_some() => Some(Kind::Refused),
             None => Some(Kind::Failed).filter(|_| !is_poll),
             Some(500..) => Some(Kind::Failed),
-            // Most pulls begin with this challenge.
+            // A 401 for a request without credentials is routine: most pulls begin with one.
             Some(401) if !parts.headers.contains_key(AUTHORIZATION) => None,
-            // A push asks for each blob before it sends it.
+            // A 404 for a blob HEAD is routine: clients check whether each blob exists before they push it.
             Some(404) if parts.method == Method::HEAD && path.contains("/blobs/") => None,
             Some(404) => Some(Kind::NotFound).filter(|_| path.starts_with("/v2/")),
             Some(400..) => Some(Kind::Refused),
@@ -207,7 +212,7 @@ impl Exchange {
         match outcome.refusal.as_ref().or(outcome.error.as_ref()) {
             Some(reason) => Some(without_secrets(reason)),
             None if outcome.status.is_none() => {
-                Some("the client left before the response".to_owned())
+                Some("the client left before the response was sent".to_owned())
             }
             None => (sent < outcome.length_bytes).then(|| {
                 format!(
@@ -233,7 +238,7 @@ impl Exchange {
 
     fn is_logged(&self, gate: &Gate, kind: Option<Kind>) -> bool {
         let (head, path) = (&self.head, self.head.parts.uri.path());
-        // The challenge on `/v2/` starts every pull and refuses nobody.
+        // A 401 on `/v2/` is the normal start of every pull, so it does not count as a refusal.
         let is_refused = self.outcome.refusal.is_some()
             || self.outcome.status == Some(StatusCode::FORBIDDEN)
             || (self.outcome.status == Some(StatusCode::UNAUTHORIZED)
@@ -251,7 +256,8 @@ impl Exchange {
         }
     }
 
-    /// Most requests leave no record, and need not enter their span for it.
+    /// Records the finished request if it is notable or the access log wants it. Other requests return early, which
+    /// saves entering their tracing span.
     fn finish(&self, gate: &Gate) {
         let duration = self.started.age();
         let kind = self.kind(duration);
@@ -300,7 +306,7 @@ impl Exchange {
                     .repository()
                     .map(|name| name.to_string())
                     .unwrap_or_default(),
-                // gRPC-Web refuses a call in a successful response.
+                // gRPC-Web sends HTTP 200 even when access is refused, so record such a call as 403.
                 status: match (kind, status) {
                     (Kind::Refused, 200) => 403,
                     _ => status.into(),
@@ -329,7 +335,7 @@ impl Drop for Exchange {
     }
 }
 
-/// An error may quote a token, or a URL with a login or a signature.
+/// Redacts tokens, URL passwords and URL query strings (which may hold signatures) from an error message.
 fn without_secrets(reason: &str) -> String {
     let words = reason.split(' ').map(|word| match word.split_once('?') {
         Some((url, _)) if url.contains('/') => input::without_password(url),

@@ -1,4 +1,4 @@
-//! Joins the HTTP routes of a node to a port.
+//! Serves a node's HTTP routes on a listening port.
 
 use std::net::IpAddr;
 
@@ -12,22 +12,22 @@ use super::peer::Peer;
 use super::serve::serve_behind;
 use super::{Https, Proxies, Routes, ServeOptions};
 
-/// Routes that wait for requests.
+/// The routes and settings of an HTTP server that has not been attached to a listener yet.
 pub struct HttpServer {
-    /// What it serves.
+    /// The routes to serve.
     pub routes: Routes,
-    /// Who may send a PROXY header.
+    /// The load balancers that may send a PROXY protocol header.
     pub proxies: Proxies,
-    /// `None`: plain HTTP.
+    /// The TLS settings, or `None` to serve plain HTTP.
     pub https: Option<Https>,
     /// Limits and timeouts.
     pub options: ServeOptions,
-    /// Stops taking requests.
+    /// When this token is cancelled, the server stops accepting requests.
     pub stop: CancellationToken,
 }
 
 impl HttpServer {
-    /// Without TLS or proxies.
+    /// Creates a server for plain HTTP, without TLS or the PROXY protocol.
     pub fn plain(
         router: axum::Router,
         options: ServeOptions,
@@ -42,27 +42,28 @@ impl HttpServer {
         }
     }
 
-    /// For a listener without connections: the routes, and the signal to stop taking requests.
+    /// Returns the request handler and the shutdown token, for a listener that delivers requests directly instead of
+    /// over TCP.
     pub fn into_handler(self) -> (HttpHandler, CancellationToken) {
         (HttpHandler(self.routes), self.stop)
     }
 }
 
-/// Responds to requests.
+/// Handles HTTP requests that are passed to it directly, without a connection.
 #[derive(Clone)]
 pub struct HttpHandler(Routes);
 
 impl HttpHandler {
-    /// As if `request` had come from `client` in plain HTTP.
+    /// Handles `request` as if `client` had sent it over plain HTTP.
     pub fn call(&self, client: IpAddr, mut request: Request) -> BoxFuture<'static, Response> {
         request.extensions_mut().insert(Peer::plain(client));
         self.0.call(request)
     }
 }
 
-/// An open port for clients.
+/// A listener that accepts HTTP requests from clients.
 pub trait HttpListener: Send {
-    /// Hands the port's requests to `server`, until it stops and they have drained.
+    /// Passes incoming requests to `server`. Completes when the server has stopped and in-flight requests have drained.
     fn serve(self: Box<Self>, server: HttpServer) -> BoxFuture<'static, ()>;
 }
 

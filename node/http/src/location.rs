@@ -1,4 +1,4 @@
-//! Complete URLs in `Location`, for clients that cannot resolve a relative one.
+//! Builds absolute URLs for the `Location` header, for clients that cannot resolve relative URLs.
 
 use http::header::{FORWARDED, HOST, HeaderValue};
 use http::request::Parts;
@@ -7,24 +7,26 @@ use http::uri::Authority;
 use super::headers;
 use super::peer::Peer;
 
-/// For `Vary`: a cache must not serve the `Location` that one client's headers chose to another.
+/// The request headers from which `Location` is built. They are listed in `Vary`, so that an HTTP cache does not serve
+/// one client's `Location` to another.
 pub(super) const SOURCES: HeaderValue =
     HeaderValue::from_static("Forwarded, X-Forwarded-Host, X-Forwarded-Proto");
 
-/// How `Location` names a resource.
+/// The form of the URLs in `Location` headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Locations {
-    /// By its path.
+    /// A relative URL that consists of the path only.
     #[default]
     Relative,
-    /// Under the scheme and host that the client used, as the request and its proxies report them.
+    /// An absolute URL with the scheme and host that the client used, taken from the request and proxy headers.
     OfRequest,
-    /// Under this scheme and host.
+    /// An absolute URL with this configured scheme and host.
     External(String),
 }
 
 impl Locations {
-    /// What precedes the path. `None` keeps it relative, also for a request that names no valid host.
+    /// Returns the `scheme://host` to put before a path. Returns `None` if URLs are configured to be relative, or if
+    /// the request has no valid host.
     pub(super) fn origin(&self, request: &Parts) -> Option<String> {
         match self {
             Locations::Relative => None,
@@ -35,7 +37,7 @@ impl Locations {
 }
 
 fn origin_of(request: &Parts) -> Option<String> {
-    // Each proxy appends its entry, so the first is the client's.
+    // Each proxy appends an entry to these headers, so the first entry describes the client's original request.
     let first = |name: &str| {
         let list = headers::text(&request.headers, name)?;
         list.split(',').next().map(str::trim)

@@ -16,7 +16,7 @@ use runtime::trace::{Span, SpanKind, TraceContext};
 use super::headers;
 
 const PROBE: &str = "probe";
-/// nginx's status for a client that left before the response.
+/// The status recorded when a client disconnects before the response, following nginx.
 const CLIENT_LEFT: &str = "499";
 
 struct HttpMetrics {
@@ -51,16 +51,17 @@ static METRICS: LazyLock<HttpMetrics> = LazyLock::new(|| HttpMetrics {
     ),
     duration: Latency::new(
         "argosy_http_request_duration_seconds",
-        "Time from a request's head to the last byte of its response.",
+        "Time from receiving a request's headers to sending the last byte of its response.",
         ["operation"],
     ),
     in_flight: metrics::register(IntGauge::new(
         "argosy_http_requests_in_flight",
-        "HTTP requests under way.",
+        "HTTP requests in progress.",
     )),
 });
 
-/// Records its request when it is dropped: after the last byte, or when the client leaves.
+/// Measures one request. The metrics are recorded when this value is dropped, after the last byte is sent or the client
+/// disconnects.
 pub(super) struct Measurement {
     operation: &'static str,
     started: Instant,
@@ -130,7 +131,8 @@ impl Carried for Received {
     }
 }
 
-/// By the shape of the path alone, so that a malformed digest counts under the operation that was meant.
+/// Returns the `operation` metric label of a request. The path is not validated, so a request with a malformed digest
+/// still counts under the intended operation.
 pub(super) fn operation(method: &Method, path: &str) -> &'static str {
     let path = path.trim_end_matches('/');
     match path {

@@ -1,4 +1,4 @@
-//! Blob downloads that a route sends to another node: the redirect, and its target.
+//! Redirects blob downloads to a node nearer to the client, and serves downloads that were redirected to this node.
 
 use axum::response::Response;
 use http::StatusCode;
@@ -16,12 +16,14 @@ use super::peer::Peer;
 use super::request::Head;
 
 const PARAMETER: &str = "argosy-download=";
-/// An open cluster has no keys. The parameter still ends the redirects.
+/// The placeholder for a download token when authentication is disabled and there are no signing keys. The URL still
+/// needs the parameter, which prevents a second redirect.
 const UNSIGNED: &str = "open";
-/// A proxy that adds one of these has read the request, and so has terminated any TLS.
+/// Headers that show that a request passed through an HTTP proxy, which must have terminated the client's TLS
+/// connection, if any.
 const PROXY_HEADERS: [&str; 3] = ["x-forwarded-for", "x-forwarded-proto", "forwarded"];
 
-/// The right that a redirected request carries.
+/// Returns the signed download token from the URL of a redirected request.
 pub(super) fn signature(head: &Head) -> Option<&str> {
     head.parts
         .uri
@@ -31,10 +33,11 @@ pub(super) fn signature(head: &Head) -> Option<&str> {
 }
 
 impl Front {
-    /// What the request shows of its client.
+    /// Collects the facts about the client that determine whether its download is redirected.
     pub(super) fn client<'h>(&self, head: &'h Head, digest: &Digest) -> Client<'h> {
         let (parts, sent) = (&head.parts, &head.parts.headers);
-        // A page's script may not follow a redirect to another origin.
+        // Do not redirect a request that was already redirected or that will get a 304. Do not redirect browser scripts
+        // either, which may be unable to follow a cross-origin redirect.
         let stays =
             signature(head).is_some() || sent.contains_key(ORIGIN) || not_modified(head, digest);
         let gate = self.gate.as_ref().filter(|_| !stays);
@@ -72,7 +75,7 @@ impl Front {
         }
     }
 
-    /// The URL of a blob at the node whose address is `base`.
+    /// Returns a signed URL for downloading a blob from the node at `base`.
     pub(super) fn signed_url(
         &self,
         head: &Head,
@@ -91,7 +94,8 @@ impl Front {
         Ok(format!("{base}{path}?{PARAMETER}{signed}"))
     }
 
-    /// Never a challenge: a client would answer it with the login for another host.
+    /// Serves a blob request that another node redirected here. Never responds with a 401 challenge, because the client
+    /// would reply with credentials meant for a different host.
     pub(super) async fn redirected_blob(
         &self,
         head: &mut Head,
@@ -106,7 +110,7 @@ impl Front {
         } else {
             self.get_blob(head, repository, digest).await
         };
-        // The read may have brought `auth enable` to this node.
+        // Check access again, because this node may have learned during the read that authentication was enabled.
         if head.redirected_for.is_none() {
             self.admit_download(head, repository, digest)?;
         }

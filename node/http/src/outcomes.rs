@@ -1,4 +1,5 @@
-//! Judges a node by what becomes of its real pushes and pulls, so that `health` fails even where no check knows why.
+//! Tracks failures of real pushes and pulls on a node, so that `clusterctl health` also reports problems that no
+//! specific check detects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,22 +12,24 @@ use oci::Digest;
 use parking_lot::{Mutex, MutexGuard};
 use responses::Fault;
 
-/// Failures count once there are this many, and they have gone on for longer than a failover takes.
+/// The minimum number of failed requests before a problem is reported. The failures must also span [`LASTING`], which
+/// is longer than a failover takes.
 const FAILURES_MIN: u64 = 2;
 const LASTING: Duration = Duration::from_secs(10);
-/// After the last failure, on top of the time that it took: a client's retry would have failed by then.
+/// How long failures stay reported after the last one, in addition to that request's duration. If the problem
+/// persisted, a client's retry would have failed within this time.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
-/// The same once the request that failed last has worked.
+/// How long failures stay reported after the last one, if a retry of that request has succeeded.
 const RECOVERED_AFTER: Duration = Duration::from_secs(5);
 const DURATION_MAX: Duration = Duration::from_secs(30);
 
-/// What a request was for: its operation, as in the metrics, and its repository.
+/// A request's operation (the label used in metrics) and its repository.
 pub(super) type Target = (&'static str, Option<oci::RepositoryName>);
 
 pub(super) struct Failure {
     pub(super) target: Target,
     pub(super) fault: Fault,
-    /// For operators.
+    /// The error message that is shown to operators.
     pub(super) detail: String,
     pub(super) started: Instant,
 }
@@ -37,9 +40,10 @@ struct Series {
     last: Failure,
     ended: Instant,
     has_recovered: bool,
-    /// With the count and the latest detail of each.
+    /// The number of failures and the latest error message for each cause.
     causes: BTreeMap<&'static str, (u64, String)>,
-    /// Set while all failures are about one blob, which `repair status` reports.
+    /// The blob's digest, if all failures concern the same blob. Such failures are left to `clusterctl repair status`
+    /// to report.
     only_blob: Option<Digest>,
 }
 
@@ -66,18 +70,18 @@ impl Series {
     }
 }
 
-/// One node's failing pushes and pulls. Clones share them.
+/// The recent push and pull failures on one node. Clones share the same records.
 #[derive(Clone, Default)]
 pub struct Outcomes(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    /// Spares successful requests the lock.
+    /// True if any failure is recorded. While it is false, successful requests skip the lock.
     has_failures: AtomicBool,
     series: Mutex<BTreeMap<&'static str, Series>>,
 }
 
-/// The kind of traffic, and the status with which the operation has done its work.
+/// Returns whether `operation` belongs to "pushes" or "pulls", and the HTTP status that means it succeeded.
 fn traffic(operation: &str) -> Option<(&'static str, StatusCode)> {
     match operation {
         "manifest_put" | "upload_start" | "upload_finish" => Some(("pushes", StatusCode::CREATED)),
@@ -135,7 +139,7 @@ impl Outcomes {
         }
     }
 
-    /// For `health`.
+    /// Returns messages for `clusterctl health` if pushes or pulls keep failing on this node.
     pub fn problems(&self, node: NodeId) -> Vec<String> {
         let describe = |(kind, series): (&&str, &Series)| {
             Some(format!(

@@ -1,4 +1,4 @@
-//! The other end of a connection, and the client behind it.
+//! Identifies a connection's peer, and the real client if the peer is a proxy.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -7,12 +7,12 @@ use http::request::Parts;
 use ipnet::IpNet;
 use trust::x509::Certificate;
 
-/// An extension of every request.
+/// The remote end of a connection. It is stored in the extensions of every request.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) address: IpAddr,
     pub(super) is_tls: bool,
-    /// Verified in the handshake.
+    /// The client certificate, if one was verified in the TLS handshake.
     pub(super) certificate: Option<Arc<Certificate>>,
 }
 
@@ -30,7 +30,8 @@ impl Peer {
         known.unwrap_or_else(|| Peer::plain(Ipv4Addr::UNSPECIFIED.into()))
     }
 
-    /// Reads `X-Forwarded-For` from the right while the hop is a trusted proxy: the rest is the client's to forge.
+    /// Returns the client's IP address. Reads `X-Forwarded-For` from right to left and stops at the first address that
+    /// is not a trusted proxy, because the client can forge the entries before it.
     pub(super) fn client(parts: &Parts, trusted: &[IpNet]) -> IpAddr {
         let lines = parts.headers.get_all("x-forwarded-for").iter().rev();
         let mut hops = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
@@ -44,7 +45,7 @@ impl Peer {
     }
 }
 
-/// Some balancers add the port.
+/// Parses one `X-Forwarded-For` entry. Some load balancers append a port to the address.
 fn address(hop: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(hop).ok()?.trim();
     let parsed = text

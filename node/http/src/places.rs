@@ -1,4 +1,5 @@
-//! Pulls by a name that means another repository or an upstream: the resolver's places, and the caller's choice among them.
+//! Serves pulls whose repository name resolves to other repositories or to an upstream registry. Each candidate is a
+//! `Place`, and only those that the caller may pull from are used.
 
 use std::borrow::Cow;
 
@@ -14,13 +15,13 @@ use super::Front;
 use super::access::Need;
 use super::request::Head;
 
-/// The registry that containerd means.
+/// Returns the `ns` query parameter, in which containerd tells a mirror the image's original registry.
 fn namespace(head: &Head) -> Option<Cow<'_, str>> {
     let mut query = form_urlencoded::parse(head.parts.uri.query()?.as_bytes());
     query.find(|(key, _)| key == "ns").map(|(_, value)| value)
 }
 
-/// `None` for a request that is no read of a repository.
+/// Returns the repository and the content that a request reads, or `None` if it does not read from a repository.
 fn wanted(route: &Route) -> Option<(&RepositoryName, Wanted<'_>)> {
     Some(match route {
         Route::GetBlob { repository, digest } | Route::HeadBlob { repository, digest } => {
@@ -55,7 +56,8 @@ fn moved_to(mut route: Route, name: RepositoryName) -> Route {
     route
 }
 
-/// The name whose grants open a place. A node that stands in for its configured upstream has those of the requested one.
+/// Returns the repository name on which the caller needs a grant to pull from `place`. This is normally the place's own
+/// repository. If the request fell back to the upstream in the node's configuration file, it is the requested name.
 fn granted_as<'a>(place: &'a Place, requested: &'a RepositoryName) -> &'a RepositoryName {
     if place.is_implied && place.upstream.as_ref().is_some_and(Target::is_configured) {
         requested
@@ -65,7 +67,7 @@ fn granted_as<'a>(place: &'a Place, requested: &'a RepositoryName) -> &'a Reposi
 }
 
 impl Need {
-    /// `None` without places.
+    /// Returns the permission needed to pull from any of `places`, or `None` if `places` is empty.
     pub(super) fn of_places(route: &Route, places: &[Place]) -> Option<Need> {
         let (requested, _) = wanted(route).filter(|_| !places.is_empty())?;
         let mut repositories = Vec::new();
@@ -85,7 +87,8 @@ impl Need {
 }
 
 impl Front {
-    /// Empty for what the requested repository serves itself.
+    /// Returns the repositories or upstreams that can serve this read. The list is empty if the requested repository
+    /// should serve it directly.
     pub(super) async fn places_of(
         &self,
         head: &Head,
@@ -98,7 +101,8 @@ impl Front {
         let namespace = namespace(head);
         let places = cache.places(&head.caller, freshness, name, namespace.as_deref(), wanted);
         let mut places = places.await?;
-        // The first push to a repository asks this, and must hear what is there.
+        // Clients send a blob HEAD before a push and skip the upload if the blob exists. Ignore fallback repositories,
+        // so that the first push to a new repository uploads all of its blobs.
         if matches!(route, Route::HeadBlob { .. }) && self.registry.require_writable().is_ok() {
             let is_named = |place: &Place| {
                 place.repository == *name || place.upstream.is_some() || namespace.is_some()
@@ -115,7 +119,8 @@ impl Front {
             && session.is_none_or(|session| session.is_granted(name, Role::Create))
     }
 
-    /// Without the role on any place, the requested name is an ordinary one that does not exist.
+    /// Serves a read from those of `places` that the caller may pull from. If there are none, the requested name is
+    /// handled like any repository that does not exist.
     pub(super) async fn pull_from(
         &self,
         head: &mut Head,
@@ -123,7 +128,8 @@ impl Front {
         route: Route,
     ) -> Result<Response, HttpError> {
         if let Some((requested, _)) = wanted(&route) {
-            // A client skips the push of a manifest that seems to be there.
+            // A manifest HEAD may precede a push. Do not answer it from a fallback repository, or the client would skip
+            // pushing the manifest.
             let is_probe = matches!(route, Route::HeadManifest { .. })
                 && self.may_create(head, requested)
                 && head.may(Some(requested), Role::Create);

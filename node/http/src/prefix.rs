@@ -1,4 +1,4 @@
-//! Serves `/v2/` under `http.prefix` too.
+//! Makes the `/v2/` API also available under the path prefix configured in `http.prefix`.
 
 use std::sync::Arc;
 
@@ -9,7 +9,8 @@ use http::header::{LINK, LOCATION, WWW_AUTHENTICATE};
 
 use super::headers::{text, value};
 
-/// `prefix` has a leading slash and no trailing one.
+/// Middleware that removes `prefix` from the request path and adds it to URLs in response headers. `prefix` has a
+/// leading slash and no trailing slash.
 pub(super) async fn strip(
     State(prefix): State<Arc<str>>,
     mut request: Request,
@@ -33,7 +34,8 @@ pub(super) async fn strip(
     };
     *request.uri_mut() = uri;
     let mut response = next.run(request).await;
-    // A redirect leads to the bucket, and a realm may be another server's.
+    // Add the prefix only to this server's own URLs. A redirect may point to object storage, and a realm to an external
+    // token server.
     let is_redirect = response.status().is_redirection();
     for (name, own) in [
         (LOCATION, "/v2/"),

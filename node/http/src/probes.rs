@@ -1,4 +1,4 @@
-//! What needs no login: health, readiness, metrics and ACME challenges.
+//! Endpoints that need no authentication: health, readiness, metrics and ACME challenges.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use tls::Tls;
 
 use super::Front;
 
-/// The only series with names of repositories.
+/// The only metric whose labels contain repository names. It is hidden from callers who cannot pull from all
+/// repositories.
 const NAMED_SERIES: &str = "argosy_heal_broken_image{";
 
 pub(super) fn router() -> Router<Arc<Front>> {
@@ -23,12 +24,13 @@ pub(super) fn router() -> Router<Arc<Front>> {
 }
 
 impl Front {
-    /// What a port for monitoring serves.
+    /// Returns the routes of the monitoring port: the health probes and `/metrics`.
     pub fn metrics_router(self: Arc<Front>) -> Router {
         router().route("/metrics", get(metrics)).with_state(self)
     }
 
-    /// What a TLS port serves in plain HTTP, so that health checks and ACME need no second port.
+    /// Returns the routes that a TLS port also serves over plain HTTP, so that health checks and ACME need no second
+    /// port.
     pub fn plain_router(self: Arc<Front>, tls: Arc<Tls>) -> Router {
         let challenge = async move |Path(token): Path<String>| {
             tls.key_authorization(&token)
@@ -47,7 +49,13 @@ async fn readyz(State(front): State<Arc<Front>>, uri: http::Uri) -> Response {
     let ready = match parameters.find_map(|pair| pair.strip_prefix("for=")) {
         None | Some("push") => &front.probes.ready,
         Some("pull") => &front.probes.ready_for_pulls,
-        Some(_) => return (StatusCode::BAD_REQUEST, "for must be pull or push\n").into_response(),
+        Some(_) => {
+            return (
+                StatusCode::BAD_REQUEST,
+                "the query parameter `for` must be pull or push\n",
+            )
+                .into_response();
+        }
     };
     let is_pending = front
         .gate

@@ -1,4 +1,4 @@
-//! The PROXY protocol, versions 1 and 2, with which a TCP balancer names its client.
+//! The PROXY protocol, versions 1 and 2, with which a TCP load balancer passes on the client's address.
 
 use std::io;
 use std::net::IpAddr;
@@ -14,15 +14,17 @@ use tokio::sync::watch;
 const V1_START: &[u8] = b"PROXY ";
 const V1_MAX_BYTES: usize = 107;
 const V2_FIXED_BYTES: usize = 16;
-/// Addresses and extensions.
+/// The maximum size of the variable part of a version 2 header, which holds addresses and extensions.
 const V2_MAX_BYTES: usize = 4096;
-/// `peek` cannot wait for further bytes.
+/// The delay between polls for the rest of a partial header. Polling is needed because `peek` returns as soon as any
+/// bytes are available.
 const PEEK_PAUSE: Duration = Duration::from_millis(10);
 
-/// How long a refused header is reported.
+/// How long the node keeps warning after an untrusted peer has sent a PROXY header.
 const REPORT_TIME: Duration = Duration::from_secs(30);
 
-/// Who may send a header, and who else has tried. Clones share the latter.
+/// The networks that may send a PROXY header, and the last untrusted peer that sent one. Clones share the record of
+/// that peer.
 #[derive(Clone, Default)]
 pub struct Proxies {
     trusted: Vec<IpNet>,
@@ -30,7 +32,7 @@ pub struct Proxies {
 }
 
 impl Proxies {
-    /// With an empty list, no header is accepted.
+    /// Accepts PROXY headers from the `trusted` networks only. An empty list disables the protocol.
     pub fn new(trusted: Vec<IpNet>) -> Proxies {
         Proxies {
             trusted,
@@ -42,7 +44,8 @@ impl Proxies {
         self.trusted.iter().any(|proxy| proxy.contains(&address))
     }
 
-    /// For a peer that is not trusted. Fails if it has sent a header: its clients would see only a broken handshake.
+    /// Returns an error and logs a warning if an untrusted peer has sent a PROXY header. Without the warning, the only
+    /// symptom would be failed handshakes at the clients.
     pub(super) async fn refuse_header(&self, stream: &TcpStream, peer: IpAddr) -> io::Result<()> {
         let mut start = [0; V1_START.len()];
         stream.peek(&mut start).await?;
@@ -57,7 +60,8 @@ impl Proxies {
         Err(io::Error::other("PROXY header from an untrusted address"))
     }
 
-    /// It follows the node's name.
+    /// Returns a warning if a PROXY header was refused recently. The text has no subject, so the caller must put the
+    /// node's name before it.
     pub fn warning(&self) -> Option<String> {
         let (peer, at) = (*self.refused.borrow())?;
         (at.age() < REPORT_TIME).then(|| {
@@ -69,7 +73,8 @@ impl Proxies {
     }
 }
 
-/// Consumes a header, if the stream starts with one: a proxy's health checks often send none.
+/// Consumes the PROXY header and returns the client's address. The header is optional, because a proxy's health checks
+/// often omit it.
 pub(super) async fn client(stream: &mut TcpStream) -> io::Result<Option<IpAddr>> {
     let mut start = [0; V1_START.len()];
     loop {

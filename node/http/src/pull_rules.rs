@@ -1,4 +1,4 @@
-//! Asks the policies about every manifest that is about to be served.
+//! Checks each manifest against the scan and signature policies before it is served.
 
 use access::{Role, Session};
 use http::header::USER_AGENT;
@@ -65,7 +65,8 @@ impl Front {
             upstream,
         };
         let mut outcome = policies.admit_request(&pull, request).await;
-        // Its signature or its report may just have been pushed through another node.
+        // If this node may be lagging, catch up and check again. The image's signature or scan report may just have
+        // been pushed through another node.
         if matches!(
             outcome,
             Err(PolicyError::Denied(_) | PolicyError::Hidden(_))

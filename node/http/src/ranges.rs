@@ -12,9 +12,9 @@ pub(super) fn segment(range: &ByteRange) -> Segment {
     Segment::Blob(range.start..range.end_inclusive + 1)
 }
 
-/// The `Content-Type` and the body.
+/// Returns the `Content-Type` and the body segments of a multipart response for `ranges`.
 pub(super) fn multipart(ranges: &[ByteRange], size_bytes: u64) -> (String, Vec<Segment>) {
-    // Random, so that no blob can be made to contain it.
+    // Use a random boundary, so that nobody can craft a blob that contains it.
     let boundary = format!("{:032x}", rand::random::<u128>());
     let mut segments = Vec::with_capacity(2 * ranges.len() + 1);
     for range in ranges {

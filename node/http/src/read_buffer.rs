@@ -1,7 +1,8 @@
 //! Limits how many connections have a large read buffer.
 //!
-//! hyper doubles a connection's buffer whenever a read fills it, and keeps it while the connection stalls. A connection
-//! without a slot therefore gets short reads, which never fill a buffer of 64 KiB.
+//! hyper doubles a connection's buffer whenever a read fills it, and keeps the buffer while the connection stalls. A
+//! connection must therefore acquire one of a fixed number of slots before its buffer may grow. Until then, its reads
+//! are kept too short to fill a 64 KiB buffer.
 
 use std::io;
 use std::pin::Pin;
@@ -11,11 +12,12 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A large buffer, and the frame of it that a request still holds.
+/// The memory budgeted for one connection with a large read buffer, including the body frame that its request may still
+/// hold.
 const SLOT_BYTES: usize = 1 << 20;
 const SHORT_READ_BYTES: usize = 48 << 10;
 
-/// The slots of a server.
+/// The server-wide pool of permits for large read buffers.
 #[derive(Clone)]
 pub(super) struct ReadBuffers(Arc<Semaphore>);
 
@@ -32,7 +34,7 @@ impl ReadBuffers {
     }
 }
 
-/// The limit of one connection.
+/// Keeps one connection's reads short until it acquires a permit for a large buffer.
 pub(super) struct ReadLimit {
     slots: Arc<Semaphore>,
     slot: Option<OwnedSemaphorePermit>,
@@ -59,7 +61,7 @@ impl ReadLimit {
     }
 }
 
-/// The reading half of a TLS connection under a limit.
+/// The read half of a TLS connection, with a [`ReadLimit`] applied.
 pub(super) struct LimitedReader<R> {
     pub(super) reader: R,
     pub(super) limit: ReadLimit,

@@ -1,4 +1,5 @@
-//! Sends `/v2/` past the router, whose layers are cloned and boxed for each request.
+//! Dispatches `/v2/` requests directly to their handler. This bypasses the axum router, which clones and boxes its
+//! layers for each request.
 
 use std::sync::Arc;
 
@@ -12,11 +13,12 @@ use tower::ServiceExt as _;
 
 use super::{Front, Site, distribution, trace};
 
-/// What a port serves.
+/// The HTTP routes served on one port.
 #[derive(Clone)]
 pub struct Routes {
     router: Router,
-    /// `None` when the router has layers that `/v2/` needs.
+    /// The handler that `/v2/` requests go to directly. It is `None` if they must pass through the router's middleware,
+    /// such as CORS.
     direct: Option<Arc<Front>>,
 }
 
@@ -55,7 +57,8 @@ impl Routes {
         Box::pin(async move {
             let mut response =
                 trace::around(request, |request| distribution(State(front), request)).await;
-            // A pull's header map is full by now, and `entry` would grow it.
+            // Use `contains_key` instead of `entry`, which would reallocate the header map of a pull response because
+            // that map is already at capacity.
             if !response.headers().contains_key(CONTENT_LENGTH)
                 && let Some(length) = response.size_hint().exact()
             {

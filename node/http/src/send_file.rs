@@ -105,7 +105,10 @@ impl FileStream {
             ready!(self.stream.poll_write_ready(context))?;
             let mut queue = self.queue.lock();
             let Some(part) = queue.front_mut() else {
-                return Poll::Ready(Err(io::Error::other("a placeholder without a file")));
+                return Poll::Ready(Err(io::Error::other(
+                    "failed to send a file: the response has a placeholder for a file, but no \
+                     file is queued",
+                )));
             };
             let wanted = limit_bytes.min(part.left_bytes);
             let mut offset = part.offset;
@@ -183,8 +186,14 @@ impl AsyncWrite for FileStream {
         // hyper flushes when it has written all it was given. A file that is still to be sent means that its
         // placeholder was copied: a bug that must end the connection, not go unnoticed.
         if !self.queue.lock().is_empty() {
-            tracing::error!("failed to send a file: its placeholder was written instead");
-            return Poll::Ready(Err(io::Error::other("a placeholder was copied")));
+            tracing::error!(
+                "failed to send a file: placeholder bytes were written to the connection instead \
+                 of its content"
+            );
+            return Poll::Ready(Err(io::Error::other(
+                "failed to send a file: placeholder bytes were written to the connection instead \
+                 of its content",
+            )));
         }
         Pin::new(&mut self.stream).poll_flush(context)
     }

@@ -18,12 +18,13 @@ use super::access::{self as gate, Need};
 use super::request::Head;
 use super::{Front, lists};
 
-/// Under `/v2/`, which is all that many proxies forward. No route of the specification has this path.
+/// The path of the token endpoint. It is under `/v2/` because many proxies forward nothing else, and it conflicts with
+/// no route of the OCI specification.
 pub(super) const PATH: &str = "/v2/token";
 
 const ALIASED_MAX: usize = 8;
 const FORM_MAX_BYTES: u32 = 32 * 1024;
-/// For all forms and JSON bodies under way.
+/// The total memory budget for all form and JSON request bodies that are being processed.
 pub(super) const FORMS_BYTES: usize = 8 << 20;
 
 impl Front {
@@ -47,7 +48,8 @@ impl Front {
         let one = |name| all(name).next().unwrap_or_default().to_owned();
         let mut requested = Scope::parse_all(all("scope")).map_err(bad_request)?;
         let named = requested.clone();
-        // Docker asks for the name that it knows, and for no other when challenged.
+        // Add pull scopes for the repositories that each name may resolve to. Docker requests a token only for the name
+        // it is pulling, even if the challenge lists other names.
         if let Some(cache) = self.mirror.get() {
             let names: Vec<_> = requested
                 .iter()
@@ -73,12 +75,13 @@ impl Front {
             _ => gate::credentials(&head.parts, &gate.access)
                 .map_err(|error| self.refusal(error, &head.parts, &need))?,
         };
-        // Each request with the token is checked again, at its own level.
+        // A slightly stale state is acceptable here, because every request that uses the token is authorized again.
         let session = self
             .authenticate(gate, head, &credentials, &need, Freshness::Blob)
             .await?;
         let mut issued = gate.access.issue_token(&session, &requested);
-        // A grant that is newer than this node's state would be missing for the token's whole life.
+        // If a scope was denied, catch up and try again. A grant that this node has not applied yet would otherwise be
+        // missing for the token's whole lifetime.
         if issued
             .as_ref()
             .is_ok_and(|issued| !issued.scopes.starts_with(&named))
@@ -95,8 +98,8 @@ impl Front {
         })?))
     }
 
-    /// Reads a whole body within the request's deadline. The permit is its memory: anybody can send such a body, and so
-    /// they have a budget of their own, which pushes do not depend on.
+    /// Reads a whole request body within the deadline, and returns it with a permit for the memory it uses.
+    /// Unauthenticated clients can send such bodies, so their memory budget is separate from that of pushes.
     pub(super) async fn small_body(
         &self,
         head: &Head,
@@ -152,7 +155,8 @@ fn bad_request(message: impl ToString) -> HttpError {
     )
 }
 
-/// Clients differ in which of the two token fields they read.
+/// Builds the JSON response. The token appears as both `token` and `access_token`, because clients differ in which
+/// field they read.
 fn response(issued: &IssuedToken) -> Response {
     let issued_at = SystemTime::UNIX_EPOCH + Duration::from_secs(issued.issued_at);
     let scopes: Vec<String> = issued.scopes.iter().map(Scope::to_string).collect();

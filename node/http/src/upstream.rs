@@ -1,4 +1,4 @@
-//! Pulls that an upstream serves.
+//! Serves pulls from an upstream registry through the pull-through cache.
 
 use std::sync::Arc;
 
@@ -134,11 +134,13 @@ impl Front {
     ) -> Result<Response, HttpError> {
         let is_head = head.parts.method == Method::HEAD;
         let found = match cache.manifest(&head.caller, target, reference).await {
-            // Docker Hub refuses names that it does not know, and clients ask before their first push.
+            // Docker Hub responds with "denied" for unknown repositories. Report "not found" instead, because clients
+            // check for the manifest before their first push.
             Err(MirrorError::Denied(_)) if target.is_default => {
                 Err(MirrorError::NotFound(format!("the manifest {reference}")))
             }
-            // Helm, ORAS and crane ask this before a first push, which must not depend on the default upstream.
+            // Helm, ORAS and crane send a manifest HEAD before a first push. Answer it locally, so that pushes work
+            // while the default upstream is failing.
             Err(
                 MirrorError::Unavailable(_) | MirrorError::RateLimited(_) | MirrorError::Invalid(_),
             ) if is_head && target.is_default && self.may_create(head, requested) => {
@@ -161,7 +163,7 @@ impl Front {
             .await
     }
 
-    /// The tags of a name with several places, or with an upstream.
+    /// Lists the tags of a name that resolves to several repositories or to an upstream registry.
     pub(super) async fn tags_of(
         &self,
         head: &Head,
@@ -171,7 +173,8 @@ impl Front {
     ) -> Result<Response, HttpError> {
         let cache = self.mirror.get().ok_or(oci::RouteError::NotFound)?;
         self.registry.refresh(&head.caller, Freshness::Blob).await?;
-        // Only the upstream can say that a repository does not exist.
+        // If the upstream is down and nothing is cached, report "unavailable" rather than "not found": the repository
+        // may exist upstream.
         let unknown = "the upstream is unavailable, and nothing of this repository is cached";
         let tags = cache.tags_of(places).await?;
         let tags = tags.ok_or_else(|| MirrorError::Unavailable(unknown.to_owned()))?;
@@ -233,7 +236,7 @@ impl Front {
 }
 
 impl Head {
-    /// The time spent waiting for an upstream is not the cluster's.
+    /// Restarts the request's deadline, so that time spent waiting for an upstream registry does not count against it.
     fn renewed(&mut self, front: &Front) -> &Head {
         self.caller.deadline = runtime::now() + front.options.request_deadline;
         self

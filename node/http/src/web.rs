@@ -1,4 +1,5 @@
-//! Admits the requests of the REST API, the web UI and `clusterctl login`: origin, login, body and concurrency limits.
+//! Checks the origin, credentials, body size and concurrency limits of requests from the REST API, the web UI and
+//! `clusterctl login`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -24,19 +25,20 @@ use super::peer::Peer;
 use super::request::{self, Head};
 use super::{Front, access as gate, browser};
 
-/// How long a page that needs no quorum waits for one.
+/// How long a page that also works without a quorum waits for up-to-date state.
 const QUORUM_WAIT: Duration = Duration::from_secs(1);
-/// Requests that build a response at once.
+/// The maximum number of API and UI requests that build a response concurrently.
 const TURNS: usize = 16;
-/// Of one account, or of one address without a login.
+/// The maximum number of concurrent requests for one account, or for one IP address if the caller is anonymous.
 const OWN_TURNS: usize = 6;
-/// Of each kind that mostly waits: long polls, and what needs no quorum.
+/// The concurrency limit for requests that spend most of their time waiting. It applies separately to long polls and to
+/// requests that work without a quorum.
 const WAITERS: usize = 256;
 const BODY_MAX_BYTES: u32 = 64 << 10;
 const HEALTH_CALL: &str = "/api/grpc/argosy.admin.v1.Health/Check";
 const REQUESTS_CALL: &str = "/api/grpc/argosy.admin.v1.Health/ListRequests";
 
-/// The extension of a gRPC-Web response that refuses access, although its HTTP status is 200.
+/// A response extension that marks a gRPC-Web call as refused, since its HTTP status is 200 either way.
 #[derive(Clone)]
 struct Denial(String);
 
@@ -47,7 +49,7 @@ pub(super) struct Web {
     routes: Routes,
     turns: Semaphore,
     own_turns: PerCaller,
-    /// The threads of the requests that take turns, and those of the others.
+    /// The thread pool for ordinary requests. Long polls and requests that work without a quorum run in `light`.
     heavy: Pool,
     light: Pool,
     waiters: Semaphore,
@@ -98,7 +100,8 @@ impl Web {
     ) -> Result<Response, HttpError> {
         request::check_headers(&head.parts.headers, self.front.options.header_max_bytes)?;
         browser::check_origin(&head.parts, call.origin(), &self.cors)?;
-        // Before the login is checked: a slow body must not outlast a revocation.
+        // Read the body before checking the login, so that a client cannot delay its body to act after its access has
+        // been revoked.
         let (body, _room) = if head.parts.method.is_safe() {
             (None, None)
         } else {
@@ -127,7 +130,8 @@ impl Web {
         };
         call.identify(&head.parts, is_ui, needs_quorum).await?;
         head.session = call.who().session().cloned();
-        // Without a login, only the login form and those who may push reach a parser.
+        // Parse an anonymous request's body only if anonymous users may push. Requests that work without a quorum, such
+        // as the login form, are exempt.
         if needs_quorum && body.is_some() && !call.who().is_known() {
             call.who().require_somewhere(access::Role::Push)?;
         }
@@ -156,7 +160,7 @@ impl Web {
         outcome
     }
 
-    /// The name under which the request counts towards a share.
+    /// Returns the key for per-caller concurrency limits: the account name, or the IP address of an anonymous caller.
     fn caller(&self, parts: &Parts, call: &Call) -> String {
         if call.who().is_known() {
             call.who().name().to_owned()
@@ -216,14 +220,14 @@ impl Web {
         if let Some(Denial(reason)) = response.extensions_mut().remove() {
             exchange.note_refusal(reason);
         }
-        // A download streams within the budget of blob transfers.
+        // Stream file downloads without buffering. Their memory is already counted in the budget for blob transfers.
         if response
             .headers()
             .contains_key(http::header::CONTENT_DISPOSITION)
         {
             return response;
         }
-        // A client that reads slowly holds its response in the node's budget.
+        // Count the response against the node's memory budget until it is sent, because the client may read it slowly.
         let (parts, body) = response.into_parts();
         let body = axum::body::to_bytes(body, usize::MAX)
             .await
