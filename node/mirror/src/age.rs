@@ -1,4 +1,4 @@
-//! When a tag was set, as far as that survives copying.
+//! Determines when a tag was originally set, including for tags copied from another registry.
 
 use metadata::apply::TAG_HISTORY_MAX;
 use metadata::ids::Timestamp;
@@ -7,14 +7,17 @@ use metadata::record::TagChange;
 use metadata::view::{MetadataView, ViewError};
 use oci::{RepositoryName, Tag};
 
-/// In a manifest push: Unix milliseconds, or 0 if the age is unknown.
+/// The header of a manifest push that gives the time at which the tag was originally set, in Unix milliseconds, or 0 if
+/// unknown.
 pub const TAG_TIME_HEADER: &str = "argosy-tag-time";
-/// Who sets the tags of the first start, in their histories and in the audit log.
+/// The principal recorded in tag histories and the audit log for tags that are imported at a node's first start.
 pub(crate) const IMPORT_SUBJECT: &str = "import";
-/// Precedes the name of a sync rule in the same places.
+/// The prefix of the principal recorded in tag histories and the audit log for a sync rule's changes. The rule's name
+/// follows it.
 pub const SYNC_SUBJECT_PREFIX: &str = metadata::event::SYNC_SUBJECT_PREFIX;
 
-/// The last change of a tag. Its source time is zero if the tag was copied without one, or set back to an earlier digest.
+/// Returns the last change of a tag. If the tag was copied or reverted to an earlier digest, and its original time was
+/// not recorded, `source_time` is zero (unknown).
 pub fn last_change(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -28,7 +31,7 @@ pub fn last_change(
     )?))
 }
 
-/// When the image of a tag with this history, newest first, was pushed.
+/// Returns when a tag's current image was pushed, or `None` if that is unknown. `history` must be ordered newest first.
 pub fn known_age(history: &[TagChange]) -> Option<Timestamp> {
     let last = dated(history)?;
     Some(last.source_time.unwrap_or(last.proposed_at))
@@ -48,7 +51,7 @@ fn dated(history: &[TagChange]) -> Option<TagChange> {
     Some(last)
 }
 
-/// As [`TAG_TIME_HEADER`] gives it.
+/// Returns when a tag was set, in Unix milliseconds, or 0 if unknown. This is the value of [`TAG_TIME_HEADER`].
 pub(crate) fn unix_ms(
     view: &dyn MetadataView,
     name: &RepositoryName,

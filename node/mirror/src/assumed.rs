@@ -1,4 +1,5 @@
-//! This cluster as it would be after a change, for the code that serves requests.
+//! A read-only view of the cluster with uncommitted changes applied, so that a dry run can reuse the code that serves
+//! requests.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,16 +62,17 @@ impl MetadataLog for AssumedLog {
     }
 }
 
-/// The content of a state that only a trial has.
+/// An image source that shows the registry's content as it would be after a set of uncommitted changes.
 pub struct Assumed {
-    /// Reads that state, and proposes nothing.
+    /// A handle that reads the state with the changes applied. Its Raft proposals always fail.
     pub local: Local,
     real: Local,
     lenders: BTreeSet<RepositoryName>,
 }
 
 impl Assumed {
-    /// `lenders` are the repositories whose blobs the changes link elsewhere.
+    /// Creates a view of `real` with `changes` applied. If the changes mount blobs from other repositories, `lenders`
+    /// lists those repositories, so that the blobs can be read there.
     pub fn new(real: &Local, changes: Changes, lenders: BTreeSet<RepositoryName>) -> Assumed {
         let log = Arc::new(AssumedLog {
             real: real.log.clone(),

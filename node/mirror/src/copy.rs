@@ -1,4 +1,5 @@
-//! Copies the closure of an image from one store to another, or finds what the other lacks of it.
+//! Copies an image with all of its manifests, blobs and signatures from one store to another, or checks which of them
+//! the destination lacks.
 
 mod blob;
 
@@ -28,39 +29,42 @@ pub(crate) type Sibling<'a> =
 pub(crate) struct Copier<'a> {
     pub(crate) source: &'a dyn Source,
     pub(crate) destination: &'a dyn Destination,
-    /// Write nothing, and fail on the first difference.
+    /// If true, the copier writes nothing and returns an error at the first difference between source and destination.
     pub(crate) only_compares: bool,
-    /// Where a blob of this source is, so that another repository can mount it.
+    /// The destination repository to which each blob was copied, so that other repositories can mount the blob from
+    /// there.
     placed: Cache<Digest, RepositoryName>,
-    /// Another such repository, for a blob that an earlier copier has stored.
+    /// A function that finds a destination repository from which a blob can be mounted, for blobs that an earlier
+    /// copier stored.
     pub(crate) sibling: Option<Sibling<'a>>,
-    /// Shared by copiers that work at the same time, so that a blob crosses once.
+    /// Per-blob locks shared by concurrent copiers, so that each blob is transferred only once.
     pub(crate) turns: Turns<Digest>,
-    /// Notes each manifest as cached before it is stored.
+    /// The pull-through cache that is being filled, if any. Each manifest is recorded as cached before it is stored.
     pub(crate) cache: Option<(&'a crate::cache::Cache, &'a crate::cache::Target)>,
     bytes: AtomicU64,
     pub(crate) pacer: Arc<Pacer>,
     pub(crate) platforms: Platforms,
-    /// The first of each topic.
+    /// The warnings raised so far, keyed by topic. Only the first warning for each topic is kept.
     warnings: Mutex<HashMap<String, String>>,
 }
 
-/// One repository on both sides.
+/// A source repository and the destination repository that it is copied to.
 pub(crate) struct Pair {
     pub(crate) from: RepositoryName,
     pub(crate) to: RepositoryName,
-    /// The attached tags in the source's tag list, by subject. Without any, the source is asked for each manifest's:
-    /// some registries serve signatures that they do not list.
+    /// The source's signature and attestation tags, keyed by the digest of the image they belong to. If this is empty,
+    /// such tags are probed for each manifest, because some registries serve them without listing them.
     pub(crate) attached: HashMap<Digest, Vec<Tag>>,
     pub(crate) overwrites: bool,
 }
 
-/// What became of a tag.
+/// The result of copying a tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Copied {
     Moved,
     Unchanged,
-    /// It lists referrers. They were copied, and the destination lists them in its own way.
+    /// The tag is an OCI referrers fallback tag. The referrers were copied, but the tag was not, because the
+    /// destination keeps its own list.
     Fallback,
 }
 
@@ -97,7 +101,7 @@ impl<'a> Copier<'a> {
         self.bytes.swap(0, Ordering::Relaxed)
     }
 
-    /// What may be incomplete although nothing failed.
+    /// Returns warnings about content that may not have been copied even though no error occurred.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let warnings = self.warnings.lock();
         warnings.values().cloned().collect()
@@ -114,7 +118,8 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// The tag moves last, so that a client never sees an image without its signatures.
+    /// Copies a tag and its image. The tag is written last, so that a client never sees the image without its
+    /// signatures.
     pub(crate) async fn tag(&self, pair: &Pair, tag: &Tag) -> Result<Copied> {
         let digest = self
             .source
@@ -144,7 +149,8 @@ impl<'a> Copier<'a> {
             .ok_or_else(|| MirrorError::NotFound(format!("the manifest {digest}")))
     }
 
-    /// The referrers that a tag lists, if that is what it is for. Its name does not tell: oc-mirror gives it to images.
+    /// Returns the referrers that `tag` lists if it is an OCI referrers fallback tag. The content must be inspected,
+    /// because oc-mirror gives tags of the same form to ordinary images.
     pub(crate) async fn fallback_list(
         &self,
         pair: &Pair,
@@ -176,7 +182,8 @@ impl<'a> Copier<'a> {
         Ok(Some(listed))
     }
 
-    /// What the destination's tag points to; `None` if it differs and must stay.
+    /// Returns `None` if the destination's tag must not be overwritten. Otherwise returns `Some` with the tag's current
+    /// digest, if it has one.
     async fn replaceable(
         &self,
         pair: &Pair,
@@ -203,7 +210,8 @@ impl<'a> Copier<'a> {
         Ok(None)
     }
 
-    /// Cosign keeps all signatures of an image under one tag, so overwriting it drops those made at the destination.
+    /// Returns true if the destination's tag holds signatures that were added there. Cosign keeps all of an image's
+    /// signatures under one tag, so overwriting the tag would lose them.
     async fn has_own_signatures(
         &self,
         pair: &Pair,
@@ -229,7 +237,8 @@ impl<'a> Copier<'a> {
                 .iter()
                 .all(|layer| all.layers().contains(layer))
         };
-        // If the source still has the old manifest, the change is its own, such as a withdrawn signature.
+        // If the source still has the old manifest, then the source made the change, for example by withdrawing a
+        // signature, and overwriting is safe.
         if covers(&new, &old)
             || optional(
                 self.source
@@ -274,7 +283,8 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// From the side where it costs less.
+    /// Reads a manifest from the destination if it was already copied and reads there are not rate limited. Otherwise
+    /// reads it from the source.
     async fn read(&self, pair: &Pair, digest: Digest, is_copied: bool) -> Result<Document> {
         let reference = Reference::Digest(digest);
         if is_copied && !self.destination.is_metered() {
@@ -284,7 +294,8 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Returns the manifests that the destination has now. An index or a fallback tag may list what the source lacks.
+    /// Copies `roots` with everything they reference, and returns the manifests that the destination now has. Manifests
+    /// that are listed but missing at the source are left out.
     async fn closure(&self, pair: &Pair, roots: Vec<Digest>) -> Result<HashSet<Digest>> {
         let (mut walk, mut open, mut stored) = (Walk::new(roots), Vec::new(), HashSet::new());
         while let Some(step) = walk.step() {
@@ -331,7 +342,8 @@ impl<'a> Copier<'a> {
         Ok(stored)
     }
 
-    /// Some registries refuse a request for what does not exist, so a refused probe is only a warning.
+    /// Turns a "denied" response to a signature or referrer lookup into a warning, because some registries respond that
+    /// way for content that does not exist.
     fn probed<T>(&self, pair: &Pair, outcome: Result<Vec<T>>) -> Result<Vec<T>> {
         if let Err(error @ MirrorError::Denied(_)) = &outcome {
             self.warn(
@@ -372,7 +384,8 @@ impl<'a> Copier<'a> {
         })
     }
 
-    /// The blobs of a manifest that is there already are checked too, which repairs a damaged or lost one.
+    /// Copies a manifest and its blobs. The blobs are checked even if the destination has the manifest, so that corrupt
+    /// or lost blobs are repaired.
     async fn store(&self, pair: &Pair, open: &Open, stored: &HashSet<Digest>) -> Result<()> {
         let Open {
             document,
@@ -430,7 +443,8 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Without the referrers API, storing a referrer and listing it are two requests, and the second may have failed.
+    /// Returns false if the manifest is a referrer that the destination does not list. On a registry without the
+    /// referrers API, updating the list is a separate request that may have failed.
     async fn is_listed(&self, pair: &Pair, open: &Open) -> Result<bool> {
         let Some(subject) = open
             .manifest

@@ -1,4 +1,4 @@
-//! Reads the storage of Docker's registry, in a directory or a bucket. Never writes.
+//! Read-only access to the storage of Docker's registry (Distribution), in a directory or a bucket.
 
 use std::sync::Arc;
 
@@ -19,18 +19,19 @@ const LINKS_AT_ONCE: usize = 16;
 
 pub(crate) struct Storage(pub(crate) Arc<dyn ObjectStore>);
 
-/// A tag or a revision.
+/// A tag or manifest revision found in the storage, from which an image is imported.
 pub(crate) struct Root {
-    /// As it is reported.
+    /// The name used for this image in logs and reports.
     pub(crate) name: String,
     pub(crate) target: Result<(Option<Tag>, Digest)>,
-    /// When its link was written.
+    /// The modification time of the link file, in Unix milliseconds.
     pub(crate) unix_ms: u64,
 }
 
 fn path(below_root: &str) -> Path {
     let text = format!("{ROOT}{below_root}");
-    // `from` would escape a name that is not valid, and hide what is below it.
+    // Prefer `Path::parse`, because `Path::from` escapes unusual characters, and files under such a directory would not
+    // be found.
     Path::parse(&text).unwrap_or_else(|_| Path::from(text))
 }
 
@@ -49,7 +50,7 @@ impl From<object_store::Error> for MirrorError {
 
 impl Storage {
     async fn directories(&self, below_root: &str) -> Result<Vec<String>> {
-        // A listing that fails must not pass for an empty one.
+        // Report every listing error as unavailable, so that a failed listing is not mistaken for an empty directory.
         let listed = self
             .0
             .list_with_delimiter(Some(&path(below_root)))
@@ -86,7 +87,7 @@ impl Storage {
         }
     }
 
-    /// Valid or not.
+    /// Returns the names of all repositories in the storage, including invalid names.
     pub(crate) async fn repository_names(&self) -> Result<Vec<String>> {
         let (mut pending, mut found) = (vec![String::new()], Vec::new());
         while let Some(name) = pending.pop() {
@@ -103,7 +104,8 @@ impl Storage {
         Ok(found)
     }
 
-    /// Every tag, and every revision: people pull by digest too.
+    /// Returns all tags and manifest revisions of a repository. Untagged revisions are included because clients may
+    /// pull them by digest.
     pub(crate) async fn roots(&self, repository: &str) -> Result<Vec<Root>> {
         let files = self.0.list(Some(&path(&format!(
             "repositories/{repository}/_manifests"
@@ -147,7 +149,7 @@ impl Storage {
     }
 }
 
-/// Serves manifests by digest. Tags and attachments are among the [roots](Storage::roots).
+/// This source looks up manifests by digest only. Tags and referrers are found through [`Storage::roots`].
 #[async_trait]
 impl Source for Storage {
     async fn repositories(&self) -> Result<Vec<RepositoryName>> {

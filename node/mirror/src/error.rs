@@ -1,4 +1,4 @@
-//! Why content could not be fetched or stored.
+//! The error type for fetching and storing content from other registries.
 
 use std::time::Duration;
 
@@ -10,22 +10,22 @@ use proto::mirror::Failure;
 use proto::mirror::failure::Kind;
 use registry::RegistryError;
 
-/// Why content could not be fetched or stored. The texts contain no secret and no URL query.
+/// An error from fetching or storing content. Messages never contain secrets or URL query strings.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MirrorError {
-    /// The source does not have it.
+    /// The requested content does not exist at the source.
     #[error("{0} does not exist")]
     NotFound(String),
-    /// A login or a policy refuses it.
+    /// The request was refused because of its credentials or a policy.
     #[error("{0}")]
     Denied(String),
-    /// The other registry responded with 429, and perhaps with a time to wait.
+    /// The remote registry responded with 429. Holds the `Retry-After` delay, if one was sent.
     #[error("the remote registry's rate limit is reached")]
     RateLimited(Option<Duration>),
     /// Wrong or unacceptable content.
     #[error("{0}")]
     Invalid(String),
-    /// It may work later.
+    /// A temporary failure, after which a retry may succeed.
     #[error("{0}")]
     Unavailable(String),
 }
@@ -54,11 +54,11 @@ pub fn optional<T>(outcome: crate::Result<T>) -> crate::Result<Option<T>> {
 
 impl From<reqwest::Error> for MirrorError {
     fn from(error: reqwest::Error) -> MirrorError {
-        // A redirect's URL may be signed.
+        // Report only the host, because the URL of a redirect may contain a signature.
         let host = error
             .url()
             .map_or("the remote registry", |url| url.authority());
-        // It may have a login too.
+        // Strip any `user:password@` from the host.
         let host = host.rsplit('@').next().unwrap_or_default().to_owned();
         let reason = match trust::Cause::behind(&error) {
             Some(cause) => cause.explain("pass its CA with --ca-file"),
@@ -89,7 +89,10 @@ impl From<RegistryError> for MirrorError {
             | E::ReferenceSizeInvalid { .. } => MirrorError::Invalid(error.to_string()),
             E::Denied(reason) => MirrorError::Denied(reason),
             E::Internal(reason) => {
-                tracing::error!(reason, "failed to use the registry");
+                tracing::error!(
+                    reason,
+                    "failed to read or write the local registry because of an internal error"
+                );
                 MirrorError::unavailable("internal error")
             }
             error => MirrorError::unavailable(error),

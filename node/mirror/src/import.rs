@@ -1,4 +1,4 @@
-//! The one-time import of the storage that Docker's registry left behind.
+//! Imports the existing storage of Docker's registry (Distribution) once, when Argosy replaces that registry.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -28,19 +28,20 @@ const REPOSITORIES_AT_ONCE: usize = 4;
 const TAGS_PER_ENTRY: usize = 1000;
 
 metadata::plain_kind! {
-    /// Finished imports with what they skipped: of a storage by its location, and of an archive by [`ARCHIVE_PREFIX`].
+    /// Records of finished imports and the images they skipped. The key is the storage's location, or
+    /// [`ARCHIVE_PREFIX`] followed by an archive's path.
     pub Imports(StorageImport) = "storage-import",
     fn summary(body: &StorageImport) -> String {
         format!("{} tags, {} skipped", body.tags, body.skipped)
     }
 }
 
-/// Precedes the path of an archive in the name of its record.
+/// The key prefix of import records for archives. The archive's path follows it.
 pub const ARCHIVE_PREFIX: &str = "archive:";
-/// A record names at most this many skipped images.
+/// The maximum number of skipped images that an import record lists by name.
 pub const SKIPPED_LISTED_MAX: usize = 200;
 
-/// Counts a skipped image, and names it if there is room.
+/// Counts a skipped image in `record`, and adds its name and the reason unless the list is full.
 pub fn note_skipped(record: &mut StorageImport, name: &str, reason: &str) {
     let cut = |text: &str, bytes| text[..text.floor_char_boundary(bytes)].to_owned();
     record.skipped += 1;
@@ -60,7 +61,8 @@ pub struct Import {
 }
 
 impl Import {
-    /// `store` contains `docker/registry/v2`; `location` identifies it for good.
+    /// Prepares an import from `store`, which must contain `docker/registry/v2`. `location` is the stable key under
+    /// which the finished import is recorded.
     pub fn new(
         log: Arc<dyn MetadataLog>,
         registry: Arc<Registry>,
@@ -78,7 +80,8 @@ impl Import {
         }
     }
 
-    /// `None` if that registry has stored nothing there.
+    /// Prepares an import from the directory `root`. Returns `None` if the directory contains no data of Docker's
+    /// registry.
     pub fn of_directory(
         log: Arc<dyn MetadataLog>,
         registry: Arc<Registry>,
@@ -99,12 +102,13 @@ impl Import {
         )))
     }
 
-    /// Retries until it is done, and reports its progress to `pending`.
+    /// Runs the import, retrying until it succeeds, and sends progress messages to `pending`.
     pub async fn run(self, pending: &watch::Sender<Option<String>>) {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
         while let Err(error) = self.attempt(pending).await {
             if self.local.log.has_quorum() {
-                // Other errors may name paths and hosts.
+                // Clients can see this status, so show only `Denied` errors. Other errors may reveal paths and host
+                // names.
                 pending.send_replace(Some(match &error {
                     MirrorError::Denied(reason) => reason.clone(),
                     _ => {
@@ -118,7 +122,7 @@ impl Import {
         }
     }
 
-    /// As far as this node has applied the log.
+    /// Returns true if this node's state records the import as finished.
     pub fn is_done(&self) -> Result<bool> {
         Ok(self
             .local
@@ -163,7 +167,7 @@ impl Import {
             "imported the previous registry's storage"
         );
         total.warnings = copier.warnings();
-        // Another node with the same storage may have finished first.
+        // Ignore a rejection: another node that imports the same storage may have finished first.
         self.local
             .propose(resource::put::<Imports>(
                 &self.location,
@@ -174,7 +178,7 @@ impl Import {
             .map(drop)
     }
 
-    /// Returns how many tags it has, and what it skipped.
+    /// Imports one repository. Returns its number of tags, and the skipped images with their errors.
     async fn repository(
         &self,
         copier: &Copier<'_>,
@@ -197,11 +201,12 @@ impl Import {
             attached: HashMap::new(),
             overwrites: false,
         };
-        // Tags first, so that a broken image is reported once, and by its tag.
+        // Import tags before untagged revisions, so that a broken image is reported only once, under its tag.
         roots.sort_by_key(|root| matches!(root.target, Ok((None, _))));
         let (mut tags, mut skipped, mut tagged) = (Vec::new(), Vec::new(), HashSet::new());
         for root in roots {
-            // Another node has finished, and clients may be deleting by now.
+            // Stop if another node has finished the import. Continuing could bring back images that clients have
+            // deleted since.
             if self.is_done()? {
                 return Ok((0, Vec::new()));
             }
@@ -235,7 +240,7 @@ impl Import {
         Ok((tags.len() as u64, skipped))
     }
 
-    /// A tag that exists stays as it is.
+    /// Creates the tags in `batch`. Existing tags are left unchanged.
     async fn set_tags(
         &self,
         repository: &RepositoryName,

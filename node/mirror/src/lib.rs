@@ -1,9 +1,10 @@
-//! Content of other registries: the pull-through cache, sync rules, and the import of Docker's registry's storage.
+//! Copies content from and to other registries: the pull-through cache, sync rules, and the import of Docker's
+//! registry's storage.
 //!
-//! What comes from outside is checked against its digest and then stored like a push, so it is replicated, repaired and
-//! collected like one.
+//! Fetched content is verified against its digest and then stored like pushed content, so it is replicated, repaired
+//! and garbage collected in the same way.
 //!
-//! This crate must not know HTTP servers, gRPC or Raft.
+//! This crate must not depend on HTTP servers, gRPC or Raft.
 
 mod age;
 mod assumed;
@@ -26,5 +27,5 @@ pub use local::Local;
 pub use remote::{Challenge, Connector, normalize_endpoint};
 pub use store::{ByteStream, Destination, Document, Source};
 
-/// The outcome of an operation.
+/// A result whose error type is [`MirrorError`].
 pub type Result<T> = std::result::Result<T, MirrorError>;

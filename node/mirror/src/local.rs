@@ -22,32 +22,33 @@ use crate::{MirrorError, Result};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// This cluster, as its own background tasks use it.
+/// A handle through which background tasks read from and write to this cluster's registry.
 #[derive(Clone)]
 pub struct Local {
-    /// The state.
+    /// The Raft log and the replicated metadata.
     pub log: Arc<dyn MetadataLog>,
-    /// The content.
+    /// The registry that stores manifests and blobs.
     pub registry: Arc<Registry>,
-    /// Who writes, for the audit log.
+    /// The principal that the audit log records for writes through this handle.
     pub subject: String,
 }
 
 impl Local {
-    /// The present by both clocks, before a deletion by age. A dry run stores no offset.
+    /// Returns the current wall-clock time and replicated log time, for deciding what is old enough to delete. Stores
+    /// the offset between the two clocks if needed, except in a dry run.
     pub async fn now(&self, unix_ms: u64) -> Result<metadata::age::Now> {
         let now = self.look(|view| metadata::age::Now::read(view, unix_ms))?;
         if !runtime::DryRun::is_active()
             && let Some(command) = self.look(|view| now.record(view))?
             && self.propose(command).await?.is_err()
         {
-            // Another node has stored its offset meanwhile.
+            // Another node stored a clock offset first, so read the time again with that offset.
             return self.look(|view| metadata::age::Now::read(view, unix_ms));
         }
         Ok(now)
     }
 
-    /// The same, writing under another name.
+    /// Returns a copy of this handle whose writes are attributed to `subject`.
     pub fn acting_as(&self, subject: String) -> Local {
         Local {
             subject,
@@ -62,7 +63,7 @@ impl Local {
         }
     }
 
-    /// Reads what this node has applied.
+    /// Runs `query` on this node's copy of the state, which may lag behind the leader.
     pub fn look<T>(
         &self,
         query: impl FnOnce(&dyn MetadataView) -> std::result::Result<T, ViewError>,
@@ -70,7 +71,7 @@ impl Local {
         Ok(log::read(&*self.log, query)?)
     }
 
-    /// For reads that grow with the state.
+    /// Runs `query` on a blocking thread. Use this for queries whose cost grows with the size of the state.
     pub async fn scan<T: Send + 'static>(
         &self,
         query: impl FnOnce(&dyn MetadataView) -> std::result::Result<T, ViewError> + Send + 'static,
@@ -81,12 +82,13 @@ impl Local {
             .map_err(MirrorError::unavailable)?
     }
 
-    /// Makes the reads after it linearizable.
+    /// Waits until this node has applied all committed entries, so that subsequent reads are linearizable.
     pub async fn barrier(&self) -> Result<LogIndex> {
         Ok(self.log.barrier(runtime::now() + TIMEOUT).await?)
     }
 
-    /// The inner result is the state machine's decision.
+    /// Proposes a command through Raft. The inner result holds its log index, or the reason why the state machine
+    /// rejected it.
     pub async fn propose(
         &self,
         command: Command,
@@ -101,7 +103,8 @@ impl Local {
         })
     }
 
-    /// [`Local::propose`] for a command that deletes tags or manifests. Without a cause it would count as a person's.
+    /// Proposes a command that deletes tags or manifests, with `deleter` recorded as its cause. A delete without a
+    /// cause would be treated as a user's.
     pub async fn delete(
         &self,
         deleter: Deleter,
@@ -111,7 +114,7 @@ impl Local {
         self.propose(command).await
     }
 
-    /// The log index from which the repository has the blob, if it does.
+    /// Returns a log index at which the repository has the blob, or `None` if it does not have it.
     pub(crate) async fn has_blob(
         &self,
         repository: &RepositoryName,
@@ -124,7 +127,8 @@ impl Local {
         Ok(optional(found.map_err(MirrorError::from))?.map(|seen| seen.revision))
     }
 
-    /// `None` unless the blob is readable afterwards.
+    /// Mounts a blob into `repository` and returns the log index. Returns `None` if the mount is rejected or the blob
+    /// would not be readable.
     pub(crate) async fn mount(
         &self,
         from: Option<&RepositoryName>,
@@ -265,7 +269,8 @@ impl Destination for Local {
         digest: &Digest,
         sibling: Option<&RepositoryName>,
     ) -> Result<bool> {
-        // Never from any other repository: a remote manifest could name the digest of a private blob.
+        // Mount only from `sibling`. If any repository could be used, a remote manifest could expose a private blob by
+        // naming its digest.
         Ok(self.has_blob(repository, digest).await?.is_some()
             || (sibling.is_some() && self.mount(sibling, repository, digest).await?.is_some()))
     }
@@ -328,7 +333,8 @@ impl Local {
                 }));
         }
         prepared.put.tags = tag.into_iter().cloned().collect();
-        // A cache holds only the platforms that were pulled, and so may any source.
+        // Allow an index whose manifests are incomplete. A cache holds only the platforms that were pulled, and other
+        // sources may lack platforms too.
         prepared.put.allows_missing_manifests = prepared.put.facts.is_index;
         if !left_out.is_empty() && self.look(|view| feature_level::is_active(view, SITES_LEVEL))? {
             prepared.put.left_out = left_out;

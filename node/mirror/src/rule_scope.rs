@@ -1,4 +1,4 @@
-//! The names that a sync rule selects.
+//! Determines which repositories and tags a sync rule matches, and their names at the destination.
 
 use oci::{RepositoryName, Tag, glob_matches};
 use proto::resource::SyncRule;
@@ -13,7 +13,7 @@ pub(crate) fn wants_tag(rule: &SyncRule, tag: &str) -> bool {
     rule.tags.is_empty() || rule.tags.iter().any(|pattern| glob_matches(pattern, tag))
 }
 
-/// The name at the destination, which may be invalid.
+/// Returns the destination name for the source repository `from`. The result is not validated.
 pub(crate) fn destination(rule: &SyncRule, from: &RepositoryName) -> String {
     let stripped = from
         .as_str()
@@ -24,7 +24,8 @@ pub(crate) fn destination(rule: &SyncRule, from: &RepositoryName) -> String {
         .to_owned()
 }
 
-/// The source's repositories that the rule copies to `name`: with the stripped prefix, and without.
+/// Returns the source repositories that the rule copies to `name`. There can be two: one whose name has `strip_prefix`,
+/// and one whose name does not.
 pub(crate) fn sources(rule: &SyncRule, name: &RepositoryName) -> Vec<RepositoryName> {
     let rest = name
         .as_str()
@@ -37,7 +38,7 @@ pub(crate) fn sources(rule: &SyncRule, name: &RepositoryName) -> Vec<RepositoryN
         .collect()
 }
 
-/// Whether the rule would copy this image here, if its source had it.
+/// Returns true if `rule` pulls into this cluster and its patterns cover this repository and tag.
 pub(crate) fn pulls(rule: &SyncRule, name: &RepositoryName, tag: Option<&Tag>) -> bool {
     !rule.is_push
         && !sources(rule, name).is_empty()

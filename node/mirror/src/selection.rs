@@ -1,7 +1,9 @@
-//! The import patterns and sync rules that select an image, so that pruning one selection leaves the others. See decision 65.
+//! Tracks which import patterns and sync rules ("selectors") want each image, so that one selector does not prune an
+//! image that another still wants. See decision 65.
 //!
-//! Who wrote a tag is in its history, and image sets have their keeps. So only an image that is selected twice, or that pruning
-//! has spared, has a record. The leader deletes a spared image once nothing selects it.
+//! Most images need no record, because the tag history names their writer and image sets track their own members. A
+//! record exists only for an image with several selectors, or one whose pruning was deferred (a "spared" image). The
+//! leader deletes a spared image once no selector wants it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,39 +26,40 @@ use crate::{Local, MirrorError, Result, rule_scope};
 
 type Read<T> = std::result::Result<T, ViewError>;
 
-/// With the name of an imported set, the selector that has pruned what left it.
+/// The prefix that identifies an imported image set as the pruner of images that were removed from it. The set's name
+/// follows.
 pub const SET_PREFIX: &str = "imageset:";
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Many records are read for at most one part in this many of the time.
+/// The pause after a scan of the records is at least this many times the scan's duration.
 const DUTY: u32 = 200;
 const RECORDS_PER_ENTRY: usize = 256;
 
 metadata::plain_kind! {
-    /// Named `REPOSITORY REFERENCE`.
+    /// Records of which sync rules and imports want an image, keyed by `REPOSITORY REFERENCE`.
     Records(Selected) = "selected-image",
     const FEATURE_LEVEL: u32 = SELECTIONS_LEVEL;
     const IS_BOOKKEEPING: bool = true;
 }
 
 metadata::plain_kind! {
-    /// The sync rules, for what they select.
+    /// The stored sync rules, read here to check which images they match.
     Rules(SyncRule) = "sync"
 }
 
 metadata::plain_kind! {
-    /// The trusted keys, for their names.
+    /// The keys trusted to sign snapshot archives. Only their existence is checked here, so the body is not decoded.
     Keys(()) = "trusted-key"
 }
 
 metadata::plain_kind! {
-    /// The past imports.
+    /// The records of past snapshot imports.
     Imports(SnapshotRecord) = "snapshot-import"
 }
 
-/// A record to write.
+/// The key and value of a selection record that is yet to be written.
 pub type Note = (String, Selected);
 
-/// A selector in a sentence.
+/// Describes a sync rule or import pattern for use in a message, such as "the sync rule nightly".
 pub fn describe(selector: &str) -> String {
     match selector.strip_prefix(SYNC_PREFIX) {
         Some(rule) => format!("the sync rule {rule}"),
@@ -67,7 +70,8 @@ pub fn describe(selector: &str) -> String {
     }
 }
 
-/// Whether its key or set is still there, or its rule still covers the image.
+/// Returns true if `selector` still applies: its sync rule still matches the image, or its signing key or image set
+/// still exists.
 fn exists(image: &Image<'_>, selector: &str) -> Read<bool> {
     let view = image.view;
     Ok(if let Some(rule) = selector.strip_prefix(SYNC_PREFIX) {
@@ -82,18 +86,19 @@ fn exists(image: &Image<'_>, selector: &str) -> Read<bool> {
     })
 }
 
-/// A tag or a manifest that exists.
+/// A tag or manifest that exists in a local repository.
 pub struct Image<'a> {
     view: &'a dyn MetadataView,
     name: &'a RepositoryName,
     reference: Reference,
     digest: Digest,
-    /// The entry that wrote it.
+    /// The index of the log entry that wrote the tag or manifest.
     index: LogIndex,
 }
 
 impl<'a> Image<'a> {
-    /// `None` if it does not exist. Signatures have no selectors: they stay with their image unless they are withdrawn.
+    /// Looks up a tag or manifest. Returns `None` if it does not exist, or if it is a signature or other referrer,
+    /// since those are kept together with their image.
     pub fn find(
         view: &'a dyn MetadataView,
         name: &'a RepositoryName,
@@ -121,14 +126,15 @@ impl<'a> Image<'a> {
         format!("{} {}", self.name, self.reference)
     }
 
-    /// One from before the last write is about another image.
+    /// Returns the image's selection record, or an empty one. A record older than the last write of the tag or manifest
+    /// is ignored, because it describes a previous image.
     fn record(&self) -> Read<Selected> {
         let stored = resource::get::<Records>(self.view, &self.key())?;
         let current = stored.filter(|stored| stored.revision > self.index);
         Ok(current.map(|stored| stored.body).unwrap_or_default())
     }
 
-    /// The subject that has written it, while that is known.
+    /// Returns the principal that wrote this tag or manifest, if that is still recorded.
     pub fn writer(&self) -> Read<Option<String>> {
         match &self.reference {
             Reference::Tag(tag) => Ok(query::tag_history(self.view, self.name, tag, 1)?
@@ -138,16 +144,19 @@ impl<'a> Image<'a> {
         }
     }
 
-    /// Whether `selector` is recorded, which its writer need not be.
+    /// Returns true if the image's record lists `selector`. The rule or import that wrote the image is not necessarily
+    /// listed.
     pub fn lists(&self, selector: &str) -> Read<bool> {
         Ok(self.record()?.selectors.iter().any(|one| one == selector))
     }
 
-    /// The patterns, by their signer, and the sync rules that select it.
+    /// Returns the sync rules and import patterns that want this image. An import pattern is identified by its
+    /// snapshot's signer.
     pub fn selectors(&self, history: &History) -> Read<BTreeSet<String>> {
         let record = self.record()?;
         let mut all = BTreeSet::from_iter(record.selectors);
-        // The list of a spared image is complete.
+        // The image's writer counts as a selector implicitly. Once pruning has been deferred, however, the record lists
+        // every selector explicitly.
         if record.spared_by.is_empty() {
             all.extend(
                 self.writer()?
@@ -163,7 +172,8 @@ impl<'a> Image<'a> {
         Ok(existing)
     }
 
-    /// Records that `selector` has found the image here already. `None` if that is known, or needs no record.
+    /// Returns a record which says that `selector` also wants this existing image. Returns `None` if that is already
+    /// known or no record is needed.
     pub fn select(&self, selector: &str, history: &History) -> Read<Option<Note>> {
         let mut record = self.record()?;
         let is_own = record.spared_by == selector;
@@ -186,7 +196,8 @@ impl<'a> Image<'a> {
         Ok(Some((self.key(), record)))
     }
 
-    /// Records that `selector` would have pruned it. `has_lost_image`: its source lacks the manifest too.
+    /// Returns a record which says that `selector` would have pruned this image if nothing else needed it.
+    /// `has_lost_image` is true if the source has deleted the manifest as well as the tag.
     pub fn spare(
         &self,
         selector: &str,
@@ -203,14 +214,16 @@ impl<'a> Image<'a> {
         Ok((self.record()? != record).then(|| (self.key(), record)))
     }
 
-    /// Records that `selector`, which has not written it, no longer selects it.
+    /// Returns the image's record with `selector` removed. Use this when a rule that did not write the image stops
+    /// wanting it.
     pub(crate) fn leave(&self, selector: &str) -> Read<Note> {
         let mut record = self.record()?;
         record.selectors.retain(|one| one != selector);
         Ok((self.key(), record))
     }
 
-    /// For a tag that is about to move within one source: `selector` still selects it afterwards.
+    /// Returns a record that keeps `selector` on a tag after the same source updates the tag, which invalidates the old
+    /// record. Returns `None` if `selector` does not want the tag.
     pub fn carry_over(&self, selector: &str, history: &History) -> Read<Option<Note>> {
         let record = Selected {
             selectors: vec![selector.to_owned()],
@@ -223,12 +236,13 @@ impl<'a> Image<'a> {
     }
 }
 
-/// The past imports, oldest first. A signer's patterns and sets write under one subject, and only these tell them apart.
+/// The past snapshot imports, oldest first. All imports from one signer write as the same principal, so only these
+/// records show whether an image came from a pattern or an image set.
 #[derive(Default)]
 pub struct History(Vec<(LogIndex, SnapshotRecord)>);
 
 impl History {
-    /// Reads up to a thousand records.
+    /// Loads the records of past imports, of which at most [`History::RECORDS_MAX`] are kept.
     pub fn load(view: &dyn MetadataView) -> Read<History> {
         let mut all = resource::select::<Imports, _>(view, None, usize::MAX, |one| {
             Some((one.created, one.body))
@@ -249,7 +263,8 @@ impl History {
         let mut own = self.0[since..]
             .iter()
             .filter(|(_, record)| record.signer == signer);
-        // Manifests are stored before their import is recorded, and only the latest imports are remembered.
+        // An import is recorded after its manifests are stored, so the signer's next record is the import that wrote
+        // the image. If that record may have been discarded, accept any of the signer's pattern imports.
         if since == 0 && self.0.len() >= Self::RECORDS_MAX {
             own.any(|(_, record)| is_pattern(record))
         } else {
@@ -257,19 +272,19 @@ impl History {
         }
     }
 
-    /// Records that are kept of each direction.
+    /// The maximum number of import records that are kept. The same limit applies to export records.
     pub const RECORDS_MAX: usize = 1000;
 }
 
-/// Whether records can be written yet.
+/// Returns true if the cluster's feature level allows selection records to be written.
 pub fn is_active(view: &dyn MetadataView) -> Read<bool> {
     feature_level::is_active(view, SELECTIONS_LEVEL)
 }
 
-/// What became of a record since it was written.
-#[allow(clippy::large_enum_variant, reason = "one at a time")]
+/// The cleanup action that a selection record needs.
+#[allow(clippy::large_enum_variant, reason = "only one value exists at a time")]
 enum Due {
-    /// Its image has gone or moved.
+    /// Delete only the record, which is obsolete, for example because its image was deleted or replaced.
     Forget,
     Delete(Command),
 }
@@ -327,7 +342,7 @@ fn due(view: &dyn MetadataView, stored: &Stored<Selected>) -> Read<Option<Due>> 
 }
 
 impl Local {
-    /// Writes records, unless a node is too old for them.
+    /// Writes selection records. Does nothing until the cluster's feature level supports them.
     pub async fn note_selections(&self, notes: &[Note]) -> Result<()> {
         if notes.is_empty() || !self.look(is_active)? {
             return Ok(());
@@ -347,7 +362,8 @@ impl Local {
         Ok(())
     }
 
-    /// Returns how long it took to read the records.
+    /// Deletes images whose pruning was deferred and that nothing needs any more, and removes obsolete records. Returns
+    /// how long the scan took.
     async fn prune_spared(&self) -> Result<Duration> {
         let started = runtime::now();
         let names = self.scan(|view| {
@@ -360,12 +376,12 @@ impl Local {
         let names = names.await?;
         let spent = started.age();
         for name in names {
-            // Again, because the deletes before it took time.
+            // Check the record again, because the state may have changed during the preceding deletes.
             let current = self.look(|view| match resource::get::<Records>(view, &name)? {
                 Some(stored) => Ok(due(view, &stored)?.map(|due| (due, stored))),
                 None => Ok(None),
             })?;
-            // After a rejection, the next round decides again.
+            // A rejected proposal is ignored, because the job's next run checks the record again.
             drop(match current {
                 Some((Due::Forget, stored)) => {
                     self.propose(resource::delete::<Records>(&name, Some(stored.revision)))
@@ -384,13 +400,21 @@ impl Local {
 }
 
 pub(crate) fn start(local: Local, work: &Shutdown) {
-    let job = Job::new(work, "prune-spared", "prune spared images", INTERVAL);
+    let job = Job::new(
+        work,
+        "prune-spared",
+        "prune images that no sync rule, import or image set needs any more",
+        INTERVAL,
+    );
     let mut job = job.on_leader(metadata::log::leading_original(&local.log));
-    work.background("prune spared images", async move {
-        loop {
-            if let Some(Ok(spent)) = job.run(local.prune_spared()).await {
-                job.run_next_in(INTERVAL.max(spent * DUTY));
+    work.background(
+        "prune images that no sync rule, import or image set needs any more",
+        async move {
+            loop {
+                if let Some(Ok(spent)) = job.run(local.prune_spared()).await {
+                    job.run_next_in(INTERVAL.max(spent * DUTY));
+                }
             }
-        }
-    });
+        },
+    );
 }

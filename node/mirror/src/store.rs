@@ -1,4 +1,4 @@
-//! The two ends of a copy.
+//! The `Source` and `Destination` traits, between which images are copied.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,16 +19,17 @@ pub type ByteStream = BoxStream<'static, Result<Bytes>>;
 /// A manifest whose bytes match its digest.
 #[derive(Clone, Debug)]
 pub struct Document {
-    /// Of `body`.
+    /// The digest of `body`.
     pub digest: Digest,
-    /// As the source gave it.
+    /// The media type that the source reported.
     pub media_type: MediaType,
-    /// Unchanged.
+    /// The manifest's bytes, exactly as received.
     pub body: Bytes,
 }
 
 impl Document {
-    /// Without `expected`, the digest is its SHA-256.
+    /// Parses a manifest and verifies it against the `expected` digest. If no digest is given, computes its SHA-256
+    /// digest.
     pub fn check(
         expected: Option<&Digest>,
         content_type: Option<&MediaType>,
@@ -50,31 +51,32 @@ impl Document {
         })
     }
 
-    /// Its content.
+    /// Parses the manifest's bytes.
     pub fn parse(&self) -> Result<Manifest> {
         Ok(Manifest::parse(Some(&self.media_type), &self.body)?)
     }
 }
 
-/// Every lookup fails with [`MirrorError::NotFound`] for what is not there.
+/// A store from which images can be read. Lookups of missing content fail with [`MirrorError::NotFound`].
 #[async_trait]
 pub trait Source: Send + Sync {
-    /// All names, in any order.
+    /// Returns the names of all repositories, in any order.
     async fn repositories(&self) -> Result<Vec<RepositoryName>>;
-    /// All tags, in any order.
+    /// Returns all tags of `repository`, in any order.
     async fn tags(&self, repository: &RepositoryName) -> Result<Vec<Tag>>;
-    /// Looks a manifest up without downloading it, which rate limits would count.
+    /// Returns a manifest's digest. Avoids downloading the manifest, because downloads count against rate limits.
     async fn resolve(&self, repository: &RepositoryName, reference: &Reference) -> Result<Digest>;
-    /// Checked against its digest.
+    /// Fetches a manifest and verifies it against its digest.
     async fn manifest(
         &self,
         repository: &RepositoryName,
         reference: &Reference,
     ) -> Result<Document>;
-    /// The manifests whose subject it is.
+    /// Returns the digests of the manifests that refer to `subject`.
     async fn referrers(&self, repository: &RepositoryName, subject: &Digest)
     -> Result<Vec<Digest>>;
-    /// Cosign's tags for a manifest, with what they point to. Each may fail by itself.
+    /// Returns the Cosign tags of `subject`, such as its signature tag, with their digests. Each lookup has its own
+    /// result.
     async fn attached_tags(
         &self,
         repository: &RepositoryName,
@@ -93,7 +95,8 @@ pub trait Source: Send + Sync {
             .flatten()
             .collect()
     }
-    /// The tags of a repository, or else all repositories, with the names that are not valid here.
+    /// Lists the tags of `repository`, or all repositories if it is `None`. The list includes names that Argosy
+    /// considers invalid.
     async fn names(&self, repository: Option<&RepositoryName>) -> Result<Vec<String>> {
         Ok(match repository {
             Some(repository) => self
@@ -110,26 +113,26 @@ pub trait Source: Send + Sync {
                 .collect(),
         })
     }
-    /// When a tag was set, in Unix milliseconds; 0: unknown.
+    /// Returns when a tag was set, in Unix milliseconds, or 0 if that is unknown.
     fn tag_time(&self, _repository: &RepositoryName, _tag: &Tag) -> Result<u64> {
         Ok(0)
     }
-    /// Unverified: the destination checks it.
+    /// Streams a blob without verifying it. The destination must check the digest.
     async fn blob(&self, repository: &RepositoryName, digest: &Digest) -> Result<ByteStream>;
 }
 
-/// A source that can also be written.
+/// A store to which images can be copied. It can also be read as a [`Source`].
 #[async_trait]
 pub trait Destination: Source {
     /// Whether reading a manifest here may count against a rate limit.
     fn is_metered(&self) -> bool {
         false
     }
-    /// Whether this writer is known to have set the tag last.
+    /// Returns true if the tag's last change is known to have been made by this writer, such as the same sync rule.
     fn has_copied(&self, _repository: &RepositoryName, _tag: &Tag) -> Result<bool> {
         Ok(false)
     }
-    /// What a reference names here, if anything.
+    /// Returns the digest that `reference` currently has at the destination, or `None` if it does not exist.
     async fn current(
         &self,
         repository: &RepositoryName,
@@ -137,7 +140,8 @@ pub trait Destination: Source {
     ) -> Result<Option<Digest>> {
         optional(self.resolve(repository, reference).await)
     }
-    /// Whether the repository has the blob, perhaps after mounting it from `sibling`.
+    /// Returns true if the repository has the blob. If the blob is missing, first tries to mount it from the repository
+    /// `sibling`.
     async fn claim_blob(
         &self,
         repository: &RepositoryName,
@@ -149,7 +153,8 @@ pub trait Destination: Source {
         false
     }
 
-    /// How much it has of an interrupted upload. The next [`Destination::put_blob`] takes only the rest.
+    /// Returns how many bytes of an interrupted upload the destination has received. The next [`Destination::put_blob`]
+    /// must send only the remaining bytes.
     async fn uploaded_bytes(&self, _repository: &RepositoryName, _digest: &Digest) -> Result<u64> {
         Ok(0)
     }
@@ -161,7 +166,8 @@ pub trait Destination: Source {
         blob: &Descriptor,
         bytes: ByteStream,
     ) -> Result<()>;
-    /// [`Destination::put_manifest`] with the [`Source::tag_time`] of its tag.
+    /// Stores a manifest under `tag`, passing on the time at which the tag was set at the source
+    /// ([`Source::tag_time`]).
     async fn put_tag(
         &self,
         repository: &RepositoryName,
@@ -171,7 +177,7 @@ pub trait Destination: Source {
     ) -> Result<()> {
         self.put_manifest(repository, document, Some(tag)).await
     }
-    /// [`Destination::put_manifest`] for an index whose other platforms were left out on purpose.
+    /// Stores an index from which some platforms were deliberately not copied. `_left_out` lists their manifests.
     async fn put_filtered(
         &self,
         repository: &RepositoryName,
@@ -181,7 +187,7 @@ pub trait Destination: Source {
         self.put_manifest(repository, document, None).await
     }
 
-    /// Stores a manifest whose blobs are there.
+    /// Stores a manifest. Its blobs must already be at the destination.
     async fn put_manifest(
         &self,
         repository: &RepositoryName,
@@ -202,7 +208,7 @@ pub(crate) fn paced(bytes: ByteStream, pacer: Arc<Pacer>) -> ByteStream {
     bytes.then(wait).boxed()
 }
 
-/// The part of `chunk`, which starts at `offset`, that lies in `wanted`.
+/// Returns the part of `chunk` that lies within the byte range `wanted`. `offset` is the chunk's position in the blob.
 pub(crate) fn part(chunk: &Bytes, offset: u64, wanted: &Range<u64>) -> Bytes {
     let index = |position: u64| {
         usize::try_from(position.saturating_sub(offset))

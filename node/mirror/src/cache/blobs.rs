@@ -1,4 +1,5 @@
-//! Blobs: one download for the whole cluster, streamed to its clients and stored at the same time.
+//! Fetches blobs from upstream registries. The cluster downloads each blob once, and streams it to clients while
+//! storing it.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -21,18 +22,21 @@ use crate::store::{ByteStream, part};
 use crate::{MirrorError, Result};
 
 const DOWNLOADS_AT_ONCE: usize = 64;
-/// Including those that wait for their turn.
+/// The maximum number of blob downloads, both running and queued.
 const FILLS_MAX: usize = 4096;
-/// Clients of downloads under way; further ones wait until their blob is stored.
+/// The maximum number of clients that stream from downloads in progress. Further clients wait until their blob is
+/// stored.
 const READERS_MAX: usize = 256;
-/// A range that starts within this is read from the download of the whole; a later one is requested by itself.
+/// A range that starts within this many bytes of the blob's start is served from the running download of the whole
+/// blob. A later range is requested from the upstream separately.
 const NEAR_BYTES: u64 = 4 << 20;
 
-/// A blob of an upstream.
+/// The result of fetching a blob from an upstream registry.
 pub enum Blob {
-    /// The repository has it from this log index on.
+    /// The blob is stored in the repository as of this log index.
     Stored(LogIndex),
-    /// Its size, if the upstream announced it, and its bytes. The stream fails before its end if they are wrong.
+    /// The blob is being downloaded. Holds its size, if the upstream announced it, and its content. The stream fails
+    /// before its end if the digest does not match.
     Arriving(Option<u64>, ByteStream),
 }
 
@@ -40,7 +44,7 @@ pub enum Blob {
 enum Stage {
     Starting,
     Arriving(Option<u64>, Spool),
-    /// `None`: it could not be stored.
+    /// The download has ended. Holds the log index at which the blob was stored, or `None` if it could not be stored.
     Done(Result<Option<LogIndex>>),
 }
 
@@ -48,13 +52,14 @@ enum Stage {
 struct Fill {
     repository: RepositoryName,
     stage: watch::Receiver<Stage>,
-    /// When it was joined. A client that retries at once finds the download that has just failed it, and needs a new one.
+    /// True if the download had already failed when this client joined it. A client that retries immediately can find
+    /// its own failed download, and must then start a new one.
     had_failed: bool,
 }
 
 pub(super) struct State {
     directory: PathBuf,
-    /// By upstream and digest.
+    /// The downloads in progress, keyed by upstream name and digest.
     fills: Mutex<HashMap<(String, Digest), Fill>>,
     downloads: Semaphore,
     readers: Arc<Semaphore>,
@@ -88,7 +93,8 @@ fn unframed(frame: BlobFrame) -> Result<bytes::Bytes> {
 }
 
 impl Cache {
-    /// A blob that the repository does not have. With `waits`, the result is [`Blob::Stored`].
+    /// Fetches a blob that is not cached yet. If `waits` is true, waits until the blob is stored and returns
+    /// [`Blob::Stored`].
     pub async fn blob(
         self: &Arc<Self>,
         target: &Target,
@@ -119,14 +125,15 @@ impl Cache {
         self.fetch_blob(target, digest, waits).await
     }
 
-    /// The size of a blob upstream, by HEAD.
+    /// Requests a blob's size from the upstream with a HEAD request.
     pub async fn blob_size(&self, target: &Target, digest: &Digest) -> Result<Option<u64>> {
         self.remote(&target.upstream)?
             .blob_size(&target.remote, digest)
             .await
     }
 
-    /// The owner's side of a forwarded miss. `None` if this node does not know the upstream.
+    /// Serves a blob cache miss that another node forwarded to this one. Returns `None` if this node does not know the
+    /// upstream.
     pub async fn serve_blob(
         self: &Arc<Self>,
         request: &FetchRequest,
@@ -167,7 +174,8 @@ impl Cache {
                 mut stage,
                 had_failed,
             } = self.join_fill(target, digest)?;
-            // Another repository's download shows nothing about this one; the next round mounts it after a HEAD.
+            // A download for another repository does not prove that this repository has the blob upstream. Wait for it
+            // to end; the next iteration checks with a HEAD request and mounts the blob.
             let is_own = repository == target.local && !had_failed;
             let streams = is_own && reader.is_some();
             let reached = stage.wait_for(|stage| {
@@ -217,7 +225,8 @@ impl Cache {
         Ok(Blob::Arriving(size_bytes, bytes.boxed()))
     }
 
-    /// A range of a blob whose bytes are `arriving`. A part cannot be verified; the client checks the whole.
+    /// Returns a byte range of a blob that is still being downloaded through the stream `arriving`. A range cannot be
+    /// checked against the digest, so verification is left to the client.
     pub async fn blob_range(
         &self,
         target: &Target,
@@ -262,7 +271,7 @@ impl Cache {
     fn join_fill(self: &Arc<Self>, target: &Target, digest: &Digest) -> Result<Fill> {
         let (key, mut fills) = ((target.upstream.name.clone(), *digest), self.blobs.fills());
         if let Some(fill) = fills.get(&key) {
-            // Under the lock, since the fill cannot end while it is in the map.
+            // Read the stage while holding the lock: a download cannot reach `Done` while it is still in the map.
             let had_failed =
                 matches!(&*fill.stage.borrow(), Stage::Arriving(_, spool) if spool.has_failed());
             return Ok(Fill {
@@ -304,7 +313,8 @@ impl Cache {
         if let Some(index) = local.has_blob(&target.local, digest).await? {
             return Ok(Some(index));
         }
-        // Only from the same upstream: another could claim the digest of a private blob.
+        // Reuse a stored blob only if it was cached from the same upstream. A malicious upstream could otherwise expose
+        // a private blob by claiming to have its digest.
         let prefix = format!("{}/", target.upstream.name);
         if local.look(|view| {
             query::is_linked_by(view, digest, |name| name.as_str().starts_with(&prefix))
@@ -319,7 +329,7 @@ impl Cache {
             return Ok(None);
         }
         let (size_bytes, bytes) = remote.download(&target.remote, digest).await?;
-        // The spool and the stored copy.
+        // The blob needs twice its size on disk: once for the temporary spool file and once for the stored copy.
         if !local
             .registry
             .has_room_for(size_bytes.unwrap_or(0).saturating_mul(2))
@@ -331,10 +341,12 @@ impl Cache {
         stage.send_replace(Stage::Arriving(size_bytes, spool.clone()));
         let store = local.store_blob(&target.local, digest, size_bytes, spool.read());
         if size_bytes.is_none() {
-            // Then only the store's size limit and its check for free space bound the spool.
+            // The size is unknown, so abort the download if storing fails. Only the store's size limit and free space
+            // check keep the spool file from filling the disk.
             return Ok(Some(tokio::try_join!(download, store)?.1));
         }
-        // Its readers get all of it, also if a quota or another node's full disk keeps it out of the cache.
+        // Finish the download for the clients that are reading it, even if a quota or another node's full disk prevents
+        // caching the blob.
         match tokio::join!(download, store) {
             (Ok(()), Err(error)) => {
                 tracing::warn!(repository = %target.local, %digest, %error, "failed to cache a blob");

@@ -1,4 +1,4 @@
-//! Where the bytes of a blob of an upstream come from: the cluster, or the download that fills the cache.
+//! Serves an upstream's blob, either from the cluster's storage or from the download that is filling the cache.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,45 +10,49 @@ use registry::{BlobInfo, Caller, Client, Download, RegistryError, Seen};
 use super::{Blob, Cache, Target};
 use crate::{ByteStream, MirrorError};
 
-/// Where a blob is.
-#[allow(clippy::large_enum_variant, reason = "one per request, moved once")]
+/// The content with which a blob GET is answered.
+#[allow(
+    clippy::large_enum_variant,
+    reason = "each request creates one value and moves it once"
+)]
 pub enum Content {
-    /// The cluster has it.
+    /// The blob is already stored in the cluster.
     Cached(Download),
-    /// All of it, with its size if the upstream has announced that.
+    /// The whole blob, streamed from the upstream, with its size if the upstream announced it.
     Arriving(Option<u64>, ByteStream),
-    /// These bytes of a blob of this size.
+    /// A part of the blob, streamed from the upstream: the byte range, the blob's total size and the content.
     ArrivingPart(Range<u64>, u64, ByteStream),
 }
 
-/// What a HEAD finds.
+/// The result of a HEAD request for a blob.
 pub enum Presence {
-    /// The cluster has it.
+    /// The blob is already stored in the cluster.
     Cached(Seen<BlobInfo>),
-    /// The upstream has it, and perhaps says its size.
+    /// Only the upstream has the blob. Holds its size, if the upstream reported it.
     Upstream(Option<u64>),
 }
 
-/// Who failed to serve a pull.
+/// An error from a pull through the cache.
 #[derive(Debug, thiserror::Error)]
 pub enum PullError {
-    /// This cluster.
+    /// The error occurred in this cluster.
     #[error(transparent)]
     Registry(#[from] RegistryError),
-    /// The upstream.
+    /// The error occurred while fetching from the upstream registry.
     #[error(transparent)]
     Upstream(#[from] MirrorError),
 }
 
 /// A client's GET of a blob.
 pub struct BlobRequest<'a> {
-    /// Of the blob.
+    /// The digest of the requested blob.
     pub digest: &'a Digest,
-    /// Decides about redirects.
+    /// The facts about the client that determine whether it is redirected.
     pub client: &'a Client<'a>,
-    /// The wanted ranges of a blob of a given size. `None` without a `Range` header.
+    /// A function that returns the requested ranges, given the blob's size. It is `None` if the request has no `Range`
+    /// header.
     pub ranges: Option<&'a (dyn Fn(u64) -> RangeSet + Sync)>,
-    /// For the cluster's part, after the wait for the upstream.
+    /// The timeout for reading the blob from the cluster. It starts after the fetch from the upstream has finished.
     pub timeout: Duration,
 }
 
@@ -62,7 +66,7 @@ fn is_absent(error: &RegistryError) -> bool {
 }
 
 impl Cache {
-    /// A blob that is lost or damaged here is fetched again.
+    /// Serves a blob from the cache, or from the upstream if the cached copy is missing, lost or corrupt.
     pub async fn download(
         self: &Arc<Self>,
         caller: &Caller,
@@ -98,7 +102,8 @@ impl Cache {
                     .await?;
                 return Ok(Content::ArrivingPart(range, size_bytes, bytes));
             }
-            // Several ranges, or one that needs the size, are served from the stored blob.
+            // A running download cannot serve multiple ranges, or a range of a blob of unknown size. Wait until the
+            // blob is stored.
             waits = true;
         };
         let caller = Caller {
@@ -110,7 +115,7 @@ impl Cache {
         Ok(Content::Cached(found.await?))
     }
 
-    /// Fetches nothing.
+    /// Checks whether a blob exists in the cache or upstream, without downloading it.
     pub async fn presence(
         &self,
         caller: &Caller,

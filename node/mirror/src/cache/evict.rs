@@ -1,4 +1,5 @@
-//! The leader keeps each upstream within its size and age limits, least recently pulled first.
+//! Cache eviction. The leader keeps each upstream's cache within its size and age limits by deleting the least recently
+//! pulled images.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -26,7 +27,7 @@ use super::upstreams::Cached;
 use crate::{Local, Result};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// A large cache is scanned less often: for at most one part in this many of the time.
+/// The pause after a scan is at least this many times the scan's duration, so that a large cache is scanned less often.
 const DUTY: u32 = 200;
 const EVICTIONS_AT_ONCE: usize = 16;
 
@@ -34,11 +35,13 @@ struct Item {
     record: Stored<CachedManifest>,
     repository: RepositoryName,
     digest: Digest,
-    /// Since the last pull of itself, of an index that lists it, or of what it is attached to.
+    /// The time since this manifest was last pulled. A pull of an index that lists it, or of the image it is attached
+    /// to, counts too.
     idle_ms: u64,
-    /// Of this manifest and all that were used later, each blob counted once.
+    /// The cumulative size of this manifest and of all protected or more recently used manifests, counting each blob
+    /// once.
     running_bytes: u64,
-    /// What cannot be evicted takes its room first.
+    /// The reason why this manifest cannot be evicted, if any. Protected manifests count against the size limit first.
     protection: Option<Reason>,
 }
 
@@ -73,7 +76,8 @@ fn load(
     Ok(items)
 }
 
-/// Most recently used first. A client that has an image only checks its tag, and that keeps all of it.
+/// Returns an upstream's cached manifests: protected ones first, then the most recently used. Using a manifest counts
+/// as using everything it references, because a client that already has an image only checks its tag.
 fn items(
     view: &dyn MetadataView,
     upstream: &str,
@@ -126,7 +130,8 @@ fn items(
     Ok(items)
 }
 
-/// Takes out what an imported set has too: nothing at a far site could fetch that again.
+/// Removes from `items` the manifests that also belong to an imported image set, and returns their records. They must
+/// not be evicted, because an air-gapped site could not fetch them again.
 fn take_imported(
     view: &dyn MetadataView,
     items: &mut Vec<Item>,
@@ -171,7 +176,7 @@ impl Cache {
             .await
     }
 
-    /// Every upstream with what is cached of it.
+    /// Returns the settings and cache usage of every upstream.
     pub async fn statuses(&self) -> Result<Vec<UpstreamStatus>> {
         let mut statuses = Vec::new();
         for entry in &self.table()?.entries {
@@ -188,7 +193,8 @@ impl Cache {
         Ok(statuses)
     }
 
-    /// Evicts everything of an upstream that no import has brought too, and returns how many manifests that was.
+    /// Evicts an upstream's cached manifests, except those that are immutable or were also imported. Returns how many
+    /// manifests were cached before the purge.
     pub async fn purge(&self, upstream: &str) -> Result<usize> {
         let mut items = self.items(upstream).await?;
         let count = items.len();
@@ -198,7 +204,8 @@ impl Cache {
             drop(self.local.propose(forget).await?);
         }
         let (kept, others) = items.into_iter().partition(Item::is_in_set);
-        // Below feature level 6, the cache's own subject may not delete what a set keeps.
+        // Use a separate principal for manifests that an image set protects. Below feature level 6, the cache's usual
+        // principal may not delete them.
         let operator = self.local.acting_as(format!("upstream-removal:{upstream}"));
         self.evict_all(&operator, Deleter::Person, kept).await?;
         self.evict_all(&self.writer(upstream), Deleter::Eviction, others)
@@ -242,7 +249,8 @@ impl Cache {
         Ok(())
     }
 
-    /// Rejections are expected: the manifest is gone already, or another one needs the blob.
+    /// Deletes the manifests in `items` and unlinks their blobs. Rejected commands are ignored, because a manifest may
+    /// already be deleted or a blob may still be used by another manifest.
     async fn evict_all(&self, local: &Local, deleter: Deleter, items: Vec<Item>) -> Result<()> {
         let evictions = stream::iter(items).map(
             |Item {
@@ -274,7 +282,7 @@ impl Cache {
                             .await?,
                     );
                 }
-                // Last, and only if nobody has cached it again meanwhile.
+                // Delete the cache record last, and only if the manifest has not been cached again in the meantime.
                 local
                     .propose(resource::delete::<Cached>(
                         &record.name,

@@ -1,4 +1,4 @@
-//! Tags and referrers, which only the upstream knows in full.
+//! Lists tags and referrers by querying the upstream, because the cache holds only some of them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use super::{Cache, Place, Target};
 use crate::Result;
 use crate::store::Source as _;
 
-/// After this long a client is better served with what is cached.
+/// How long to wait for the upstream's list before falling back to the cached entries.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// `None` while the upstream is down or limits us.
+/// Awaits a request to the upstream. Returns `None` if the upstream is down, too slow or rate limiting this cluster.
 async fn unless_down<T>(list: impl Future<Output = Result<T>>) -> Result<Option<T>> {
     match tokio::time::timeout(TIMEOUT, list).await {
         Ok(Err(error)) if !error.is_retryable() => Err(error),
@@ -23,14 +23,16 @@ async fn unless_down<T>(list: impl Future<Output = Result<T>>) -> Result<Option<
 }
 
 impl Cache {
-    /// The upstream's tags, sorted. `None`: list the cached ones.
+    /// Returns the upstream's tags, sorted. Returns `None` if the upstream is unavailable, in which case the caller
+    /// should list the cached tags.
     pub async fn tags(&self, target: &Target) -> Result<Option<Vec<Tag>>> {
         let mut tags = unless_down(self.remote(&target.upstream)?.tags(&target.remote)).await?;
         tags.iter_mut().for_each(|tags| tags.sort());
         Ok(tags)
     }
 
-    /// The tags of all these places, sorted. `None` if none of them can say whether the repository exists.
+    /// Returns the sorted union of the tags in all `places`. Returns `None` if no upstream responded and no tags are
+    /// stored locally.
     pub async fn tags_of(&self, places: &[Place]) -> Result<Option<Vec<Tag>>> {
         let (mut all, mut refusal) = (None::<BTreeSet<Tag>>, None);
         for place in places {
@@ -42,7 +44,8 @@ impl Cache {
                 }),
                 None => None,
             };
-            // Beside the upstream's list, only those of snapshots count.
+            // If the upstream responded, add only the local tags that were imported from snapshots. Otherwise list all
+            // local tags.
             let is_listed = listed.is_some();
             let stored = self.local.scan(move |view| {
                 let mut stored = Vec::new();
@@ -65,7 +68,8 @@ impl Cache {
         }
     }
 
-    /// The upstream's referrers. `None`: list the cached ones.
+    /// Returns the upstream's referrers. Returns `None` if the upstream is unavailable, in which case the caller should
+    /// list the cached referrers.
     pub async fn referrers(
         &self,
         target: &Target,

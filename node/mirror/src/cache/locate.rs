@@ -1,4 +1,5 @@
-//! Where an image that is named with any registry's host is, or would be, in this cluster.
+//! Maps a full image name, such as `docker.io/library/nginx`, to the repository in this cluster that stores or would
+//! cache it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,27 +16,28 @@ use super::upstreams::Table;
 use super::{Cache, Target};
 use crate::Result;
 
-/// How clients name this cluster.
+/// The URL and host names under which clients reach this cluster.
 #[derive(Clone, Debug, Default)]
 pub struct OwnNames {
-    /// The scheme and host to recommend.
+    /// The URL (scheme and host) that clients are advised to use.
     pub url: String,
-    /// Each with its port, unless that is 443. The members' addresses count too.
+    /// The cluster's host names, each with its port unless that is 443. The nodes' own HTTP addresses are recognized
+    /// without being listed here.
     pub hosts: Vec<String>,
 }
 
-/// The place of an image.
+/// The location of an image in this cluster.
 pub enum Location {
-    /// It is pushed or imported.
+    /// The image belongs to this local repository, by a push or an import.
     Local(RepositoryName),
-    /// It is cached.
+    /// The image is pulled from an upstream registry through the cache.
     Upstream(Target),
-    /// This registry has no upstream.
+    /// No upstream is configured for the image's registry. Holds that registry's host.
     Unknown(String),
 }
 
 impl Location {
-    /// `None` if it is unknown.
+    /// Returns the local repository for the image, or `None` if no upstream is configured for its registry.
     pub fn repository(&self) -> Option<&RepositoryName> {
         match self {
             Location::Local(name) => Some(name),
@@ -52,7 +54,7 @@ fn of_target(view: &dyn MetadataView, target: Target, image: &ImageName) -> Resu
     Ok(upstream.map_or(Location::Local(name), Location::Upstream))
 }
 
-/// The repository in which an import has stored this very name.
+/// Returns the repository into which the image was imported under the original name `original`, if any.
 fn imported(
     view: &dyn MetadataView,
     original: &str,
@@ -63,13 +65,14 @@ fn imported(
 }
 
 impl Cache {
-    /// With `HOST/REPOSITORY` at the registry that it comes from, if that has a name. A name without a host is local if
-    /// that repository exists, and else Docker Hub's.
+    /// Returns an image's location in this cluster and its original `HOST/REPOSITORY` name, if known. A name without a
+    /// host refers to the local repository if that exists, and to Docker Hub otherwise.
     pub fn locate(&self, view: &dyn MetadataView, image: &ImageName) -> Result<(Location, String)> {
         self.locate_line(view, image, None)
     }
 
-    /// [`Cache::locate`] for the line of a set. Once it has had an image, it stays local or stays Docker Hub's.
+    /// Like [`Cache::locate`], but for an entry of an image set. Once an entry without a host has resolved to a local
+    /// repository or to Docker Hub, it keeps that meaning.
     pub fn locate_line(
         &self,
         view: &dyn MetadataView,
@@ -111,7 +114,8 @@ impl Cache {
         image: &ImageName,
     ) -> Result<Location> {
         let name = &image.repository;
-        // The runtime reports a pod's `team/app` as `docker.io/team/app`. The digest proves that it is the same image.
+        // Container runtimes report the image `team/app` as `docker.io/team/app`, so look in the local repository too.
+        // A matching digest proves that it is the same image.
         if let Some(digest) = image.reference.digest().filter(|_| host == DOCKER_HUB) {
             let short = name.as_str().strip_prefix("library/");
             let short = short.and_then(|short| RepositoryName::parse(short).ok());
@@ -170,7 +174,8 @@ impl Cache {
     pub fn mirrors(&self, view: &dyn MetadataView) -> Result<Mirrors> {
         let mut imported = BTreeMap::<String, BTreeSet<String>>::new();
         for origin in resource::list::<Origins>(view, "", None, usize::MAX)? {
-            // A pushed image shares its first component with others that are not to be opened.
+            // Use a wildcard only under the host's own prefix. Any other repository is listed by name, because a
+            // wildcard would also cover unrelated repositories that must stay private.
             let SetOrigin {
                 host, repository, ..
             } = origin.body;
@@ -191,7 +196,8 @@ impl Cache {
             };
             (host, mirror)
         }));
-        // A client would try a second prefix after a refusal under the first.
+        // Give each host a single prefix if the cluster supports it. With two, a client that is refused under the first
+        // would retry under the second.
         let has_one_prefix = feature_level::is_active(view, SELECTIONS_LEVEL)?;
         let table = self.table()?;
         for entry in table
@@ -204,7 +210,7 @@ impl Cache {
                 host: host.clone(),
                 ..Mirror::default()
             });
-            // The host's own prefix also reaches what is imported later.
+            // Prefer the prefix derived from the host name, because it also resolves images that are imported later.
             let first = if has_one_prefix && entry.revision.is_some() {
                 host_prefix(host)
             } else {

@@ -1,4 +1,5 @@
-//! Manifests: fetched at once, and stored when their blobs are in. Tags are checked by HEAD after their time to live.
+//! Caches manifests. A manifest is served as soon as it is fetched, and stored once its blobs are stored. When a tag's
+//! TTL expires, a HEAD request to the upstream revalidates it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,18 +26,21 @@ use crate::store::{Destination as _, Document, Source as _};
 use crate::{MirrorError, Result};
 
 const REMEMBERED: usize = 16_384;
-/// For manifests that are not stored yet, and again for those that wait for their blobs.
+/// The memory limit for manifests that were fetched but are not stored yet. The queue of manifests that wait for their
+/// blobs has a separate limit of the same size.
 const PENDING_BYTES: usize = 16 << 20;
-/// How long a pull waits for the check of a tag that could be served stale.
+/// How long a pull waits for the upstream to revalidate a tag before the stale cached tag is served.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a stale tag is served before the upstream is tried again, and a pending manifest before it is stored again.
+/// How long a stale tag is served before the upstream is tried again. It is also the minimum time between overlapping
+/// attempts to store a manifest.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// How exactly the time of a pull is recorded, so that pulls cost few log entries.
+/// The interval at which an image's last pull time is updated, so that most pulls write no Raft log entry.
 const USE_RESOLUTION: Duration = Duration::from_secs(600);
 const BLOBS_AT_ONCE: usize = 3;
 const IMAGES_AT_ONCE: usize = 8;
 
-/// With the upstream's revision, so that new settings apply at once.
+/// A cache key: the repository, the revision of the upstream's settings, and the tag or digest. Including the revision
+/// makes changed settings take effect immediately.
 type Key = (RepositoryName, Option<LogIndex>, String);
 
 #[derive(Clone)]
@@ -49,12 +53,13 @@ impl Weighter<Key, Document> for BySize {
 }
 
 pub(super) struct State {
-    /// What a tag pointed to upstream, and until when that is believed.
+    /// The digest that each tag had at the upstream, and the time at which that result expires.
     tags: Lru<Key, (Digest, Instant)>,
-    /// Where each tag of an image set was last seen stored.
+    /// The last stored digest seen for each tag that belongs to an image set, used to detect that the set has updated
+    /// the tag.
     kept: Lru<Key, Digest>,
     pending: Lru<Key, Document, BySize>,
-    /// When storing a reference began, and for which digest.
+    /// The manifests that are being stored in the background, each with its digest and start time.
     storing: Lru<Key, (Digest, Instant)>,
     uses: Lru<Key, Instant>,
     images: Semaphore,
@@ -163,7 +168,8 @@ impl Cache {
         Ok(self.fetch_manifest(target, reference).await?.0)
     }
 
-    /// The owner's side of a forwarded miss. `None` if this node does not know the upstream.
+    /// Serves a manifest cache miss that another node forwarded to this one. Returns `None` if this node does not know
+    /// the upstream.
     pub async fn serve_manifest(
         self: &Arc<Self>,
         request: &FetchRequest,
@@ -187,7 +193,7 @@ impl Cache {
         })
     }
 
-    /// Also returns how much longer a tag needs no check.
+    /// Fetches a manifest on this node. Returns it with the time left until its tag must be revalidated.
     async fn fetch_manifest(
         self: &Arc<Self>,
         target: &Target,
@@ -216,11 +222,12 @@ impl Cache {
         Ok((document, until.saturating_duration_since(runtime::now())))
     }
 
-    /// What the tag points to upstream, with that manifest at hand.
+    /// Resolves a tag at the upstream, makes sure that its manifest is cached, and returns the digest.
     async fn ask_upstream(&self, target: &Target, tag: &Reference) -> Result<Digest> {
         let remote = self.remote(&target.upstream)?;
         let digest = self.observe(&target.upstream, remote.resolve(&target.remote, tag).await)?;
-        // Docker Hub limits GET and not HEAD, so the tag may move to what cannot be had.
+        // Fetch the manifest before accepting the new digest. Docker Hub rate limits GET but not HEAD, so a tag can
+        // resolve to a manifest that cannot be downloaded now.
         self.document(target, digest).await.map(|_| digest)
     }
 
@@ -252,7 +259,8 @@ impl Cache {
             .is_some_and(|tag| policy::immutable_by(&rules, tag).is_some()))
     }
 
-    /// Every node serves what an image set has just resolved, although the tag's time to live has not passed.
+    /// Invalidates a tag's cached lookup if an image set has stored a different digest for the tag. Every node then
+    /// serves the new image without waiting for the TTL.
     fn follow_sets(&self, target: &Target, reference: &Reference) -> Result<()> {
         let Some(tag) = reference.tag() else {
             return Ok(());
@@ -273,7 +281,7 @@ impl Cache {
         Ok(())
     }
 
-    /// Checks a tag upstream whatever its time to live, and never falls back to a stale one.
+    /// Resolves a tag at the upstream even if its TTL has not expired. Fails instead of returning a stale digest.
     pub(super) async fn resolve_now(
         self: &Arc<Self>,
         target: &Target,
@@ -293,7 +301,9 @@ impl Cache {
         Ok(digest)
     }
 
-    /// `last` may be newer than the stored tag, but only the stored one is sure to be complete.
+    /// Revalidates a tag at the upstream, and returns its digest and expiry time. If the upstream is unavailable, falls
+    /// back to the stored tag, or else to `last`, the previous result. `last` may be newer, but its image may be
+    /// incomplete.
     async fn check_tag(
         self: &Arc<Self>,
         target: &Target,
@@ -319,7 +329,8 @@ impl Cache {
             target.clone(),
             tag.clone(),
         );
-        // It outlasts the wait, or a slow upstream would leave the tag stale for ever.
+        // Run the check in the background, so that it continues after the timeout. With a slow upstream, the tag would
+        // otherwise never be refreshed.
         self.work.background("check a tag", async move {
             if let Err(Ok(digest)) = sender.send(cache.ask_upstream(&of, &reference).await) {
                 cache.manifests.tags.insert(
@@ -343,11 +354,11 @@ impl Cache {
                 Ok((stale, runtime::now() + ttl.min(RETRY_INTERVAL)))
             }
             Err(error) => {
-                // It was allowed before, so the login has probably expired.
+                // The upstream served this tag before, so a refusal probably means that the credentials have expired.
                 if matches!(error, MirrorError::Denied(_)) {
                     self.warn(&target.upstream, &error);
                 }
-                // An image set keeps a tag that the upstream has withdrawn.
+                // If the tag belongs to an image set, keep serving it even though the upstream no longer does.
                 match stored.zip(self.local.registry.keeper(&target.local, tag)?) {
                     Some((digest, _)) => Ok((digest, runtime::now() + ttl)),
                     None => Err(error),
@@ -356,7 +367,7 @@ impl Cache {
         }
     }
 
-    /// Whatever fails or does not fit the queue is tried again by a later pull.
+    /// Stores an image in the background. If that fails or the queue is full, a later pull tries again.
     fn store_later(self: &Arc<Self>, target: &Target, reference: &Reference, document: &Document) {
         let (state, slot) = (&self.manifests, key(target, reference));
         let weight = u32::try_from(document.body.len() + 4096).unwrap_or(u32::MAX);
@@ -387,7 +398,8 @@ impl Cache {
         });
     }
 
-    /// An image is stored whole, also the layers that its first client had already, so that it outlasts the upstream.
+    /// Stores a manifest with all of its blobs, including layers that the client did not request, so that the image can
+    /// be pulled while the upstream is down.
     pub(super) async fn store(
         self: &Arc<Self>,
         target: &Target,
@@ -412,7 +424,8 @@ impl Cache {
         {
             return Ok(());
         }
-        // First, or the repository would pass for a pushed one.
+        // Write the cache record before the manifest. A repository with manifests but no cache records is treated as
+        // one that users pushed to.
         self.record_use(target, &document.digest).await?;
         let has_moved = self
             .manifests
@@ -441,7 +454,7 @@ impl Cache {
         }
         self.manifests.uses.insert(slot, runtime::now());
         let (cache, target, digest) = (self.clone(), target.clone(), *digest);
-        // A lost note makes the image look older than it is, and no more.
+        // Errors are ignored: a lost update only makes the image look less recently used.
         self.work.background("note a pull", async move {
             drop(cache.record_use(&target, &digest).await)
         });

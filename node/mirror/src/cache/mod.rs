@@ -1,8 +1,8 @@
 //! The pull-through cache.
 //!
-//! Each repository's manifests and each blob have an owner among the nodes, chosen by rendezvous hashing. Other nodes
-//! forward their misses to it, and it fetches once for all who wait. Ownership only saves requests: two nodes that both
-//! fetch store the same content.
+//! Rendezvous hashing assigns an owner node to each blob and to each repository's manifests. Other nodes forward their
+//! cache misses to the owner, which fetches the content once for all waiting clients. This only saves requests and is
+//! not needed for correctness: two nodes that fetch the same content store the same bytes.
 
 mod blobs;
 mod download;
@@ -53,14 +53,14 @@ static LOOKUPS: LazyLock<Counter<2>> = LazyLock::new(|| {
     )
 });
 
-/// The other nodes. `None` means that the node did not take the request.
+/// Forwards cache misses to other nodes. The methods return `None` if the node did not accept the request.
 #[async_trait]
 pub trait Peers: Send + Sync + 'static {
-    /// Those that responded lately.
+    /// Returns the nodes that have responded recently.
     fn reachable(&self) -> Vec<NodeId>;
-    /// Calls [`Cache::serve_manifest`] there.
+    /// Calls [`Cache::serve_manifest`] on `node`.
     async fn manifest(&self, node: NodeId, request: FetchRequest) -> Option<FetchedManifest>;
-    /// Calls [`Cache::serve_blob`] there. A broken stream ends with a failure.
+    /// Calls [`Cache::serve_blob`] on `node`. If the connection breaks, the stream ends with a failure frame.
     async fn blob(
         &self,
         node: NodeId,
@@ -68,32 +68,33 @@ pub trait Peers: Send + Sync + 'static {
     ) -> Option<BoxStream<'static, BlobFrame>>;
 }
 
-/// An upstream in the node's configuration.
+/// An upstream registry that is defined in the node's configuration file instead of the replicated state.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Configured {
-    /// The prefix of its repositories.
+    /// The upstream's name, which is the prefix of its cached repositories.
     pub name: String,
-    /// With a normalised endpoint.
+    /// The upstream's settings. The endpoint URL must already be normalised.
     pub upstream: Upstream,
-    /// Its password.
+    /// The password for the upstream.
     pub secret: RemoteSecret,
 }
 
-/// What the cache stands on.
+/// The dependencies and settings needed to start the cache.
 pub struct Parts {
-    /// The state.
+    /// The Raft log and the replicated metadata.
     pub log: Arc<dyn MetadataLog>,
-    /// Stores and serves what was fetched.
+    /// The registry that stores and serves the fetched content.
     pub registry: Arc<Registry>,
-    /// Reaches owners.
+    /// The client that forwards cache misses to other nodes.
     pub peers: Arc<dyn Peers>,
-    /// Reaches upstreams.
+    /// Creates HTTP clients for upstream registries.
     pub connector: Connector,
-    /// Besides those in the state.
+    /// The upstream from the node's configuration file, if any. It is used in addition to the upstreams in the
+    /// replicated state.
     pub configured: Option<Configured>,
-    /// For the unnamed files of downloads under way.
+    /// The directory for the temporary files that buffer running downloads.
     pub spool_directory: PathBuf,
-    /// Tells this cluster from other registries.
+    /// This cluster's own host names, used to recognize image names that refer to it.
     pub own_names: OwnNames,
 }
 
@@ -105,7 +106,8 @@ pub struct Cache {
     configured: Option<Arc<Entry>>,
     configured_secret: RemoteSecret,
     own_names: OwnNames,
-    /// Repositories that an image set is copying to. A platform or signature is kept only once the whole image is there.
+    /// The repositories into which an image set is currently copying. Eviction skips them, because a set protects an
+    /// image's platforms and signatures only once the image is complete.
     copying: Turns<RepositoryName>,
     table: RwLock<Arc<Table>>,
     manifests: manifests::State,
@@ -114,7 +116,7 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// Starts the cache, and eviction until `work` closes.
+    /// Creates the cache and starts its background jobs, which run until `work` shuts down.
     pub fn start(parts: Parts, work: &Shutdown) -> Arc<Cache> {
         let configured = parts
             .configured
@@ -145,7 +147,7 @@ impl Cache {
         cache
     }
 
-    /// How this node reaches other registries.
+    /// Returns the connector that creates clients for other registries.
     pub fn connector(&self) -> &Connector {
         &self.connector
     }
@@ -172,7 +174,8 @@ impl Cache {
         ))
     }
 
-    /// The nodes to try for `key`, in order, before this one fetches by itself.
+    /// Returns the nodes to which a cache miss for `key` is forwarded, in order of preference. If none accepts it, this
+    /// node fetches from the upstream itself.
     fn owners(&self, target: &Target, key: &str) -> Result<Vec<NodeId>> {
         let (topology, me, reachable) = (
             self.local.look(Topology::load)?,

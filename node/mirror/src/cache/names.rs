@@ -1,4 +1,4 @@
-//! The one resolver: which repository, or which upstream, a client's name means. See decision 65.
+//! Resolves the repository name in a pull to the local repository or upstream registry that serves it. See decision 65.
 
 use metadata::event::SNAPSHOT_SUBJECT_PREFIX;
 use metadata::view::{MetadataView, ViewError};
@@ -16,24 +16,25 @@ type Read<T> = std::result::Result<T, ViewError>;
 /// The part of a repository that a client asks for.
 #[derive(Clone, Copy, Debug)]
 pub enum Wanted<'a> {
-    /// By tag or digest.
+    /// A manifest, by tag or digest.
     Manifest(&'a Reference),
     /// A layer or a configuration.
     Blob(&'a Digest),
-    /// Of this subject.
+    /// The referrers of the manifest with this digest.
     Referrers(&'a Digest),
     /// The tag list.
     Tags,
 }
 
-/// A repository that serves a pull. Its grants and pull rules apply.
+/// A repository that a requested name resolves to. The pull is checked against this repository's grants and pull rules.
 #[derive(Clone)]
 pub struct Place {
     /// Where the content is stored, or will be cached.
     pub repository: RepositoryName,
-    /// Fills the repository. `None`: only what is stored is served.
+    /// The upstream from which missing content is fetched. If `None`, only stored content is served.
     pub upstream: Option<Target>,
-    /// The client named no registry, so a refusal must not show that its name is not local.
+    /// True if this place is a fallback for a name without a registry host. An access error must then not mention it,
+    /// since that would reveal that no local repository has the name.
     pub is_implied: bool,
 }
 
@@ -47,13 +48,13 @@ impl Place {
     }
 }
 
-/// `HOST/REPOSITORY`, with Docker Hub's `library/`.
+/// Returns `HOST/REPOSITORY`, inserting `library/` for Docker Hub's official images.
 pub(super) fn original(host: &str, name: &RepositoryName) -> String {
     let is_official = host == DOCKER_HUB && !name.as_str().contains('/');
     format!("{host}/{}{name}", if is_official { "library/" } else { "" })
 }
 
-/// The names that imported sets have added to one repository of another registry.
+/// The records that say where images from one repository of another registry were imported into this cluster.
 #[derive(Default)]
 pub(super) struct Imports(Vec<SetOrigin>);
 
@@ -74,7 +75,7 @@ impl Imports {
         names.into_iter().flat_map(RepositoryName::parse).collect()
     }
 
-    /// The repositories that have what is wanted. A manifest has at most one.
+    /// Returns the local repositories that contain `wanted`. For a manifest, returns at most one.
     pub(super) fn find(
         &self,
         view: &dyn MetadataView,
@@ -92,12 +93,13 @@ impl Imports {
             Wanted::Manifest(Reference::Digest(digest)) | Wanted::Referrers(digest) => *digest,
             Wanted::Manifest(Reference::Tag(tag)) => match (self.tag(view, tag)?, tag.attachment())
             {
-                // Signatures are where their image is, also when it has none.
+                // Resolve a signature tag to the repository of the signed image, even if that image has no signature.
                 (None, Some((subject, _))) => subject,
                 (name, _) => return Ok(Vec::from_iter(name)),
             },
         };
-        // A set that has moved to another repository leaves the same image behind, with its old signatures.
+        // Search the repositories that image sets currently use first. A set that moved to another repository leaves a
+        // copy of the image behind, with outdated signatures.
         let live = Imports(
             self.0
                 .iter()
@@ -113,10 +115,11 @@ impl Imports {
         Ok(found)
     }
 
-    /// Of several repositories, that of a current member wins, and then the one whose tag was set last.
+    /// Returns the repository that serves an imported tag. If several have it, prefers those in which it still belongs
+    /// to an image set, and then the most recently written tag.
     fn tag(&self, view: &dyn MetadataView, tag: &Tag) -> Read<Option<RepositoryName>> {
         let mut candidates = Vec::new();
-        // Version 0.4.0 recorded only the repository.
+        // Records written by version 0.4.0 have no tag or digest, so they match every tag.
         let names_tag = |one: &&SetOrigin| one.tag == tag.as_str() || one.digest.is_empty();
         for origin in self.0.iter().filter(names_tag) {
             if let Ok(name) = RepositoryName::parse(&origin.repository)
@@ -141,7 +144,8 @@ pub(super) fn is_imported_tag(
     }))
 }
 
-/// Whether a snapshot has put this into a cache's repository, so that the upstream has no say in it.
+/// Returns true if `wanted` was imported into a cache repository from a snapshot archive. Such content is served
+/// without consulting the upstream.
 fn is_from_snapshot(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -159,7 +163,8 @@ fn is_from_snapshot(
     Ok(cached.is_none() && query::manifest(view, name, &digest)?.is_some())
 }
 
-/// The place of an upstream's repository. `None` if somebody has pushed to it.
+/// Returns the `Place` that serves `target` through the cache. Returns `None` if users have pushed to the local
+/// repository, which is then not a cache.
 pub(super) fn through(
     view: &dyn MetadataView,
     target: Target,
@@ -177,11 +182,11 @@ pub(super) fn through(
     }))
 }
 
-/// What a name means before the wanted part is known.
+/// The imports and the upstream that a repository name may refer to, regardless of which manifest or blob is requested.
 #[derive(Default)]
 struct Meaning {
     imports: Imports,
-    /// The imports are Docker Hub's, which the client has not named.
+    /// True if the client named no registry and `imports` was looked up under Docker Hub by default.
     is_implied: bool,
     target: Option<Target>,
 }
@@ -211,12 +216,14 @@ fn meaning(
     }
     let named = meaning.target.as_ref().filter(|target| !target.is_default);
     if let Some(host) = leading_host(name) {
-        // As podman's mirrors ask. A local repository wins unless imports have brought it.
+        // The name starts with a registry host, which is how podman addresses a mirror. An existing local repository of
+        // that name takes precedence, unless an import created it.
         let imports = Imports::of(view, name.as_str())?;
         if !exists || named.is_some() || imports.repositories().contains(name) {
             meaning.imports = imports;
             if named.is_none() {
-                // The default upstream must not answer for a registry that is known to be another.
+                // Imports show that this host is a separate registry, so do not send the request to the default
+                // upstream.
                 if meaning.target.is_some() && imageset::is_imported_host(view, host)? {
                     meaning.target = None;
                 }
@@ -229,7 +236,7 @@ fn meaning(
             Some(target) => {
                 meaning.imports = Imports::of(view, &target.original())?.only_in(&target.local);
             }
-            // As Docker asks its mirror.
+            // Docker sends Docker Hub names to its mirror without a host, so look for images imported from Docker Hub.
             None if namespace.is_none() && !exists => {
                 meaning.imports = Imports::of(view, &original(DOCKER_HUB, name))?;
                 meaning.is_implied = true;
@@ -240,7 +247,7 @@ fn meaning(
     Ok(meaning)
 }
 
-/// [`Cache::places`] in one state.
+/// Resolves a name like [`Cache::places`], using only the given `view` of the state.
 pub(super) fn places(
     view: &dyn MetadataView,
     table: &Table,
@@ -262,16 +269,19 @@ pub(super) fn places(
         places.push(place);
     }
     if places.is_empty() {
-        // It says best why something is absent, and may have tags that a pattern has brought.
+        // Fall back to an imported repository. It gives the most accurate "not found" error, and may have tags that
+        // were imported by pattern instead of by an image set.
         places.extend(imports.repositories().into_iter().take(1).map(stored));
     }
     Ok(places)
 }
 
 impl Cache {
-    /// Where a pull of `name` is served from, with containerd's `ns`. Empty: from the repository of that name.
+    /// Returns the places that can serve a pull of `name`. `namespace` is containerd's `ns` parameter. An empty list
+    /// means that the repository `name` serves the pull itself.
     ///
-    /// A manifest has one place, whose refusal is final. Images share layers, so a blob may have several, as has a tag list.
+    /// A manifest resolves to one place, and no other is tried if access is refused. A blob or a tag list may resolve
+    /// to several places, because images share layers.
     pub async fn places(
         &self,
         caller: &Caller,
@@ -292,13 +302,14 @@ impl Cache {
         if !found.iter().any(|place| place.is_implied) {
             return Ok(found);
         }
-        // A repository that was just pushed through another node must not be fetched from outside.
+        // Catch up before using a fallback. The repository may just have been pushed through another node, and must
+        // then not be fetched from an upstream.
         self.local.registry.refresh(caller, freshness).await?;
         self.local.registry.refresh_for_absence(caller).await?;
         find()
     }
 
-    /// [`Cache::places`] by what this node has applied.
+    /// Resolves a name like [`Cache::places`], but reads `view` without catching up with the leader.
     pub fn places_in(
         &self,
         view: &dyn MetadataView,
@@ -308,7 +319,7 @@ impl Cache {
         Ok(places(view, &*self.table()?, (name, None), wanted)?)
     }
 
-    /// The upstream that a pull from this repository would ask, as for signatures.
+    /// Returns the upstream that a pull of this manifest would query, for example to fetch its signatures from there.
     pub fn upstream_of(
         &self,
         name: &RepositoryName,
@@ -324,7 +335,7 @@ impl Cache {
             .and_then(|place| place.upstream))
     }
 
-    /// The other repositories from which a pull of `name` may be served, for a token's scopes.
+    /// Returns the other repositories that may serve a pull of `name`, so that they can be added to a token's scopes.
     pub fn aliases(&self, name: &RepositoryName) -> Result<Vec<RepositoryName>> {
         let table = self.table()?;
         let places = self
@@ -334,7 +345,8 @@ impl Cache {
         Ok(names.filter(|alias| alias != name).collect())
     }
 
-    /// The upstream that serves a pull of `name`, with containerd's `ns`. `None`: the repository is local.
+    /// Returns the upstream that serves a pull of `name`, or `None` if the repository is local. `namespace` is
+    /// containerd's `ns` parameter.
     pub async fn resolve(
         &self,
         caller: &Caller,
@@ -346,7 +358,7 @@ impl Cache {
         Ok(places.await?.into_iter().find_map(|place| place.upstream))
     }
 
-    /// A repository in which a snapshot has stored what a client pulls by its original name.
+    /// Returns a local repository into which images originally named `name` were imported from a snapshot archive.
     pub fn imported(
         &self,
         name: &RepositoryName,
@@ -359,7 +371,7 @@ impl Cache {
         Ok(meaning.imports.repositories().into_iter().next())
     }
 
-    /// The cache under which a pull of `name` may be served.
+    /// Returns the cache repository that may serve a pull of `name`, if it has a different name.
     pub fn default_alias(&self, name: &RepositoryName) -> Result<Option<RepositoryName>> {
         let target = self.table()?.choose(name, None);
         Ok(target

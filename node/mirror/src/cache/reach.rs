@@ -1,4 +1,4 @@
-//! Whether the names by which clients pull an image of a set lead to that image.
+//! Checks that clients which pull an image by the name listed in its image set actually receive that image.
 
 use metadata::difference::resolve;
 use metadata::view::{MetadataView, ViewError};
@@ -11,18 +11,18 @@ use super::names::{Wanted, is_imported_tag, original, places};
 use super::upstreams::Table;
 use crate::Result;
 
-/// How well a complete image can be pulled by the name that its set gives it.
+/// The result of checking whether a fully stored image can be pulled by the name listed in its image set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// Every client gets it, or else none gets another image.
+    /// No client receives a different image under this name.
     Clear,
-    /// Some clients get another repository, as this says.
+    /// Some clients receive the image, but others are served from another repository. Holds an explanation.
     Clash(String),
-    /// No client gets it by that name, as this says.
+    /// No client receives the image under this name. Holds an explanation.
     Shadowed(String),
 }
 
-/// A way in which clients ask for an image.
+/// The repository name and `ns` parameter that one kind of client sends when it pulls an image.
 struct Request {
     clients: &'static str,
     name: RepositoryName,
@@ -36,7 +36,7 @@ enum Outcome {
 }
 
 impl Request {
-    /// With `HOST/REPOSITORY`.
+    /// Returns the request that containerd sends for `original`, which has the form `HOST/REPOSITORY`.
     fn of_containerd(original: &str) -> Option<Request> {
         let (host, name) = original.split_once('/')?;
         Some(Request {
@@ -92,13 +92,14 @@ impl Cache {
         Ok(requests.into_iter().flatten().collect())
     }
 
-    /// Judges a complete member by the resolver that serves pulls.
+    /// Checks whether pulls of the name `line` resolve to `member`, a fully stored image of an image set.
     pub fn reach(&self, view: &dyn MetadataView, line: &str, member: &SetMember) -> Result<Reach> {
         let (Ok(image), Some((stored, _))) = (ImageName::parse(line), imageset::image_of(member))
         else {
             return Ok(Reach::Clear);
         };
-        // A runtime reports a local image by its digest at Docker Hub, and never pulls it so.
+        // Container runtimes report a local image as a digest under `docker.io`, but never pull it by that name, so
+        // there is nothing to check.
         if image.reference.digest().is_some() && !member.is_imported {
             return Ok(Reach::Clear);
         }
@@ -128,7 +129,7 @@ impl Cache {
         })
     }
 
-    /// The upstream that serves this repository, and its registry.
+    /// Returns the name and registry host of the upstream that serves `repository`.
     pub fn registry_of(
         &self,
         view: &dyn MetadataView,
@@ -142,7 +143,8 @@ impl Cache {
         Ok(super::names::through(view, target, Wanted::Tags)?.map(|_| named))
     }
 
-    /// The upstream that would serve an image of `host` in this repository as another registry's, and that registry.
+    /// Checks whether storing an image from `host` in `repository` would put it into the cache of a different registry.
+    /// If so, returns that upstream's name and registry host.
     pub fn mistaken_for(
         &self,
         repository: &RepositoryName,
@@ -158,7 +160,7 @@ impl Cache {
         Ok(other.map(|entry| (entry.name.clone(), entry.settings.namespace.clone())))
     }
 
-    /// The repository that this cluster serves under a member's original name, if that is another image.
+    /// Returns the repository that serves a different image under `member`'s original name, if there is one.
     pub fn rival(
         &self,
         view: &dyn MetadataView,

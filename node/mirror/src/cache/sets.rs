@@ -1,4 +1,5 @@
-//! The leader brings each image set about. Keeping what is here comes first, and never waits for a download.
+//! The leader's background jobs for image sets. One job protects a set's stored images from deletion and another
+//! downloads missing images, so protection never waits for a download.
 
 mod fetch;
 mod withdraw;
@@ -26,13 +27,15 @@ use tokio::sync::watch;
 use super::{Cache, Location, Reach};
 use crate::{Local, MirrorError, Result};
 
-/// The shortest pause. A set's jobs then sleep until the state changes or a retry is due.
+/// The minimum pause between runs of an image set's jobs. After it, they sleep until the state changes or a retry is
+/// due.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// Counting finds what was deleted since. A large set is counted for at most one part in `DUTY` of the time.
+/// The minimum interval between recounts of a set's images, which detect deleted images. For a large set, the interval
+/// grows to `DUTY` times the duration of a count.
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 const DUTY: u32 = 200;
 
-/// A value that is derived again only when a resource has changed.
+/// A cached value that is recomputed only when the revision of the stored resources changes.
 #[derive(Default)]
 struct Derived<T>(Mutex<Option<(LogIndex, T)>>);
 
@@ -65,7 +68,7 @@ pub(super) fn start(cache: &Arc<Cache>) {
             let mut names = sets.get(view, || {
                 resource::select::<SetVersions, _>(view, None, usize::MAX, |set| Some(set.name))
             })?;
-            // Those that were removed, and still have members.
+            // Include sets that were deleted but whose member records still need to be cleaned up.
             names.extend(resource::select::<Progress, _>(
                 view,
                 None,
@@ -107,7 +110,8 @@ struct Worker {
     counting: tokio::sync::Mutex<()>,
 }
 
-/// A member as far as this cluster's state decides it. One that cannot be resolved keeps its last digest.
+/// Builds the member record for one image of a set from the local state, without contacting an upstream. If the image
+/// cannot be resolved, the record keeps its previous digest.
 fn placed(
     cache: &Cache,
     view: &dyn MetadataView,
@@ -180,7 +184,8 @@ fn placed(
 }
 
 impl Cache {
-    /// Adds to `change` what the leader will write for a set that `view` has just gained, changed or lost. For plans.
+    /// Adds to `change` the member updates that the leader would make after the set `name` is created, changed or
+    /// deleted in `view`. This lets a dry run show their effects.
     pub fn settle_set(
         &self,
         view: &dyn MetadataView,
@@ -203,7 +208,8 @@ impl Cache {
     }
 }
 
-/// The failed images and the fingerprint, with the rest left at its default.
+/// Counts the set's failed images and computes a fingerprint of its content. The other fields of the result have
+/// default values.
 fn count(cache: &Cache, view: &dyn MetadataView, set: &Stored<ImageSet>) -> Result<SetProgress> {
     let (platforms, mut progress) = (
         Platforms::parse(&set.body.platforms).unwrap_or_default(),
@@ -245,7 +251,7 @@ fn count(cache: &Cache, view: &dyn MetadataView, set: &Stored<ImageSet>) -> Resu
     })
 }
 
-/// Completes when the state has changed since `activity` was last marked, or at `due`.
+/// Waits until `activity` signals a state change or the time `due` arrives.
 async fn changed_or_due(activity: &mut watch::Receiver<u64>, due: Option<Instant>) {
     match due {
         Some(due) => drop(tokio::time::timeout_at(due.into(), activity.changed()).await),
@@ -263,7 +269,7 @@ impl Worker {
             let (mut job, mut count_at) = (
                 job(
                     format!("imageset:{}", self.name),
-                    "keep the images of a set",
+                    "protect the images of an image set from deletion",
                 ),
                 runtime::now(),
             );
@@ -281,7 +287,7 @@ impl Worker {
             let (mut job, mut retry) = (
                 job(
                     format!("imageset-fetch:{}", self.name),
-                    "fetch the images of a set",
+                    "fetch the images of an image set",
                 ),
                 fetch::Retry::default(),
             );
@@ -318,7 +324,7 @@ impl Worker {
         if is_new && set.body.signer.is_empty() {
             let mut images = BTreeSet::from_iter(set.body.images.iter().cloned());
             images.extend(self.images().await?);
-            // The new ones first, so that what has only changed its name is kept throughout.
+            // Add new members before removing old ones, so that an image that was only renamed is never unprotected.
             let (named, others): (Vec<_>, Vec<_>) = images
                 .into_iter()
                 .partition(|image| set.body.images.binary_search(image).is_ok());
@@ -352,10 +358,10 @@ impl Worker {
             .await
     }
 
-    /// Of a set that was removed.
+    /// Deletes the members, reports and progress record of an image set that was removed.
     async fn clear(&self) -> Result<()> {
         self.change(&self.images().await?, |view, _, before| {
-            // An import may have brought the set back.
+            // Keep the member if an import has recreated the set in the meantime.
             let is_back = resource::get::<SetVersions>(view, &self.name)?.is_some();
             Ok(before.cloned().filter(|_| is_back))
         })
@@ -378,7 +384,7 @@ impl Worker {
             ))
         })?;
         if !deletes.is_empty() {
-            // After a rejection, the next round tries again.
+            // A rejected proposal is ignored, because the job's next run tries again.
             drop(
                 self.local
                     .propose(Command::ChangeResources(ChangeResources {
@@ -399,9 +405,9 @@ impl Worker {
         self.local.change_members(&self.name, images, update).await
     }
 
-    /// Returns how long the count took.
+    /// Recounts the set's images and saves the result. Returns how long the count took.
     async fn recount(&self, set: &Set, update: impl Fn(&mut SetProgress)) -> Result<Duration> {
-        // Or the slower of two counts would be saved last.
+        // Run one count at a time, so that a slow count cannot overwrite the result of a newer one.
         let _turn = self.counting.lock().await;
         let (counted, started) = (set.clone(), runtime::now());
         let cache = self.cache.clone();
@@ -442,7 +448,8 @@ impl Worker {
 }
 
 impl Local {
-    /// Replaces or deletes members of a set, in bounded entries. `update` runs again for one that has changed meanwhile.
+    /// Updates or deletes members of an image set, in Raft entries of limited size. If a member is modified
+    /// concurrently, its batch is retried and `update` is called again.
     pub async fn change_members(
         &self,
         set: &str,

@@ -1,4 +1,4 @@
-//! A download that many clients read while it arrives, each at its own pace.
+//! Buffers a download in a temporary file, so that many clients can read it at their own pace while it is in progress.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -13,11 +13,12 @@ use tokio::sync::watch;
 use crate::store::ByteStream;
 use crate::{MirrorError, Result};
 
-/// Kept from readers until the digest is verified, so that none of them completes a wrong blob.
+/// The number of trailing bytes withheld from readers until the digest is verified, so that no client receives a
+/// complete but corrupt blob.
 const HELD_BYTES: u64 = 64 << 10;
-/// What a reader has in memory.
+/// The maximum number of bytes that a reader loads from the spool file at a time.
 const READ_BYTES: u64 = 128 << 10;
-/// Chunks that are ready are written together.
+/// The maximum number of received chunks that are written to the file in one batch.
 const CHUNKS_AT_ONCE: usize = 16;
 
 #[derive(Default)]
@@ -26,7 +27,8 @@ struct Progress {
     outcome: Option<Result<()>>,
 }
 
-/// Clones share the file, which has no name and goes with the last of them.
+/// A download buffered in an unnamed temporary file. Clones share the file, which is deleted when the last clone is
+/// dropped.
 #[derive(Clone)]
 pub(super) struct Spool {
     file: Arc<File>,
@@ -45,7 +47,7 @@ async fn blocking<T: Send + 'static>(
 }
 
 impl Spool {
-    /// The spool, and the future that fills it. Dropping that fails the readers.
+    /// Returns a spool and the future that downloads `bytes` into it. If the future is dropped, readers get an error.
     pub(super) async fn new(
         directory: PathBuf,
         digest: Digest,
@@ -67,7 +69,7 @@ impl Spool {
         }))
     }
 
-    /// Whether its readers get an error.
+    /// Returns true if the download has failed or was cancelled.
     pub(super) fn has_failed(&self) -> bool {
         let is_over = self.progress.has_changed().is_err();
         let progress = self.progress.borrow();
@@ -135,7 +137,8 @@ fn verify(hasher: Hasher, digest: &Digest) -> Result<()> {
     Ok(())
 }
 
-/// For one reader and without a file: the last chunk is kept back until the digest is verified.
+/// Verifies a stream against `digest` without buffering it on disk. The last chunk is withheld until the digest is
+/// verified.
 pub(super) fn verified(digest: Digest, bytes: ByteStream) -> ByteStream {
     let state = Some((bytes, Hasher::new(digest.algorithm()), Bytes::new()));
     let chunks = futures::stream::try_unfold(state, move |state| async move {

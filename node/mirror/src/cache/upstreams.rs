@@ -18,9 +18,9 @@ use super::Cache;
 use crate::remote::Remote;
 use crate::{MirrorError, Result};
 
-/// Upstreams, by the prefix of their repositories.
+/// The resource kind of upstream registries. An upstream's name is the prefix of its cached repositories.
 pub struct Upstreams;
-/// What was cached, and when it was last pulled.
+/// The resource kind that records each cached manifest and when it was last pulled.
 pub(super) struct Cached;
 
 impl Kind for Upstreams {
@@ -63,10 +63,12 @@ pub fn secret_name(name: &str) -> String {
 pub(super) struct Entry {
     pub(super) name: String,
     pub(super) settings: Upstream,
-    /// `None` for the one from the node's configuration.
+    /// The revision of the upstream's stored settings, or `None` if the upstream is defined in the node's configuration
+    /// file.
     pub(super) revision: Option<LogIndex>,
     remote: OnceLock<Arc<Remote>>,
-    /// Listed from a failed request until one succeeds.
+    /// The job entry that reports this upstream as failing. It is created when a request fails and removed when one
+    /// succeeds.
     outage: Mutex<Option<Job>>,
 }
 
@@ -86,16 +88,17 @@ impl Entry {
 pub(super) struct Table {
     revision: Option<LogIndex>,
     pub(super) entries: Vec<Arc<Entry>>,
-    /// Without upstreams and image sets, every name means its own repository.
+    /// True if there are no upstreams or image sets, so that repository names need no resolution.
     pub(super) is_plain: bool,
 }
 
 /// A repository of an upstream.
 #[derive(Clone)]
 pub struct Target {
-    /// Where it is cached.
+    /// The local repository that caches the upstream's repository.
     pub local: RepositoryName,
-    /// The request named neither the upstream nor its namespace.
+    /// True if this upstream was chosen as a fallback, because the request contained neither its name nor its
+    /// namespace.
     pub is_default: bool,
     pub(super) remote: RepositoryName,
     pub(super) upstream: Arc<Entry>,
@@ -113,12 +116,13 @@ impl Target {
         })
     }
 
-    /// `HOST/REPOSITORY` at the upstream.
+    /// Returns the repository's name at the upstream, as `HOST/REPOSITORY`.
     pub(super) fn original(&self) -> String {
         format!("{}/{}", self.upstream.settings.namespace, self.remote)
     }
 
-    /// Whether the upstream is from the node's configuration, where the node stands in for that registry.
+    /// Returns true if the upstream is defined in the node's configuration file, which makes the node a transparent
+    /// mirror of that registry.
     pub fn is_configured(&self) -> bool {
         self.upstream.revision.is_none()
     }
@@ -140,7 +144,8 @@ pub fn is_cached(
     Ok(!resource::list::<Cached>(view, &format!("{name}@"), None, 1)?.is_empty())
 }
 
-/// Whether a snapshot brought the repository, judging by one of its tags.
+/// Returns true if the repository was imported from a snapshot archive. Only the writer of its first tag, or else of
+/// its first manifest, is checked.
 pub(super) fn is_imported(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -180,7 +185,7 @@ impl Table {
         )
     }
 
-    /// The upstream for a registry: by its namespace, or else by its URL.
+    /// Returns the upstream whose namespace is `host`, or else one whose URL has that host.
     pub(super) fn serving(&self, host: &str) -> Option<&Arc<Entry>> {
         let has_url = |entry: &&Arc<Entry>| {
             let url = entry
@@ -198,7 +203,8 @@ impl Table {
         named.or_else(|| entries.find(has_url))
     }
 
-    /// For a name such as `docker.io/library/nginx`, whatever the upstream is called.
+    /// Resolves a name that starts with a registry host, such as `docker.io/library/nginx`, regardless of the
+    /// upstream's own name.
     pub(super) fn by_host_prefix(&self, name: &RepositoryName) -> Option<Target> {
         let (prefix, rest) = name.as_str().split_once('/')?;
         let serves = |entry: &&Arc<Entry>| {
@@ -222,9 +228,11 @@ impl Table {
             .iter()
             .find(|entry| entry.revision.is_some() && serves(entry))
         {
-            // As Docker's registry does in that role, whatever the namespace.
+            // With an upstream in the configuration file, ignore the namespace, as Docker's registry does in proxy
+            // mode.
             None if stands_in => prefixed.or_else(|| self.by_default(name)),
-            // Docker's containerd store names the one registry that `registry-mirrors` is for.
+            // Docker's containerd image store sends `ns=docker.io` to its `registry-mirrors`. Treat that like a request
+            // without a namespace.
             None if namespace.eq_ignore_ascii_case("docker.io") => {
                 prefixed.or_else(|| self.by_default(name))
             }
@@ -235,7 +243,7 @@ impl Table {
             {
                 Target::new(entry, name.as_str(), false)
             }
-            // containerd also sends the cluster's own name, which is no upstream.
+            // The namespace may match no upstream, because containerd also sends this cluster's own host name in `ns`.
             _ => prefixed,
         }
     }
@@ -251,7 +259,7 @@ impl Cache {
             }
             let mut entries: Vec<_> = self.configured.iter().cloned().collect();
             for stored in resource::list::<Upstreams>(view, "", None, usize::MAX)? {
-                // An unchanged one keeps its connections and tokens.
+                // Reuse the entry of an unchanged upstream, so that it keeps its connections and tokens.
                 let same = known.entries.iter().find(|entry| {
                     entry.revision == Some(stored.revision) && entry.name == stored.name
                 });
@@ -271,7 +279,7 @@ impl Cache {
         })
     }
 
-    /// Refuses a write to a repository that belongs to an upstream.
+    /// Returns an error if the repository is a cache of an upstream, since clients cannot push to a cache.
     pub fn require_pushable(&self, name: &RepositoryName) -> Result<()> {
         match self.cached_target(name)? {
             Some(target) => Err(MirrorError::Denied(format!(
@@ -282,7 +290,7 @@ impl Cache {
         }
     }
 
-    /// The upstream whose content a repository holds.
+    /// Returns the upstream repository that `name` caches, or `None` if `name` is not a cache.
     pub fn cached_target(&self, name: &RepositoryName) -> Result<Option<Target>> {
         match self.table()?.by_prefix(name) {
             Some(target) if !self.local.look(|view| is_pushed(view, name))? => Ok(Some(target)),
@@ -290,12 +298,14 @@ impl Cache {
         }
     }
 
-    /// For a request that another node forwarded.
+    /// Returns the upstream repository for the cache repository `local`, as named in a request forwarded by another
+    /// node.
     pub(super) fn target(&self, local: &str) -> Result<Option<Target>> {
         Ok(self.table()?.by_prefix(&RepositoryName::parse(local)?))
     }
 
-    /// A refusal says nothing here: Docker Hub also refuses names that do not exist.
+    /// Updates the upstream's health from a request's `outcome`, and returns the outcome. "Denied" is ignored, because
+    /// Docker Hub also responds that way for unknown repositories.
     pub(super) fn observe<T>(&self, entry: &Entry, outcome: Result<T>) -> Result<T> {
         match &outcome {
             Ok(_) | Err(MirrorError::NotFound(_)) => *entry.outage.lock() = None,
@@ -305,7 +315,8 @@ impl Cache {
         outcome
     }
 
-    /// Only a warning in `health`, since the fault is usually outside this cluster.
+    /// Reports a failing upstream in `clusterctl health`. This is only a warning, because the cause is usually outside
+    /// this cluster.
     pub(super) fn warn(&self, entry: &Entry, error: &MirrorError) {
         const ACTION: &str = "fetch from an upstream";
         let mut outage = entry.outage.lock();

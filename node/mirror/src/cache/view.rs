@@ -1,4 +1,4 @@
-//! A cached repository as a source, for what has to read its signatures.
+//! Exposes a cached repository as a `Source`, for code that needs to read an image's signatures.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +17,11 @@ use crate::{MirrorError, Result, optional};
 const TIMEOUT: Duration = Duration::from_secs(15);
 const MANIFESTS_MAX: usize = 5000;
 
-/// Reads through the cache, so what it has read outlasts the upstream. It ignores the names that it is given.
+/// A `Source` that reads one upstream repository through the cache, so that the content stays available if the upstream
+/// goes down. Its methods ignore their repository argument.
 ///
-/// A dry run fills the cache too: its plan needs the signatures, and pulls may be waiting for the same fetch.
+/// Reads fill the cache even during a dry run, because the dry run needs the signatures and real pulls may be waiting
+/// for the same fetch.
 pub struct View<'a> {
     cache: &'a Arc<Cache>,
     target: &'a Target,
@@ -35,7 +37,8 @@ fn check_size(name: &RepositoryName, walk: &Walk) -> Result<()> {
 }
 
 impl Cache {
-    /// Stores the image that the upstream has now, with its platforms and attachments. `None`: the repository is local.
+    /// Caches the upstream's current version of an image, with `platforms`, signatures and referrers, and returns its
+    /// digest. Returns `None` if the repository is not a cache.
     pub async fn fetch_image(
         self: &Arc<Self>,
         name: &RepositoryName,
@@ -98,7 +101,7 @@ impl Cache {
         DryRun::exempt(self.store(target, reference, document)).await
     }
 
-    /// Stores what the upstream has attached to a cached image, which no plain pull fetches.
+    /// Caches the signatures and referrers of a cached image, which an ordinary pull does not fetch.
     pub async fn fetch_attachments(
         self: &Arc<Self>,
         name: &RepositoryName,
@@ -154,7 +157,7 @@ impl Cache {
         Ok(())
     }
 
-    /// The repository of `target`.
+    /// Returns a `Source` that reads the repository `target` through the cache.
     pub fn view<'a>(self: &'a Arc<Self>, target: &'a Target) -> View<'a> {
         View {
             cache: self,
@@ -163,7 +166,7 @@ impl Cache {
     }
 }
 
-/// Some registries refuse every request for what does not exist.
+/// Turns a "denied" error into `None`, because some registries respond that way for content that does not exist.
 fn unless_refused<T>(outcome: Result<T>) -> Result<Option<T>> {
     match outcome {
         Err(MirrorError::Denied(_)) => Ok(None),

@@ -10,7 +10,8 @@ use crate::remote::Throttle;
 use crate::store::{paced, skipping};
 use crate::{MirrorError, Result};
 
-/// Without progress in between. Then the rule's own retries take over, which resume the upload too.
+/// The maximum number of times that an upload is resumed without making progress. After that, the copy fails, and the
+/// sync rule's next retry resumes the upload.
 const RESUMES_MAX: u32 = 8;
 const RESUME_DELAY: Duration = Duration::from_millis(500);
 
@@ -34,13 +35,14 @@ impl Copier<'_> {
                     resumes = if reached > before { 1 } else { resumes + 1 };
                     tokio::time::sleep(RESUME_DELAY * resumes).await;
                 }
-                // The remote registry cannot repeat an upload by itself, since its bytes are a stream.
+                // Retry rate-limited uploads here. The HTTP client cannot retry them, because the request body is a
+                // stream.
                 Err(error) => throttle.wait(error).await?,
             }
         }
     }
 
-    /// `reached` is the furthest offset from which an upload was resumed.
+    /// Makes one attempt to copy a blob. Updates `reached`, the highest offset from which the upload has been resumed.
     async fn send_blob(
         &self,
         pair: &Pair,
@@ -50,7 +52,8 @@ impl Copier<'_> {
     ) -> Result<()> {
         let sibling = match (self.placed.get(&blob.digest), &self.sibling) {
             _ if self.only_compares => None,
-            // A registry does not check that it has the foreign layers of a manifest.
+            // Look for a mount source only for required blobs. A repository can reference a foreign layer without
+            // storing it.
             (None, Some(find)) if is_required => find(pair, &blob.digest)?,
             (placed, _) => placed,
         };

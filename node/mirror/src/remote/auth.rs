@@ -1,4 +1,4 @@
-//! Answers Basic and Bearer challenges.
+//! Authenticates to a remote registry by answering its Basic and Bearer challenges.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,9 +21,10 @@ const SCOPES_MAX: usize = 8;
 const SCOPE_MAX_BYTES: usize = 512;
 const TOKENS_MAX: usize = 256;
 const TOKEN_MAX_BYTES: usize = 64 << 10;
-/// What the token specification assumes, and how long a helper's password is used.
+/// The lifetime of a token without `expires_in`, as Docker's token specification defines it. It also applies to
+/// passwords from a credential helper.
 const DEFAULT_LIFETIME_SECONDS: u64 = 60;
-/// The username by which a helper marks its secret as an OAuth 2 refresh token.
+/// The username that a credential helper returns when its secret is an OAuth 2 refresh token.
 const IDENTITY_TOKEN: &str = "<token>";
 
 pub(super) enum Login {
@@ -35,21 +36,22 @@ pub(super) enum Login {
 /// How a registry wants its clients to log in.
 #[derive(Clone, Debug)]
 pub enum Challenge {
-    /// With the password itself.
+    /// The client sends its user name and password with each request.
     Basic,
-    /// With a token.
+    /// The client requests a token and sends it with each request.
     Bearer {
-        /// Where tokens are issued.
+        /// The URL of the token endpoint.
         realm: Url,
-        /// Their audience.
+        /// The service name to pass to the token endpoint.
         service: String,
-        /// What the refused request needs, separated by spaces. Azure names actions of its own.
+        /// The space-separated scopes that the refused request needs. They may contain non-standard actions, as Azure's
+        /// do.
         scope: String,
     },
 }
 
 impl Challenge {
-    /// The best offer in the `WWW-Authenticate` headers of the registry at `base`.
+    /// Picks a challenge from the `WWW-Authenticate` headers of the registry at `base`, preferring Bearer to Basic.
     pub fn choose<'h>(
         base: &Url,
         headers: impl Iterator<Item = &'h str>,
@@ -82,7 +84,7 @@ impl Challenge {
     }
 }
 
-/// Each scope once, the first ones first.
+/// Merges space-separated scope lists, keeping their order and dropping duplicates.
 fn merge_scopes(lists: &[&str]) -> String {
     let mut merged = Vec::new();
     for scope in lists.iter().flat_map(|list| list.split_whitespace()) {
@@ -103,11 +105,12 @@ struct Issued {
 pub(super) struct Authenticator {
     login: Login,
     base: Url,
-    /// The last one, so that later requests need no 401 first.
+    /// The registry's most recent challenge, kept so that later requests can authenticate without first receiving a
+    /// 401.
     challenge: Mutex<Option<Challenge>>,
-    /// The scopes that challenges have named, by those that the requests had asked for.
+    /// The scopes that the registry demanded in its challenges, keyed by the scopes that the request originally used.
     named: Cache<String, String>,
-    /// `Authorization` by scopes, and until when it is used.
+    /// Cached `Authorization` header values with their expiry times, keyed by scopes.
     tokens: Cache<String, Arc<(HeaderValue, Instant)>>,
 }
 
@@ -122,7 +125,8 @@ impl Authenticator {
         }
     }
 
-    /// Learns from a 401. False if it names nothing that another attempt could offer.
+    /// Records the challenge in a 401 response. Returns false if this client cannot answer the challenge, so that a
+    /// retry would not help.
     pub(super) fn challenged(&self, response: &Response, scopes: &str) -> Result<bool> {
         let values = response.headers().get_all(WWW_AUTHENTICATE).iter();
         let chosen =
@@ -150,12 +154,14 @@ impl Authenticator {
         !matches!(self.login, Login::Anonymous)
     }
 
-    /// For a registry that serves strangers too, and shows them less.
+    /// Uses Basic authentication even though the registry has sent no challenge. Some registries accept anonymous
+    /// requests but show them less content.
     pub(super) fn offer_password(&self) {
         self.challenge.lock().get_or_insert(Challenge::Basic);
     }
 
-    /// `None` until the registry has challenged a request. `scopes` are separated by spaces.
+    /// Returns the `Authorization` header for the space-separated `scopes`, fetching a token if needed. Returns `None`
+    /// if the registry has not sent a challenge yet.
     pub(super) async fn authorization(
         &self,
         client: &Client,
@@ -239,7 +245,7 @@ impl Authenticator {
         let response = http::success(response, "a token")
             .await
             .map_err(|error| match error {
-                // It must not be taken for a missing image.
+                // A 404 from the token endpoint must not be mistaken for a missing image.
                 MirrorError::NotFound(_) => MirrorError::unavailable(error),
                 error => error,
             })?;

@@ -1,4 +1,5 @@
-//! Reading blobs. A broken download resumes where it ended, here and in no layer above.
+//! Downloads blobs from a remote registry. Interrupted downloads are resumed here, so callers do not need to resume
+//! them.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -16,11 +17,13 @@ use super::{IDLE_TIMEOUT, Remote, http, pull_scope, timed_out};
 use crate::store::ByteStream;
 use crate::{MirrorError, Result};
 
-/// Without a new byte in between.
+/// The maximum number of consecutive attempts to resume a download without receiving any data.
 const RESUMES_MAX: u32 = 3;
-/// The same for background copies, where no client waits and starting over may cost hours.
+/// How long a background download keeps retrying without receiving any data. No client is waiting for it, and starting
+/// over could take hours.
 const FAILING_MAX: Duration = Duration::from_secs(120);
-/// While the whole registry is down. An upload into this cluster lasts no longer.
+/// How long a background download keeps retrying while the remote registry is down. The upload that stores the blob in
+/// this cluster would expire after this time anyway.
 const OUTAGE_MAX: Duration = Duration::from_secs(24 * 3600);
 const RESUME_DELAY_MAX: Duration = Duration::from_secs(10);
 const RESUME_DELAY: Duration = Duration::from_millis(200);
@@ -29,7 +32,7 @@ fn length(response: &Response) -> Option<u64> {
     http::header(response, CONTENT_LENGTH)?.parse().ok()
 }
 
-/// The offset of a response's first byte. A server may ignore `Range`.
+/// Returns the blob offset at which the response body starts. It is 0 if the server ignored the `Range` header.
 fn offset(response: &Response) -> Result<u64> {
     if response.status() != StatusCode::PARTIAL_CONTENT {
         return Ok(0);
@@ -41,11 +44,11 @@ struct Download {
     remote: Remote,
     repository: RepositoryName,
     digest: Digest,
-    /// What is still to be yielded. An end of `u64::MAX` is that of the blob.
+    /// The byte range that remains to be read. An end of `u64::MAX` means the end of the blob.
     wanted: Range<u64>,
-    /// With the offset of its next byte; `None` after a failure.
+    /// The open response and the blob offset of its next byte, or `None` if a new request is needed.
     response: Option<(Response, u64)>,
-    /// Attempts since the last byte.
+    /// The number of resume attempts since data was last received.
     resumes: u32,
     moved_at: Instant,
     turn: Option<OwnedSemaphorePermit>,
@@ -104,7 +107,8 @@ impl Download {
             && (idle < FAILING_MAX || (idle < OUTAGE_MAX && self.remote.is_down().await))
     }
 
-    /// An empty chunk while it waits, which keeps the destination's upload alive.
+    /// Returns the next chunk, resuming the download after a failure. During a long stall it returns empty chunks, so
+    /// that the upload to the destination does not time out.
     async fn next(&mut self) -> Result<Option<Bytes>> {
         loop {
             let read = self.read().await;
@@ -178,14 +182,15 @@ impl Remote {
             )
         };
         match ask(Method::HEAD).await {
-            // ECR Public refuses every HEAD, and so do URLs that were signed for GET.
+            // Fall back to GET, because ECR Public refuses all HEAD requests, and so do URLs that were presigned for
+            // GET.
             Err(MirrorError::Denied(_) | MirrorError::Invalid(_)) => ask(Method::GET).await,
             outcome => outcome,
         }
         .map(|response| length(&response))
     }
 
-    /// Without downloading it.
+    /// Returns a blob's size, if the registry reports it, without downloading the blob.
     pub(crate) async fn blob_size(
         &self,
         repository: &RepositoryName,
@@ -208,7 +213,8 @@ impl Remote {
         }
     }
 
-    /// The announced size and the unverified bytes.
+    /// Starts downloading a blob. Returns its `Content-Length`, if any, and its content, which is not verified against
+    /// the digest.
     pub(crate) async fn download(
         &self,
         repository: &RepositoryName,
@@ -224,7 +230,7 @@ impl Remote {
         let response = self
             .blob_response(request, digest, &pull_scope(repository))
             .await?;
-        // The announced size also bounds what a resumed response may bring.
+        // Limit the download to the announced size, so that a resumed response cannot add extra bytes.
         let size_bytes = length(&response);
         let mut download = self.start(repository, digest, 0..size_bytes.unwrap_or(u64::MAX));
         download.response = Some((response, 0));
@@ -232,7 +238,8 @@ impl Remote {
         Ok((size_bytes, download.stream()))
     }
 
-    /// Unverified bytes of a range that is not empty; `None` if the registry serves no ranges.
+    /// Downloads a non-empty range of a blob without verifying it. Returns `None` if the registry does not support
+    /// range requests.
     pub(crate) async fn download_range(
         &self,
         repository: &RepositoryName,

@@ -1,4 +1,4 @@
-//! From a stored endpoint to a client.
+//! Builds a client for a remote registry from its stored endpoint settings.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -27,35 +27,38 @@ const HUB_HOSTS: [&str; 4] = [
     "hub.docker.com",
 ];
 
-/// What a node needs to reach other registries.
+/// Creates clients for remote registries.
 #[derive(Clone)]
 pub struct Connector {
-    /// Holds passwords and proxies.
+    /// The secret store that holds registry passwords and proxy URLs.
     pub vault: Vault,
-    /// The only programs that may run, by name.
+    /// The paths of the credential helpers that this node may run, keyed by name.
     pub credential_helpers: BTreeMap<String, PathBuf>,
-    /// Larger manifests are not read.
+    /// The maximum size of a manifest that is read from a remote registry.
     pub manifest_max_bytes: usize,
 }
 
 impl Connector {
-    /// Checks that this node could make a client. Sends nothing.
+    /// Checks that this node can build a client from these settings, without sending a request.
     pub fn check(&self, endpoint: &RemoteEndpoint, secret: &RemoteSecret) -> Result<()> {
         self.connect(endpoint, secret).map(drop)
     }
 
-    /// [`Connector::check`] with the stored login and proxy, which a new URL would silently leave behind.
+    /// Like [`Connector::check`], but uses the stored password and proxy. Fails if they were stored for a different
+    /// URL, because they would silently stop being used.
     pub fn check_stored(&self, endpoint: &RemoteEndpoint, secret_name: &str) -> Result<()> {
         match self.stored(secret_name) {
             None if endpoint.username.is_empty() => self.check(endpoint, &RemoteSecret::default()),
             Some(secret) if secret.url == endpoint.url => self.check(endpoint, &secret),
             _ => Err(MirrorError::Invalid(
-                "a login or proxy belongs to its URL; set both with `add --replace`".to_owned(),
+                "the stored password or proxy is missing or was saved for a different URL; set it \
+                 together with the URL using `upstream add --replace` or `sync add --replace`"
+                    .to_owned(),
             )),
         }
     }
 
-    /// Tries the address and the login, and says why they do not work from this node.
+    /// Sends a test request to check that the registry is reachable from this node and accepts the credentials.
     pub async fn probe(&self, endpoint: &RemoteEndpoint, secret: &RemoteSecret) -> Result<()> {
         let remote = self.connect(endpoint, secret)?;
         let outcome = tokio::time::timeout(PROBE_TIMEOUT, remote.probe()).await;
@@ -68,7 +71,8 @@ impl Connector {
         })
     }
 
-    /// Refuses a source that responds, but not with an event feed. One that is unreachable may have it.
+    /// Returns an error if the registry responds but does not serve an Argosy event feed. An unreachable registry
+    /// passes the check.
     pub async fn check_feed(&self, endpoint: &RemoteEndpoint, secret: &RemoteSecret) -> Result<()> {
         let remote = self.connect(endpoint, secret)?;
         match tokio::time::timeout(CONNECT_TIMEOUT, remote.feed_position()).await {
@@ -78,7 +82,8 @@ impl Connector {
     }
 
     fn stored(&self, secret_name: &str) -> Option<RemoteSecret> {
-        // Without a login or proxy there is no secret, and perhaps no key to read one.
+        // Ignore vault errors: an endpoint without a password or proxy needs no secret, and this node may have no
+        // encryption key.
         let value = self.vault.get(secret_name).ok()?.value?;
         RemoteSecret::decode(value.as_slice()).ok()
     }
@@ -147,7 +152,8 @@ impl Connector {
     }
 }
 
-/// Checks an endpoint and reduces its URL to an origin. Returns the name by which clients know that registry.
+/// Validates an endpoint and reduces its URL to scheme, host and port. Returns the registry's host as it appears in
+/// image names, such as `docker.io`.
 pub fn normalize_endpoint(endpoint: &mut RemoteEndpoint) -> std::result::Result<String, Invalid> {
     authorities(endpoint)?;
     if !endpoint.username.is_empty() && !endpoint.credential_helper.is_empty() {

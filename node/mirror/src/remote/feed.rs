@@ -22,7 +22,8 @@ pub(crate) struct Feed {
     pub(crate) next: u64,
     pub(crate) latest: u64,
     pub(crate) cluster_id: String,
-    /// Version 0.2.0 lacks it, and so cannot be followed without loss.
+    /// True if the events do not list all changed tags. This field is required on purpose: version 0.2.0 does not send
+    /// it, so following that version could miss changes.
     pub(crate) omits_tags: bool,
     pub(crate) scope: String,
     #[serde(default)]
@@ -44,7 +45,8 @@ struct Change {
 }
 
 impl Feed {
-    /// The position in this feed for one in that of `cluster_id`; `None` if this cluster may lack images of that one.
+    /// Translates `cursor`, a position in the feed of the cluster `cluster_id`, into a position in this feed. Returns
+    /// `None` if the source may have lost images since then, for example through a restore.
     pub(crate) fn continued(&self, cluster_id: &str, cursor: u64) -> Option<u64> {
         if cluster_id == self.cluster_id {
             return Some(cursor).filter(|cursor| *cursor <= self.latest);
@@ -53,7 +55,8 @@ impl Feed {
             .predecessors
             .iter()
             .find(|one| one.cluster_id == cluster_id)?;
-        // Later events of the predecessor were never acknowledged, and their sequences are used again.
+        // The previous cluster's events after `last_event` were never acknowledged, and the new cluster reuses their
+        // sequence numbers.
         Some(cursor.min(known.last_event))
     }
 
@@ -75,7 +78,8 @@ impl Feed {
 }
 
 impl Remote {
-    /// The events after `since`; `None` if the source has no such position.
+    /// Fetches the events after the sequence number `since`. Returns `None` if that position has expired or is unknown
+    /// to the source.
     pub(crate) async fn feed(
         &self,
         since: u64,
@@ -106,7 +110,7 @@ impl Remote {
         feed.map(Some).ok_or_else(|| self.no_feed())
     }
 
-    /// For its cluster ID and its latest sequence.
+    /// Fetches a minimal page of the feed, to learn the source's cluster ID and latest sequence number.
     pub(crate) async fn feed_position(&self) -> Result<Feed> {
         self.feed(0, 1, Duration::ZERO)
             .await?

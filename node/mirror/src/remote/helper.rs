@@ -31,7 +31,7 @@ pub(super) async fn get(program: &Path, host: &str) -> Result<Credentials> {
             .kill_on_drop(true);
         let (mut child, mut output) = (command.spawn()?, Vec::new());
         if let (Some(mut stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) {
-            // A helper that ignores its input may have exited already.
+            // Ignore write errors, because a helper that does not read its input may have exited already.
             drop(stdin.write_all(host.as_bytes()).await);
             drop(stdin);
             stdout
@@ -41,7 +41,7 @@ pub(super) async fn get(program: &Path, host: &str) -> Result<Credentials> {
         }
         Ok::<_, std::io::Error>((child.wait().await?, output))
     };
-    // The output is never quoted: it may be a secret.
+    // Never include the helper's output in an error, because it may contain a secret.
     let problem = match tokio::time::timeout(TIMEOUT, run).await {
         Ok(Ok((status, output))) if status.success() => match serde_json::from_slice(&output) {
             Ok(credentials) => return Ok(credentials),

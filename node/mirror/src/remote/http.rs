@@ -1,4 +1,4 @@
-//! HTTP towards servers that are not trusted: redirects, limits and error statuses.
+//! HTTP helpers for requests to untrusted servers: redirect checks, size limits and error mapping.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use crate::{MirrorError, Result};
 const REDIRECTS_MAX: usize = 5;
 const ERROR_MAX_BYTES: usize = 16 << 10;
 
-/// Sends a request and follows the redirects of a GET or HEAD. Credentials stay with their origin.
+/// Sends a request, following redirects for GET and HEAD. The `Authorization` header is dropped on a redirect to
+/// another origin.
 pub(super) async fn execute(client: &Client, mut request: Request) -> Result<Response> {
     for _ in 0..=REDIRECTS_MAX {
         let again = request
@@ -36,7 +37,8 @@ pub(super) async fn execute(client: &Client, mut request: Request) -> Result<Res
     )))
 }
 
-/// Where a server may send us: not from HTTPS to HTTP, and not to the link-local addresses of cloud metadata.
+/// Resolves a URL supplied by a server, such as a redirect target. Refuses downgrades from HTTPS to HTTP, and
+/// link-local addresses, where cloud metadata services listen.
 pub(super) fn follow(from: &Url, location: &str) -> Result<Url> {
     let refused =
         |why: &str| MirrorError::Invalid(format!("{} named a URL that {why}", from.authority()));
@@ -74,7 +76,7 @@ pub(super) fn next_page(response: &Response) -> Result<Option<Url>> {
 }
 
 fn next_link(links: &str) -> Option<&str> {
-    // Some registries leave the brackets out.
+    // Some registries omit the angle brackets around the URL in a `Link` header.
     if !links.contains('<') {
         let mut links = links.split(',').filter_map(|link| link.split_once(';'));
         return links
@@ -87,7 +89,7 @@ fn next_link(links: &str) -> Option<&str> {
         .map(|(target, _)| target)
 }
 
-/// The whole body, which need not announce its length.
+/// Reads the whole response body. Fails if it exceeds `limit_bytes`, whether or not it has a `Content-Length`.
 pub(super) async fn read(mut response: Response, limit_bytes: usize) -> Result<Bytes> {
     let mut body = BytesMut::new();
     while let Some(chunk) = response.chunk().await? {
@@ -102,7 +104,8 @@ pub(super) async fn read(mut response: Response, limit_bytes: usize) -> Result<B
     Ok(body.freeze())
 }
 
-/// `what` names the object of the request.
+/// Returns the response if its status is 2xx, and the matching error otherwise. `what` names the requested object in
+/// error messages.
 pub(super) async fn success(response: Response, what: &str) -> Result<Response> {
     let (status, host) = (response.status(), response.url().authority().to_owned());
     if status.is_success() {

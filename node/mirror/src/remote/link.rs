@@ -1,13 +1,13 @@
-//! Tells a link that breaks now and then from a registry that is down.
+//! Distinguishes an intermittent network connection from a registry that is down.
 
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-/// A longer break is an outage, which the job reports and waits out.
+/// The longest network failure that counts as a brief interruption. A longer one is reported as an outage.
 pub(super) const BREAK_MAX: Duration = Duration::from_secs(10);
-/// For how long after a break the link counts as unreliable.
+/// How long the network connection is considered unreliable after a failure.
 const BREAK_REMEMBERED: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
@@ -16,7 +16,7 @@ struct Events {
     broke_at: Option<Instant>,
 }
 
-/// Of all connections to one registry.
+/// The times of the last success and the last failure across all connections to one registry.
 #[derive(Default)]
 pub(super) struct Link(Mutex<Events>);
 
@@ -25,17 +25,17 @@ impl Link {
         self.0.lock()
     }
 
-    /// Bytes have arrived.
+    /// Records that data was received from the registry.
     pub(super) fn note_heard(&self) {
         self.events().heard_at = Some(Instant::now());
     }
 
-    /// A connection has failed.
+    /// Records that a connection to the registry failed.
     pub(super) fn note_broken(&self) {
         self.events().broke_at = Some(Instant::now());
     }
 
-    /// Whether a failure now is likely to be a short break.
+    /// Returns true if the registry sent data recently, so that a failure now is probably brief.
     pub(super) fn was_just_up(&self) -> bool {
         self.events()
             .heard_at

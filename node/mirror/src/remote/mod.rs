@@ -35,13 +35,14 @@ use crate::error::optional;
 use crate::store::{ByteStream, Document, Source};
 use crate::{MirrorError, Result};
 
-/// For everything but the bytes of a blob.
+/// The timeout for all requests except blob transfers.
 const SMALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// A download that brings nothing for this long has failed.
+/// A download fails if it receives no data for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Manifests and lists being read from one registry.
+/// The maximum number of concurrent manifest and list requests to one registry.
 const READS_AT_ONCE: usize = 16;
-/// For which no client waits. More would share a thin link, and finish no image.
+/// The maximum number of concurrent background blob downloads from one registry. On a slow link, more downloads would
+/// only delay the completion of every image.
 const DOWNLOADS_AT_ONCE: usize = 8;
 const OTHER_ORIGINS_MAX: usize = 16;
 const UPLOADS_MAX: usize = 64;
@@ -49,7 +50,8 @@ const PAGE_MAX_BYTES: usize = 16 << 20;
 const PAGES_MAX: usize = 10_000;
 const NAMES_MAX: usize = 1_000_000;
 const REFERRERS_MAX: usize = 1000;
-/// Artifact Registry adds a table for each manifest to a tag list.
+/// The JSON limits for one page of tags or repositories. Many objects are allowed, because Google Artifact Registry
+/// adds one per manifest to its tag lists.
 const NAMES_PAGE: Limits = Limits {
     bytes: PAGE_MAX_BYTES,
     values: NAMES_MAX,
@@ -69,34 +71,34 @@ const MANIFEST_TYPES: [&str; 4] = [
 ];
 const DIGEST_HEADER: &str = "docker-content-digest";
 
-/// Clones share the connections, the tokens and the limits.
+/// A client for one remote registry. Clones share connections, tokens and concurrency limits.
 #[derive(Clone)]
 pub(crate) struct Remote {
     client: Client,
     base: Url,
     authenticator: Arc<Authenticator>,
-    /// Of the registries that it redirects to, by origin.
+    /// The authenticators for other registries that this registry redirects to, keyed by origin.
     others: Arc<Cache<String, Arc<Authenticator>>>,
     is_pinged: Arc<AtomicBool>,
     manifest_max_bytes: usize,
     reads: Arc<Semaphore>,
     downloads: Arc<Semaphore>,
     link: Arc<link::Link>,
-    /// No client waits, so rate limits and outages are waited out.
+    /// True for background jobs. No client is waiting for them, so they wait and retry after rate limits and outages.
     is_background: bool,
-    /// Has an Argosy source include every acknowledged change, whatever its read level.
+    /// If true, requests ask a remote Argosy cluster for linearizable reads, overriding its configured read level.
     pub(crate) is_linearizable: bool,
-    /// The error of a download that waits to resume.
+    /// The latest error of a stalled download, or `None` if no download is stalled.
     pub(crate) stall: tokio::sync::watch::Sender<Option<String>>,
     uploads: Arc<Cache<(RepositoryName, Digest), upload::Upload>>,
-    /// Signals each piece that an upload takes.
+    /// Notified whenever an upload sends a chunk, so that stalled uploads can be detected.
     moved: tokio::sync::watch::Sender<()>,
 }
 
 /// A page of tags or of the catalog.
 #[derive(Deserialize)]
 struct Names {
-    /// Null is an empty list, but a page without the key is no list at all.
+    /// The tags or repository names. `null` is accepted as an empty list, but a missing key is a parse error.
     #[serde(alias = "repositories", deserialize_with = "Option::deserialize")]
     tags: Option<Vec<String>>,
 }
@@ -129,7 +131,7 @@ impl Remote {
         }
     }
 
-    /// After a 429 or a short break of the link it waits, and repeats that request.
+    /// Returns a client for background jobs, which waits and retries after a 429 response or a brief network failure.
     pub(crate) fn in_background(self) -> Remote {
         Remote {
             is_background: true,
@@ -137,12 +139,13 @@ impl Remote {
         }
     }
 
-    /// Whether a failure is likely to be a short break of the link.
+    /// Returns true if the connection has both failed and worked recently, so that a new failure is probably brief.
     pub(crate) fn is_flapping(&self) -> bool {
         self.link.is_unreliable() && self.link.was_just_up()
     }
 
-    /// Tells an outage from one request that keeps failing.
+    /// Returns true if `/v2/` is unreachable or returns a server error. This distinguishes an outage from a single
+    /// failing request.
     pub(crate) async fn is_down(&self) -> bool {
         let ping = async {
             self.execute(self.small(Method::GET, self.url("")).build()?)
@@ -160,7 +163,8 @@ impl Remote {
         } else {
             self.execute(request.build()?).await?
         };
-        // Docker Hub challenges everybody there, and still serves anonymous pulls.
+        // Without credentials, a 401 is acceptable: Docker Hub always returns it for `/v2/` but still allows anonymous
+        // pulls.
         if !has_login && response.status() == reqwest::StatusCode::UNAUTHORIZED {
             return Ok(());
         }
@@ -217,7 +221,7 @@ impl Remote {
             let response = http::success(response, what)
                 .await
                 .map_err(|error| match error {
-                    // It must not pass for a list that does not exist.
+                    // A 404 on a later page must not be mistaken for the whole list not existing.
                     MirrorError::NotFound(what) if number > 0 => {
                         MirrorError::Invalid(format!("a further page of {what} does not exist"))
                     }
@@ -239,7 +243,8 @@ impl Remote {
             let page: Names = NAMES_PAGE.json(&page).map_err(|error| {
                 MirrorError::Invalid(format!("{what} is malformed: {:.200}", error.to_string()))
             })?;
-            // A longer one is cut, and stays invalid.
+            // Truncate overlong names to bound memory use, but keep one extra character so that they still fail
+            // validation.
             names.extend(
                 page.tags
                     .into_iter()
@@ -257,7 +262,8 @@ impl Remote {
         Ok(names)
     }
 
-    /// From the referrers API, or else from the fallback tag. `Denied` if a refusal may hide some.
+    /// Lists referrers through the referrers API, or else through the fallback tag. Returns `Denied` if the API refuses
+    /// the request and there is no fallback tag, because referrers may still exist.
     pub(crate) async fn referrer_descriptors(
         &self,
         repository: &RepositoryName,
@@ -273,7 +279,8 @@ impl Remote {
             })
             .await;
         let refusal = match asked {
-            // Registries without the API also respond with 400, 405 or 406, and an old Harbor with 401.
+            // Registries without the referrers API respond with 404, 400, 405 or 406. Old versions of Harbor respond
+            // with 401.
             Err(MirrorError::NotFound(_) | MirrorError::Invalid(_)) if !listed.has_api => None,
             Err(error @ MirrorError::Denied(_)) if !listed.has_api => Some(error),
             outcome => return outcome.map(|()| listed.found),
@@ -282,7 +289,7 @@ impl Remote {
             self.manifest(repository, &Reference::Tag(Tag::fallback(subject)))
                 .await,
         )?;
-        // An image may be tagged with its own digest.
+        // Ignore the fallback tag if it points to the subject itself: some images are tagged with their own digest.
         match tagged
             .filter(|index| index.media_type == MediaType::oci_index() && index.digest != *subject)
         {
@@ -295,7 +302,8 @@ impl Remote {
 #[derive(Default)]
 struct Referrers {
     found: Vec<Descriptor>,
-    /// A page was an index or too large, so a failure is no sign of a registry without the API.
+    /// True once a valid or oversized page has been received. The registry then supports the referrers API, so later
+    /// errors must not trigger the fallback.
     has_api: bool,
 }
 
@@ -359,7 +367,8 @@ impl Source for Remote {
             .manifest_response(Method::HEAD, repository, reference)
             .await
         {
-            // Some registries refuse every HEAD, and only a GET says why it is refused.
+            // Retry with GET. Some registries refuse all HEAD requests, and only a GET response has a body that
+            // explains a refusal.
             Err(MirrorError::Denied(_) | MirrorError::Invalid(_)) => {
                 return Ok(self.manifest(repository, reference).await?.digest);
             }

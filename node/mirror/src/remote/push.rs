@@ -80,7 +80,8 @@ impl Remote {
         }
     }
 
-    /// What the specification asks of a client whose registry has no referrers API.
+    /// Adds a referrer to the index under its subject's fallback tag, as the OCI specification requires for registries
+    /// without the referrers API.
     async fn add_to_fallback_tag(
         &self,
         repository: &RepositoryName,
@@ -145,7 +146,8 @@ impl Destination for Remote {
         reference: &Reference,
     ) -> Result<Option<Digest>> {
         match self.resolve(repository, reference).await {
-            // Some registries refuse to read a repository that does not exist yet. The push will tell.
+            // Some registries deny reads of a repository that does not exist yet. If access is really denied, the push
+            // will fail later.
             Err(MirrorError::Denied(_)) => Ok(None),
             outcome => optional(outcome),
         }
@@ -159,7 +161,8 @@ impl Destination for Remote {
     ) -> Result<bool> {
         let scope = push_scope(repository);
         match self.probe_blob(repository, digest, &scope).await {
-            // As for a manifest.
+            // Treat "denied" as a missing blob, because some registries deny reads of a repository that does not exist
+            // yet.
             Err(MirrorError::NotFound(_) | MirrorError::Denied(_)) => {}
             outcome => return outcome.map(|_| true),
         }
@@ -177,7 +180,8 @@ impl Destination for Remote {
                 &scopes,
             )
             .await;
-        // A mount is only a shortcut, and an upload that it opens instead expires.
+        // If the mount fails, the caller uploads the blob. Any upload session that the registry opened instead of
+        // mounting is left to expire.
         Ok(mount.is_ok_and(|response| response.status() == StatusCode::CREATED))
     }
 

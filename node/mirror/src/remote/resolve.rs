@@ -1,4 +1,5 @@
-//! Keeps redirects, token realms and upload URLs from leading to a cloud's metadata service by way of a host name.
+//! A DNS resolver that stops host names in redirects, token realms and upload URLs from reaching a cloud metadata
+//! service.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -21,9 +22,10 @@ pub(super) fn is_link_local(address: IpAddr) -> bool {
     }
 }
 
-/// Filters the very addresses that are dialled, so a second lookup cannot give another answer.
+/// A DNS resolver that drops link-local addresses. The client connects to exactly the addresses that were checked,
+/// which prevents DNS rebinding.
 pub(super) struct Resolver {
-    /// The registry and the proxy, which the operator has named.
+    /// The host names of the registry and the proxy. The operator configured them, so they are not filtered.
     configured: Vec<String>,
     lookup: Lookup,
 }

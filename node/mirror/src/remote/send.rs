@@ -14,11 +14,13 @@ use super::link::BREAK_MAX;
 use super::{IDLE_TIMEOUT, Remote, http, timed_out};
 use crate::{MirrorError, Result};
 
-/// Challenges and redirects to other registries, for one request.
+/// The maximum number of times that one request is resent after an authentication challenge or a redirect to another
+/// registry.
 const ROUNDS_MAX: usize = 6;
 const WAITS_MAX: u32 = 10;
 const WAIT_FIRST: Duration = Duration::from_millis(250);
-/// A longer wait is left to the caller, which shows it.
+/// The longest wait before retrying a rate-limited request. If the registry asks for more, the request fails so that
+/// the caller can report it.
 const WAIT_LONGEST: Duration = Duration::from_secs(60);
 
 static REQUESTS: LazyLock<Counter<3>> = LazyLock::new(|| {
@@ -29,14 +31,14 @@ static REQUESTS: LazyLock<Counter<3>> = LazyLock::new(|| {
     )
 });
 
-/// The waits of one request after 429.
+/// The backoff state of one request that received 429 responses.
 #[derive(Default)]
 pub(crate) struct Throttle {
     waits: u32,
 }
 
 impl Throttle {
-    /// `None` when the request should fail instead.
+    /// Returns the delay before the next retry, or `None` if there were too many retries or the delay is too long.
     fn next(&mut self, retry_after: Option<Duration>) -> Option<Duration> {
         let backoff = (WAIT_FIRST * 2_u32.pow(self.waits)).min(WAIT_LONGEST);
         self.waits += 1;
@@ -44,7 +46,7 @@ impl Throttle {
         (self.waits <= WAITS_MAX && wait <= WAIT_LONGEST).then_some(wait)
     }
 
-    /// Waits if `error` is a rate limit that is worth it, and otherwise returns it.
+    /// Sleeps before a retry if `error` is a rate limit with an acceptable delay. Otherwise returns the error.
     pub(crate) async fn wait(&mut self, error: MirrorError) -> Result<()> {
         let wait = match error {
             MirrorError::RateLimited(retry_after) => self.next(retry_after),
@@ -56,7 +58,8 @@ impl Throttle {
 }
 
 impl Remote {
-    /// Repeats the request as needed, unless its body is a stream.
+    /// Sends an authenticated request. Background clients retry after rate limits and brief network failures, unless
+    /// the body is a stream.
     pub(super) async fn send(&self, request: RequestBuilder, scopes: &str) -> Result<Response> {
         let (request, mut throttle) = (request.build()?, Throttle::default());
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
@@ -66,7 +69,8 @@ impl Remote {
                 return self.authorized(request, scopes).await;
             };
             match self.authorized(copy, scopes).await {
-                // Also covers a redirect to a node that the registry will soon find dead.
+                // Retry reads during a brief network failure. This also helps if the registry redirected to a node that
+                // it has not yet noticed is down.
                 Err(MirrorError::Unavailable(_))
                     if is_read
                         && (broke_at.is_some() || self.is_flapping())
@@ -80,7 +84,8 @@ impl Remote {
         }
     }
 
-    /// A registry with public repositories challenges only `/v2/`, and gives a stranger a shorter catalog.
+    /// Requests `/v2/` once to learn how to authenticate. A registry with public repositories may send a challenge only
+    /// there, and silently give anonymous clients an incomplete catalog.
     async fn learn_challenge(&self) -> Result<()> {
         if !self.authenticator.has_login() || self.is_pinged.load(Ordering::Acquire) {
             return Ok(());
@@ -99,7 +104,8 @@ impl Remote {
         Ok(())
     }
 
-    /// The login is for this registry alone. Another one, to which it redirects, gets an anonymous token of its own.
+    /// Returns the authenticator for `url`. Credentials are sent only to the configured registry; a registry that it
+    /// redirects to is accessed anonymously.
     fn authenticator_of(&self, url: &Url) -> Arc<Authenticator> {
         if url.origin() == self.base.origin() {
             return self.authenticator.clone();
@@ -137,7 +143,8 @@ impl Remote {
             if is_redirected {
                 again.url_mut().clone_from(response.url());
             }
-            // The redirect dropped the token that may be at hand.
+            // A redirect drops the `Authorization` header. If the target's challenge is already known, retry with its
+            // cached token instead of handling a new challenge.
             if !(is_redirected && authenticator.was_challenged()) {
                 if challenged.contains(&origin) || !authenticator.challenged(&response, scopes)? {
                     return Ok(response);
@@ -148,7 +155,7 @@ impl Remote {
         }
     }
 
-    /// Fails on 429.
+    /// Sends a request once and records it in the metrics. A 429 response is returned as an error.
     pub(super) async fn execute(&self, request: Request) -> Result<Response> {
         let (method, limit) = (
             request.method().clone(),

@@ -1,4 +1,4 @@
-//! Uploading a blob to another registry. An interrupted upload continues where that registry stands.
+//! Uploads blobs to a remote registry. An interrupted upload resumes from the offset that the registry reports.
 
 use std::time::Duration;
 
@@ -13,14 +13,16 @@ use super::push::push_scope;
 use super::{Remote, http, timed_out};
 use crate::{ByteStream, MirrorError, Result};
 
-/// A smaller blob is sent in one request, unless the link has broken lately.
+/// Blobs above this size use a resumable upload. Smaller blobs are sent in one request, unless the connection has
+/// failed recently.
 const RESUMABLE_BYTES: u64 = 1 << 20;
-/// For a registry that hangs. TCP finds a dead link sooner, and a thin one takes minutes to drain a send buffer.
+/// How long an upload may make no progress before it fails. The timeout is long because a slow link can take minutes to
+/// drain the send buffer; TCP detects a dead link sooner.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// In place of the timeout for a response, which would include the body.
+/// An effectively infinite request timeout for uploads. A normal timeout would include the time spent sending the body.
 const UNLIMITED: Duration = Duration::from_secs(30 * 86_400);
 
-/// An upload that was begun.
+/// An open upload session at the remote registry.
 #[derive(Clone)]
 pub(super) struct Upload {
     location: Url,
@@ -35,7 +37,8 @@ fn location(response: &Response) -> Result<Url> {
     )
 }
 
-/// The length of `0-LAST`. Registries also send `0-0` for nothing, so that counts as nothing.
+/// Parses an upload's `Range: 0-LAST` header into the number of bytes received. Returns `None` for `0-0`, which
+/// registries also send for an empty upload.
 fn received_bytes(range: &str) -> Option<u64> {
     let last: u64 = range
         .trim_start_matches("bytes=")
@@ -46,7 +49,8 @@ fn received_bytes(range: &str) -> Option<u64> {
 }
 
 impl Remote {
-    /// 0 if there is no upload, or if the registry does not say where it stands.
+    /// Returns the offset from which an interrupted upload can resume. Returns 0 if there is no such upload or the
+    /// registry does not report an offset.
     pub(super) async fn resume_upload(
         &self,
         repository: &RepositoryName,
@@ -79,7 +83,7 @@ impl Remote {
         }))
     }
 
-    /// `bytes` start where [`Remote::resume_upload`] said.
+    /// Uploads a blob. `bytes` must start at the offset that [`Remote::resume_upload`] returned.
     pub(super) async fn upload(
         &self,
         repository: &RepositoryName,
@@ -109,7 +113,8 @@ impl Remote {
         outcome
     }
 
-    /// One PATCH and a PUT, as Docker does: some registries take no second chunk.
+    /// Sends the rest of a blob and closes the upload. A resumable upload uses a single PATCH and a PUT, as Docker
+    /// does, because some registries reject a second chunk.
     async fn complete(
         &self,
         (upload, is_resumable): (Upload, bool),
@@ -143,7 +148,8 @@ impl Remote {
                 );
             }
             let response = self.stream(patch, rest, bytes, scope).await?;
-            // The registry may still be reading the broken request.
+            // A conflict on resuming is retryable, because the registry may still be processing the interrupted
+            // request.
             if offset_bytes > 0
                 && matches!(
                     response.status(),
@@ -167,7 +173,7 @@ impl Remote {
         http::success(response, &what).await.map(drop)
     }
 
-    /// Times out when no upload to this registry makes progress.
+    /// Sends a request with `bytes` as its body. Times out only if no upload to this registry makes progress.
     async fn stream(
         &self,
         request: RequestBuilder,

@@ -1,4 +1,4 @@
-//! Copies what events say has changed.
+//! Incremental sync, which copies only the images named in push and tag events.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::copy::{Copier, Pair};
 use crate::{MirrorError, Result, optional};
 
 pub(super) const BATCH_EVENTS: usize = 50;
-/// Shorter copies are not worth a log entry.
+/// How long a copy must run before it is shown in the rule's progress. Each progress update costs a Raft log entry.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
 const ACTIONS: [&str; 4] = [
     "manifest.push",
@@ -23,7 +23,7 @@ const ACTIONS: [&str; 4] = [
 
 pub(super) enum Followed {
     Events,
-    /// Some are missing, and a full run was requested.
+    /// Some events are missing, so a full sync was requested.
     Gap,
 }
 
@@ -41,7 +41,8 @@ impl Worker {
             ))
         })?;
         if cursor < chain.removed || cursor > chain.last || batch.omits_tags {
-            // Events are missing, after retention, a restore or a large import; a full run makes up for them.
+            // Events can be missing because they expired, or after a restore or a large import. Request a full sync to
+            // cover them.
             return self
                 .update(|progress| {
                     (progress.requested, progress.event_cursor) =
@@ -61,7 +62,8 @@ impl Worker {
             && event::repository(event).is_some_and(|name| self.wants(name.as_str()))
     }
 
-    /// An event only says where to look, so their order does not matter.
+    /// Syncs the images named in `events` and saves `cursor`. The order of the events does not matter, because each
+    /// image's current state is read from the source.
     pub(super) async fn handle_all(
         &self,
         copier: &Copier<'_>,
@@ -104,7 +106,7 @@ impl Worker {
         .await
     }
 
-    /// Returns what went wrong for good.
+    /// Syncs the change that one event describes. Returns a message for each permanent failure.
     async fn handle(&self, copier: &Copier<'_>, event: &Event) -> Result<Vec<String>> {
         let Some(name) = event::repository(event) else {
             return Ok(Vec::new());
@@ -133,7 +135,8 @@ impl Worker {
         event: &Event,
     ) -> Result<Vec<String>> {
         let name = pair.from.clone();
-        // Each with the manifest that must be there for it to be wanted.
+        // Collect the references to copy. A signature or referrer is paired with its subject, and is copied only if the
+        // destination has that subject.
         let mut references: Vec<(Reference, Option<Digest>)> = Vec::new();
         for tag in event.tags.iter().flat_map(|tag| Tag::parse(tag)) {
             match tag.attachment().filter(|(_, suffix)| !suffix.is_empty()) {
@@ -177,7 +180,7 @@ impl Worker {
                 }
             }
             if let Err(error) = self.copy(copier, &pair, &reference).await?
-                // Otherwise it was deleted since.
+                // Do not report a failure if the source has deleted the image since the event.
                 && !matches!(copier.source.manifest(&name, &reference).await, Err(MirrorError::NotFound(_)))
             {
                 tracing::warn!(rule = self.name, repository = %name, %reference, %error, "failed to sync an image");

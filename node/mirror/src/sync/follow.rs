@@ -1,4 +1,4 @@
-//! A pull rule that follows the event feed of an Argosy source.
+//! Lets a sync rule follow the event feed of another Argosy cluster and pull its changes.
 
 use std::time::Duration;
 
@@ -11,19 +11,19 @@ use super::worker::{Worker, is_due};
 use crate::remote::Remote;
 use crate::{MirrorError, Result};
 
-/// Below the timeout of a request, and that of common proxies.
+/// How long a request for new events waits. It is shorter than the request timeout and the timeouts of common proxies.
 const LONG_POLL: Duration = Duration::from_secs(20);
 const RUN_POLL: Duration = Duration::from_millis(250);
 
 impl Worker {
-    /// `interrupted` ends the wait for events.
+    /// Waits for a batch of events from the source and syncs their changes. Stops waiting when `interrupted` completes.
     pub(super) async fn follow_source(
         &self,
         remote: &Remote,
         progress: &SyncProgress,
         interrupted: impl Future<Output = Result<()>>,
     ) -> Result<Followed> {
-        // After a failure, the next success is to show at once.
+        // After a failure, poll without waiting, so that the error is cleared as soon as the source responds.
         let wait = if progress.error.is_empty() {
             LONG_POLL
         } else {
@@ -38,7 +38,7 @@ impl Worker {
                 && feed.scope == progress.source_scope
                 && !feed.omits_tags
         }) {
-            // A full run makes up for the missing events.
+            // Events may be missing, so request a full sync.
             None => {
                 return self
                     .update(|progress| progress.requested += 1)
@@ -65,7 +65,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Before a full run: finds the position from which events follow it. False if the rule is paused instead.
+    /// Determines, before a full sync, the position from which to follow the source's events. If the source was
+    /// restored or replaced, pauses the rule and returns false.
     pub(super) async fn check_source(
         &self,
         remote: &Remote,
@@ -73,9 +74,9 @@ impl Worker {
     ) -> Result<bool> {
         let is_new = progress.source_cluster_id.is_empty();
         let source = match remote.feed_position().await {
-            // Any registry can be pruned from.
+            // A rule that only prunes needs no event feed, so its source can be any registry.
             Err(_) if is_new && !self.rule.on_events => return Ok(true),
-            // It was Argosy, and now is another registry.
+            // The source used to have an event feed, so it must have been replaced by another registry.
             Err(MirrorError::Invalid(_)) if !self.rule.on_events => return self.pause().await,
             source => source?,
         };
@@ -84,7 +85,8 @@ impl Worker {
             None if is_new => source.latest,
             None => return self.pause().await,
         };
-        // A resumed run does not repeat what has changed behind it.
+        // Only a fresh sync can replace missed events. A resumed sync does not revisit the tags that it has already
+        // processed.
         let covers_all = progress.current.is_none();
         let skips_events = is_new
             || !self.rule.on_events
@@ -103,7 +105,8 @@ impl Worker {
         Ok(true)
     }
 
-    /// This site may have the only copy of what the source has lost.
+    /// Pauses the rule after its source was restored or replaced, because this cluster may hold the only copy of images
+    /// that the source has lost.
     async fn pause(&self) -> Result<bool> {
         tracing::warn!(
             rule = self.name,
@@ -129,7 +132,8 @@ impl Worker {
             .is_some_and(|(own, progress)| own.cluster_id == progress.body.source_cluster_id))
     }
 
-    /// Otherwise the cursor stays: only events tell of deleted manifests without a tag.
+    /// Returns true if the source's events after `cursor` are incomplete. Complete events must not be skipped, because
+    /// a full sync does not detect deletions of untagged manifests.
     async fn lacks_events(&self, remote: &Remote, cursor: u64) -> Result<bool> {
         Ok(remote
             .feed(cursor, BATCH_EVENTS, Duration::ZERO)

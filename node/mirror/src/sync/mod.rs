@@ -24,14 +24,15 @@ use crate::cache::Cache;
 use crate::local::Local;
 
 const PATTERNS_MAX: usize = 1000;
-/// Bytes a second. Below it, connections time out between two pieces.
+/// The lowest bandwidth limit that a rule may set, in bytes per second. At lower rates, connections time out between
+/// chunks.
 const RATE_MIN: u64 = 10_000;
-/// Of a run, and of pushes on events.
+/// The maximum number of failures that are listed for a full sync, and separately for event-triggered copies.
 const FAILURES_LISTED: usize = 100;
 
 /// Sync rules, by name.
 pub struct Rules;
-/// Their progress, by the same name.
+/// The progress of each sync rule, keyed by the rule's name.
 pub struct Progress;
 
 impl Kind for Rules {
@@ -57,7 +58,8 @@ impl Kind for Rules {
             || rule.repositories.len().max(rule.tags.len()) > PATTERNS_MAX
         {
             format!(
-                "a rule needs 1 to {PATTERNS_MAX} repository patterns, and has at most as many tag patterns"
+                "the sync rule has no repository pattern, or too many patterns; give 1 to \
+                 {PATTERNS_MAX} repository patterns and at most that many tag patterns"
             )
         } else if let Some(text) = rule
             .repositories
@@ -77,11 +79,15 @@ impl Kind for Rules {
             .into_iter()
             .find(|text| !is_prefix(text))
         {
-            format!("invalid prefix {text:?}: use the first parts of a repository name")
+            format!(
+                "invalid prefix {text:?}: use the leading components of a repository name, such \
+                 as team or team/apps"
+            )
         } else if let Err(error) = oci::Platforms::parse(&rule.platforms) {
             error.to_string()
         } else if rule.prune && rule.is_push {
-            "only a rule that pulls can prune".to_owned()
+            "this sync rule pushes to another registry, and only a rule that pulls can prune"
+                .to_owned()
         } else if (1..RATE_MIN).contains(&rule.max_bytes_per_second) {
             "the rate must be at least 10kB a second; give it a unit, such as 5MB".to_owned()
         } else if (1..1000).contains(&rule.interval_ms) {
@@ -126,7 +132,8 @@ pub fn secret_name(name: &str) -> String {
     format!("sync/{name}")
 }
 
-/// Compares both sides of a rule from this node, and writes nothing. The differences are the run's failures.
+/// Compares a rule's source and destination without writing anything. Each difference is listed as a failure in the
+/// result.
 pub async fn verify(
     cache: &Arc<Cache>,
     rule: resource::Stored<SyncRule>,
@@ -136,7 +143,7 @@ pub async fn verify(
         .await
 }
 
-/// Runs one task for each rule while this node leads, until `work` closes.
+/// Runs one task for each sync rule while this node is the leader, until `work` shuts down.
 pub fn start(
     log: Arc<dyn MetadataLog>,
     registry: Arc<Registry>,

@@ -1,4 +1,5 @@
-//! Deletes what a pull rule has copied once the source has deleted it. Such deletes can be restored like any other.
+//! Pruning: deletes images that a sync rule has pulled once the source has deleted them. Pruned images can be restored
+//! like any other deleted image.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -22,7 +23,7 @@ fn only_here() -> MirrorError {
 }
 
 impl Worker {
-    /// The last part of a full run.
+    /// Deletes the rule's tags and referrers that the source no longer has. This is the last step of a full sync.
     pub(super) async fn prune(&self, copier: &Copier<'_>, run: &mut SyncRun) -> Result<()> {
         for name in self.local.repositories().await? {
             let unlisted = self.unlisted_tags(copier, &name).await;
@@ -69,7 +70,8 @@ impl Worker {
         self.prune_manifest(copier, name, digest).await
     }
 
-    /// Those that this rule is known to have stored. The events of their deletes may have been missed.
+    /// Returns the referrers that this rule copied but the source no longer lists. Their delete events may have been
+    /// missed.
     async fn unlisted_referrers(
         &self,
         copier: &Copier<'_>,
@@ -172,12 +174,13 @@ impl Worker {
             listed.extend(optional(copier.source.names(Some(from)).await)?.unwrap_or_default());
         }
         owned.retain(|tag| !listed.contains(tag.as_str()));
-        // Signatures go only after their image.
+        // Sort signature tags last, so that an image is deleted before its signatures.
         owned.sort_by_key(|tag| tag.attachment().is_some());
         Ok(owned)
     }
 
-    /// By GET: a list may be incomplete, and a HEAD of a refused image may be 404.
+    /// Returns true if the source no longer has the manifest. Uses GET, because a tag list may be incomplete, and HEAD
+    /// may return 404 for an image that is only blocked.
     async fn is_gone(
         &self,
         copier: &Copier<'_>,
@@ -192,7 +195,8 @@ impl Worker {
         Ok(true)
     }
 
-    /// An image that only this site still has keeps its signatures.
+    /// Returns true if the image `subject` still exists here but not at the source. Its signatures must then not be
+    /// pruned.
     async fn is_kept_here(
         &self,
         copier: &Copier<'_>,
@@ -209,7 +213,8 @@ impl Worker {
             && self.is_image_gone(copier, name, subject).await?)
     }
 
-    /// One whose pull the source refuses is still there.
+    /// Returns true if the source has deleted the image. An image that the source refuses to serve does not count as
+    /// deleted.
     pub(super) async fn is_image_gone(
         &self,
         copier: &Copier<'_>,
@@ -222,7 +227,8 @@ impl Worker {
         }
     }
 
-    /// Whether the tag was deleted. Its image stays while the source still serves that by digest.
+    /// Deletes a tag that the source no longer has, and returns true if it did. The image is kept as long as the source
+    /// still serves it by digest.
     async fn prune_tag(
         &self,
         copier: &Copier<'_>,
@@ -274,7 +280,7 @@ impl Worker {
         self.delete(command).await
     }
 
-    /// False if somebody has changed it meanwhile.
+    /// Proposes a delete. Returns false if the tag or manifest has been changed, deleted or protected in the meantime.
     async fn delete(&self, command: Command) -> Result<bool> {
         match self.local.delete(Deleter::Pruning, command).await? {
             Ok(_) => Ok(true),

@@ -1,4 +1,4 @@
-//! A full run: every matching tag, in order.
+//! A full run of a sync rule, which copies every matching tag in a fixed order.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -13,10 +13,11 @@ use super::worker::{Worker, failure};
 use crate::copy::{Copied, Copier, WARNINGS_MAX};
 use crate::{MirrorError, Result};
 
-/// The next leader repeats at most this much checking.
+/// How often a run saves its progress. After a failover, the new leader repeats only the work done since the last save.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Notes a failure that another attempt would not change, and returns any other.
+/// Records a permanent error in `run` and returns `None`, so that the run continues. Retryable errors are returned to
+/// the caller.
 pub(super) fn tolerate<T>(run: &mut SyncRun, what: &str, outcome: Result<T>) -> Result<Option<T>> {
     match outcome {
         Err(error) if !error.is_retryable() => {
@@ -29,7 +30,7 @@ pub(super) fn tolerate<T>(run: &mut SyncRun, what: &str, outcome: Result<T>) -> 
 
 pub(super) fn fail(run: &mut SyncRun, what: &str, error: &MirrorError) {
     let failure = failure(what, error);
-    // A resumed run lists its names again.
+    // Skip duplicates, because a resumed run can encounter the same failure again.
     if !run.failures.contains(&failure) {
         tracing::warn!(what, %error, "failed to sync an image");
         run.failed_tags += 1;
@@ -48,7 +49,8 @@ fn collect(copier: &Copier<'_>, run: &mut SyncRun) {
 
 impl Worker {
     pub(super) async fn run(&self, copier: &Copier<'_>, progress: SyncProgress) -> Result<()> {
-        // Those that events add meanwhile may concern tags that the run has passed.
+        // When the run ends, clear only the event failures that exist now. Later failures may concern tags that the run
+        // has already processed.
         let covered = progress.event_failures;
         let mut run = progress.current.unwrap_or(SyncRun {
             number: progress.requested,
@@ -79,7 +81,8 @@ impl Worker {
         .await
     }
 
-    /// A run that only compares. It saves nothing, and an outage fails it.
+    /// Compares source and destination without copying anything or saving progress. Fails if either registry is
+    /// unavailable.
     pub(super) async fn verify(&self) -> Result<SyncRun> {
         let (remote, mut run) = (self.connect()?, SyncRun::default());
         let mut copier = self.copier(&remote);
@@ -91,7 +94,7 @@ impl Worker {
     }
 
     async fn repositories(&self, copier: &Copier<'_>, run: &mut SyncRun) -> Result<()> {
-        // Hosted registries have no catalog, so it is read only for patterns.
+        // Read the catalog only if the rule has wildcard patterns, because hosted registries often do not provide one.
         let (patterns, mut names): (Vec<_>, Vec<_>) = self
             .rule
             .repositories
@@ -116,7 +119,7 @@ impl Worker {
         names.sort();
         names.dedup();
         let mut saved = None;
-        // A resumed run has not seen every tag.
+        // Warn about unmatched tag patterns only in a fresh run, because a resumed run does not see every tag.
         let is_whole = run.repository.is_empty();
         let mut unmatched = Vec::from_iter(self.rule.tags.iter().filter(|_| is_whole));
         for name in names {
@@ -144,13 +147,15 @@ impl Worker {
         Ok(())
     }
 
-    /// With their times. Another registry dates a tag by its push, so this cluster sends the oldest first.
+    /// Returns the tags in copy order, each with its timestamp. A push rule sends the oldest tags first, because the
+    /// remote registry dates each tag by its arrival.
     async fn in_order(
         &self,
         name: &RepositoryName,
         tags: Vec<String>,
     ) -> Result<Vec<(u64, String)>> {
-        // An older leader would resume such a run by the names, and skip tags.
+        // Sort by time only if all nodes support it. A leader on an older version would resume the run in name order
+        // and skip tags.
         let is_dated = self.rule.is_push
             && self
                 .local
@@ -185,7 +190,7 @@ impl Worker {
         unmatched: &mut Vec<&String>,
     ) -> Result<()> {
         let listed = match copier.source.names(Some(name)).await {
-            // Docker's registry lists no tags of a repository that never had one.
+            // Docker's registry returns 404 for the tag list of a repository that never had a tag.
             Err(MirrorError::NotFound(_))
                 if !self.rule.repositories.contains(&name.to_string()) =>
             {

@@ -1,4 +1,4 @@
-//! The images that a pull rule shares with image sets, imports and other rules.
+//! Stops a sync rule from pruning images that image sets, imports or other rules still need.
 
 use metadata::keep::{Deleter, Reason, Reasons};
 use oci::{Digest, Reference, RepositoryName, Tag};
@@ -9,7 +9,7 @@ use crate::copy::Copier;
 use crate::selection::{self, History, Image};
 
 impl Worker {
-    /// Whether the rule has found the tag here, as somebody else had written it.
+    /// Returns true if this rule is recorded as wanting a tag that another rule or import wrote.
     pub(super) fn selects(&self, name: &RepositoryName, tag: &Tag) -> Result<bool> {
         self.local.look(
             |view| match Image::find(view, name, Reference::Tag(tag.clone()))? {
@@ -24,7 +24,8 @@ impl Worker {
             let Some(image) = Image::find(view, name, Reference::Tag(tag.clone()))? else {
                 return Ok(None);
             };
-            // Nearly always the rule has written it, which needs no history to tell.
+            // Fast path: this rule usually wrote the tag itself, which can be checked without loading the import
+            // history.
             if image
                 .selectors(&History::default())?
                 .contains(&self.local.subject)
@@ -52,7 +53,8 @@ impl Worker {
         self.local.note_selections(note.as_slice()).await
     }
 
-    /// Whether something else keeps what the rule would prune. It then goes when that reason does.
+    /// Returns true if an image set, import or other rule still needs an image that this rule would prune. The image is
+    /// then marked for deletion once nothing needs it.
     pub(super) async fn spares(
         &self,
         copier: &Copier<'_>,
@@ -88,7 +90,7 @@ impl Worker {
                     reasons.protecting_manifest(*digest, Deleter::Pruning)?
                 }
             };
-            // An immutable tag fails the run instead.
+            // Only an image set defers pruning here. An immutable tag is reported as a failure of the run instead.
             if let Some(set @ Reason::Set { .. }) = protection {
                 return Ok(Some(format!("it is {set}")));
             }

@@ -1,4 +1,4 @@
-//! The task of one rule: when it runs, and what it records.
+//! The background task of one sync rule, which schedules its runs and records their progress.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,9 +24,10 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_DURING_RUN: Duration = Duration::from_secs(5);
 const RATE_LIMIT_LONGEST: Duration = Duration::from_secs(3600);
-/// For one tag while both registries respond.
+/// The maximum number of attempts to copy one tag while both registries are reachable.
 const ATTEMPTS: u32 = 3;
-/// The progress holds four lists of them.
+/// The maximum length of a failure message. It bounds the size of the progress record, which holds four lists of
+/// failures.
 const FAILURE_MAX_BYTES: usize = 512;
 
 pub(super) struct Worker {
@@ -38,21 +39,23 @@ pub(super) struct Worker {
     job: JobProgress,
     pacer: Arc<Pacer>,
     blobs: Turns<Digest>,
-    /// A run and the events take turns in a repository, or the slower would set a tag back.
+    /// Per-repository locks that serialize the copies of a full sync and of events. Without them, the slower copy could
+    /// reset a tag to an older digest.
     repositories: Turns<RepositoryName>,
 }
 
-/// As runs and events list it.
+/// Formats a failure as `NAME: reason` for the rule's progress record, truncating it if necessary.
 pub(super) fn failure(what: &str, error: &MirrorError) -> String {
     let line = format!("{what}: {error}");
     line[..line.floor_char_boundary(FAILURE_MAX_BYTES)].to_owned()
 }
 
-/// Whether a full run is to be requested.
+/// Returns true if a full sync is due, because the rule's interval has passed or failed images should be retried.
 pub(super) fn is_due(rule: &SyncRule, progress: &SyncProgress, now_ms: u64) -> bool {
     let last = progress.last.clone().unwrap_or_default();
     let idle_ms = now_ms.abs_diff(last.finished_unix_ms);
-    // No event tells that the source has stopped refusing an image, as it does after a scan or a signature.
+    // Retry failed images on a timer. The source may allow a blocked image once it is scanned or signed, and no event
+    // announces that.
     let retries =
         follows_source(rule) && (last.failed_tags > 0 || !progress.event_failures.is_empty());
     let retry_ms = last
@@ -109,7 +112,8 @@ impl Worker {
         }
     }
 
-    /// An outage must show although the copy that waits it out has not failed.
+    /// Reports stalled downloads in the rule's status. A download keeps retrying during an outage, which would
+    /// otherwise go unnoticed.
     async fn show_stalls(&self, remote: &Remote) -> Result<()> {
         let mut stalls = remote.stall.subscribe();
         while stalls.changed().await.is_ok() {
@@ -155,7 +159,8 @@ impl Worker {
         }
     }
 
-    /// A full run may take hours, and new pushes must not wait for it. A copy that has begun is finished.
+    /// Keeps processing events during a full sync, which may take hours, so that new pushes are not delayed. When the
+    /// sync ends, any copy in progress is finished first.
     async fn follow_during_run(
         &self,
         remote: &Remote,
@@ -172,7 +177,7 @@ impl Worker {
                 self.follow_source(remote, &progress, ended.changed().map(|_| Ok(())))
                     .await
             };
-            // The run meets an outage too, and reports it.
+            // Errors are not reported here, because the full sync will hit the same outage and report it.
             let pause = match followed {
                 Ok(Followed::Events) => IDLE_INTERVAL,
                 Ok(Followed::Gap) => return,
@@ -182,7 +187,8 @@ impl Worker {
         }
     }
 
-    /// A repository of the destination to which this rule has copied the blob, as far as this side can tell.
+    /// Returns another destination repository from which the blob can probably be mounted, judging by this cluster's
+    /// own metadata.
     fn sibling(&self, pair: &Pair, digest: &Digest) -> Result<Option<RepositoryName>> {
         let there = |name: &RepositoryName| {
             let there = if self.rule.is_push {
@@ -220,12 +226,13 @@ impl Worker {
         copier.pacer = self.pacer.clone();
         copier.turns = self.blobs.clone();
         copier.sibling = Some(Box::new(|pair, digest| self.sibling(pair, digest)));
-        // Validated when the rule was stored.
+        // The platforms were validated when the rule was stored, so parsing cannot fail.
         copier.platforms = oci::Platforms::parse(&self.rule.platforms).unwrap_or_default();
         copier
     }
 
-    /// `None` while the rule is paused, and once it was replaced or removed: this task is cancelled only a moment later.
+    /// Returns the rule's progress record. Returns `None` if the rule is paused, or if it was replaced or removed and
+    /// this task has not been cancelled yet.
     pub(super) fn progress(&self) -> Result<Option<Stored<SyncProgress>>> {
         self.local.look(|view| {
             let rule = resource::get::<Rules>(view, &self.name)?;
@@ -234,7 +241,8 @@ impl Worker {
         })
     }
 
-    /// `sync run` writes the same resource.
+    /// Applies `change` to the rule's progress record. Retries on conflict, because `clusterctl sync run` writes the
+    /// same record.
     pub(super) async fn update(&self, change: impl Fn(&mut SyncProgress)) -> Result<()> {
         while let Some(Stored {
             mut body, revision, ..
@@ -279,8 +287,8 @@ impl Worker {
         })
     }
 
-    /// The outer error is an outage, which pauses the rule. The inner one concerns this reference, and must not hold up
-    /// the others.
+    /// Copies one tag or manifest. An outer error means an outage, which interrupts the whole sync. An inner error
+    /// affects only this reference, and the sync continues.
     pub(super) async fn copy(
         &self,
         copier: &Copier<'_>,
@@ -307,7 +315,8 @@ impl Worker {
             .inspect(|_| self.job.succeeded())
     }
 
-    /// Repeats a step a few times. The errors are those of [`Worker::copy`].
+    /// Runs `step`, retrying temporary failures a few times. An outer error means an outage; an inner error affects
+    /// only this step.
     pub(super) async fn attempt<T, F: Future<Output = Result<T>>>(
         &self,
         copier: &Copier<'_>,
@@ -320,7 +329,8 @@ impl Worker {
             match outcome {
                 Err(error @ MirrorError::RateLimited(_)) => return Err(error),
                 Err(error) if error.is_retryable() => {
-                    // Not the same reference: a registry responds with 500 to one broken tag.
+                    // Test for an outage by requesting an unrelated digest, because a healthy registry may return 500
+                    // for a single broken tag.
                     let absent = &Reference::Digest(Digest::of(Algorithm::Sha256, b""));
                     let probes = [
                         copier.source.resolve(&pair.from, absent).await,

@@ -19,16 +19,16 @@ use crate::remote::Remote;
 use crate::{Destination as _, MirrorError, Result, Source as _};
 
 const IMAGES_AT_ONCE: usize = 8;
-/// Of one image in one pass, on a link that keeps breaking.
+/// The maximum number of attempts to copy one image in one pass when the network connection keeps breaking.
 const ATTEMPTS: usize = 3;
 const ERROR_MAX_CHARS: usize = 400;
 const STALL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// When the failed images are tried again.
+/// The schedule for retrying images that could not be fetched.
 pub(super) struct Retry {
     backoff: Backoff,
     pub(super) due: Instant,
-    /// The fingerprint at which no moved tag lacked a platform.
+    /// The set's fingerprint when all of its updated tags were last confirmed to have every required platform.
     completed: String,
 }
 
@@ -48,7 +48,8 @@ struct Pass<'a> {
     set: &'a Set,
     platforms: Platforms,
     blobs: Turns<Digest>,
-    /// Upstreams that are down or limit us, so that ten thousand images do not each wait for them.
+    /// The upstreams found to be down or rate limiting during this pass. Their remaining images fail immediately
+    /// instead of each waiting for a timeout.
     outages: parking_lot::Mutex<HashMap<String, MirrorError>>,
 }
 
@@ -72,10 +73,12 @@ impl Worker {
             .local
             .scan(move |view| imageset::members(view, &name))
             .await?;
-        // What somebody has deleted returns only when the set is applied again.
+        // Unless the set has changed, retry only failed images. An image that a user deleted is fetched again only when
+        // the set is reapplied.
         members
             .retain(|member| !member.body.is_imported && (is_new || !member.body.error.is_empty()));
-        // New images first, so that frequent changes of the list do not starve its end.
+        // Fetch missing images first. Each change to the set restarts the pass, so images at the end of the list might
+        // otherwise never be fetched.
         members.sort_by_key(|member| !member.body.digest.is_empty());
         let pass = &Pass {
             worker: self,
@@ -125,7 +128,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// A pull that moves a tag brings only its own platform. Returns whether each such image now has those of the set.
+    /// Fetches the set's other platforms for tags that a client's pull has updated, since a pull caches only one
+    /// platform. Returns true if all of these images are now complete.
     async fn complete_moved(&self) -> Result<bool> {
         let (cache, name, mut is_complete) = (&self.worker.cache, self.set.name.clone(), true);
         let moved = self.worker.local.scan(move |view| {
@@ -157,7 +161,7 @@ impl Pass<'_> {
         Ok(is_complete)
     }
 
-    /// Unless the image has left the set meanwhile.
+    /// Applies `update` to the image's member record. Does nothing if the image has been removed from the set.
     async fn update(&self, image: &String, update: impl Fn(&mut SetMember)) -> Result<()> {
         let changed = |before: Option<&SetMember>| {
             before.cloned().map(|mut member| {
@@ -172,10 +176,11 @@ impl Pass<'_> {
             .await
     }
 
-    /// Fails only if the outcome cannot be recorded.
+    /// Fetches one image and records the result in its member record. A failed fetch is recorded rather than returned
+    /// as an error.
     async fn settle(&self, image: String) -> Result<()> {
         let (worker, set) = (self.worker, &self.set.body);
-        // A newer list has its own pass.
+        // Stop if the set has changed, because a new pass will handle the new version.
         if worker
             .current()?
             .0
@@ -217,7 +222,7 @@ impl Pass<'_> {
             }
             Err(error) => {
                 member.error = format!("{:.ERROR_MAX_CHARS$}", error.to_string());
-                // Docker Hub refuses the names that it does not know.
+                // Treat "denied" like "not found", because Docker Hub responds that way for unknown repositories.
                 member.is_skipped =
                     matches!(error, MirrorError::NotFound(_) | MirrorError::Denied(_))
                         && set.optional_images.binary_search(&image).is_ok();
@@ -241,7 +246,8 @@ impl Pass<'_> {
             return Err(error.clone());
         }
         let remote = Remote::clone(&*cache.remote(upstream)?).in_background();
-        // A break may also cut a manifest, which is not resumed. What is stored is not fetched again.
+        // Retry the whole copy after a brief network failure, because manifest downloads are not resumed. Content that
+        // is already stored is not fetched again.
         let copy = async {
             for _ in 1..ATTEMPTS {
                 match self.copy(image, target, &remote, reference).await {
@@ -267,7 +273,8 @@ impl Pass<'_> {
         outcome
     }
 
-    /// Shows why a download waits. Gives it up for a newer list or upstream, whose pass it would block.
+    /// Copies the error of a stalled download into the image's status. Aborts the stalled download if the set or the
+    /// upstream's settings change, so that it does not block the next pass.
     async fn watch_stalls(
         &self,
         image: &String,
@@ -400,7 +407,8 @@ impl Pass<'_> {
         })
     }
 
-    /// Only of the same upstream: another could claim the digest of a private blob.
+    /// Returns another repository from which `blob` can be mounted. Only caches of the same upstream qualify, because a
+    /// malicious upstream could otherwise expose a private blob by naming its digest.
     fn sibling(&self, target: &Target, blob: &Digest) -> Result<Option<RepositoryName>> {
         let prefix = format!("{}/", target.upstream.name);
         self.worker.local.look(|view| {

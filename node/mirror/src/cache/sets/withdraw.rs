@@ -1,4 +1,4 @@
-//! Deletes the cached signatures and referrers of a set's image that its upstream has withdrawn.
+//! Deletes cached signatures and referrers of an image set's images once the upstream has deleted them.
 
 use metadata::command::{Command, DeleteManifest, DeleteTag, Precondition};
 use metadata::keep::Deleter;
@@ -11,7 +11,8 @@ use crate::cache::upstreams::Cached;
 use crate::remote::Remote;
 use crate::{Local, MirrorError, Result, Source as _, optional};
 
-/// Some registries refuse every request for what does not exist, so a refusal proves nothing.
+/// Returns true if the upstream reports that the manifest does not exist. "Denied" does not count: some registries use
+/// it for missing content, but it may also be a real refusal.
 async fn is_gone(remote: &Remote, target: &Target, reference: Reference) -> Result<bool> {
     match remote.resolve(&target.remote, &reference).await {
         Err(MirrorError::Denied(_)) => Ok(false),
@@ -19,7 +20,8 @@ async fn is_gone(remote: &Remote, target: &Target, reference: Reference) -> Resu
     }
 }
 
-/// An image that the upstream itself has deleted keeps its signatures.
+/// Deletes the image's cached signatures and referrers that the upstream no longer has. If the upstream has deleted the
+/// image too, they are kept.
 pub(super) async fn withdraw(
     local: &Local,
     remote: &Remote,
@@ -78,7 +80,8 @@ pub(super) async fn withdraw(
     Ok(())
 }
 
-/// A rejection means that it has gone or moved meanwhile, or that a set names it itself.
+/// Proposes a delete and ignores a rejection, which means that the target was already deleted, has changed, or is
+/// itself listed in an image set.
 async fn delete_unless_changed(local: &Local, command: Command) -> Result<()> {
     local.delete(Deleter::Pruning, command).await.map(drop)
 }
