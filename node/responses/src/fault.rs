@@ -1,33 +1,34 @@
-//! Why the cluster failed a request, for its client and for `health`.
+//! Describes why the cluster failed a request, for the error response and for `clusterctl health`.
 
 use metadata::log::LogError;
 use oci::Digest;
 use registry::error::RegistryError;
 
-/// A failure for which neither the client nor an upstream is to blame.
+/// A request failure caused by this cluster rather than by the client or an upstream registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// Clients see it, so it names no address or file.
+    /// A short description of the cause. It is sent to clients, so it contains no addresses or file names.
     pub cause: &'static str,
-    /// The blob, if the failure is about one.
+    /// The digest of the affected blob, if the failure concerns a single blob.
     pub blob: Option<Digest>,
 }
 
 impl Fault {
-    /// For an error whose status is 5xx, or that ends a download.
+    /// Classifies an error that caused a 5xx response or interrupted a download. Returns `None` if it is not the
+    /// cluster's fault.
     pub fn of(error: &RegistryError) -> Option<Fault> {
         let cause = match error {
             RegistryError::NoSpace => "too few nodes have free space",
-            RegistryError::Unwritable => "this node's blob directory takes no writes",
+            RegistryError::Unwritable => "this node's blob directory is not writable",
             RegistryError::TooFewCopies { .. } => {
-                "too few holders are reachable and writable for the required copies"
+                "too few nodes are reachable and writable to store the required copies"
             }
             RegistryError::NodesDown(_) => "nodes that must hold a copy are down",
-            RegistryError::OwnerUnreachable => {
-                "the node that holds the upload cannot go on with it"
-            }
+            RegistryError::OwnerUnreachable => "the node that holds the upload cannot continue it",
             RegistryError::BucketUnavailable
-            | RegistryError::Unavailable(LogError::NotArchived) => "the bucket takes no writes",
+            | RegistryError::Unavailable(LogError::NotArchived) => {
+                "writes to the object storage bucket are failing"
+            }
             RegistryError::ContentUnavailable(_) => "no copy of the blob can be reached",
             RegistryError::Unavailable(LogError::NoLeader | LogError::QuorumLost) => {
                 "no leader with a quorum can be reached"

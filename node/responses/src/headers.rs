@@ -2,21 +2,21 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-/// Digest of the content a request named or made.
+/// The header that gives the digest of the requested or uploaded content.
 pub const DOCKER_CONTENT_DIGEST: HeaderName = HeaderName::from_static("docker-content-digest");
 
-/// A header value from text that cannot hold anything but visible ASCII by construction (digests, names, numbers).
+/// Converts text that is known to be visible ASCII, such as a digest, name or number, into a header value.
 pub fn value(text: &str) -> HeaderValue {
     HeaderValue::from_str(text).unwrap_or_else(|_| HeaderValue::from_static("invalid"))
 }
 
-/// The one value of a header; `None` when absent or not text.
+/// Returns the first value of a header, or `None` if the header is absent or not visible ASCII.
 pub fn text(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> Option<&str> {
     headers.get(name).and_then(|value| value.to_str().ok())
 }
 
-/// `Range` of an upload session that has `offset_bytes` bytes. An empty one is written `0-0`, as Docker's
-/// registry does; clients know it.
+/// Returns the `Range` header for an upload that has received `offset_bytes` bytes. An empty upload is reported as
+/// `0-0`, which clients expect from Docker's registry.
 pub fn upload_range(offset_bytes: u64) -> String {
     format!("0-{}", offset_bytes.saturating_sub(1))
 }

@@ -1,7 +1,7 @@
-//! The error responses that `/v2/`, the REST API and the web UI share, and the mapping to them from the services' errors.
-//! Also the bodies that keep a request's scope alive.
+//! The HTTP error responses shared by `/v2/`, the REST API and the web UI, and conversions from service errors. The
+//! crate also has response bodies that keep a request's context alive while they stream.
 //!
-//! This crate must not know routes or pages.
+//! This crate must not depend on routes or pages.
 
 pub mod carried;
 mod error;

@@ -1,11 +1,11 @@
-//! Answering within the scope of a request, for the HTTP and the gRPC server.
+//! Runs HTTP and gRPC handlers inside a `RequestScope`, which carries the request's ID.
 
 use axum::response::Response;
 use runtime::RequestScope;
 
 use crate::carried::carry;
 
-/// Runs `handler`, and later the body of its answer, as part of the request.
+/// Runs `handler` inside `scope`, and keeps the scope active while the response body is sent.
 pub async fn answer(scope: RequestScope, handler: impl Future<Output = Response>) -> Response {
     let response = scope.clone().run(handler).await;
     carry(scope, response)

@@ -1,4 +1,4 @@
-//! The errors of logins, administration and upstreams as HTTP.
+//! Converts authentication, administration and upstream errors into HTTP errors.
 
 use access::AccessError;
 use admin::AdminError;
@@ -76,7 +76,8 @@ impl From<AdminError> for HttpError {
 }
 
 impl HttpError {
-    /// `missing` is the code for content that the upstream does not have.
+    /// Converts an upstream's error into an HTTP error. `missing` is the OCI error code to use if the content was not
+    /// found.
     pub fn of_upstream(error: MirrorError, missing: ErrorCode) -> HttpError {
         let message = error.to_string();
         match error {
@@ -113,7 +114,7 @@ impl From<MirrorError> for HttpError {
 }
 
 impl HttpError {
-    /// A 500 whose reason only the log shows.
+    /// Returns a 500 error. `reason` is logged but not sent to the client.
     pub fn unexpected(reason: impl ToString) -> HttpError {
         let code = ErrorCode::Internal;
         HttpError::new(
@@ -125,7 +126,8 @@ impl HttpError {
     }
 }
 
-/// Only carries the error out of the router: its caller takes it back from the extensions.
+/// Stores the error in the response's extensions without rendering it. The router's caller extracts the error and
+/// builds the body.
 impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         (self.status(), axum::Extension(self)).into_response()
