@@ -1,4 +1,4 @@
-//! Missing, corrupt and unreadable objects: how they are confirmed, recorded, and written again from any copy on a disk.
+//! Confirms and records missing, corrupt and unreadable objects, and uploads them again from a copy on a node's disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,10 +26,11 @@ const RECHECK: (Duration, Duration) = (Duration::from_secs(10), Duration::from_s
 const PAGE: usize = 256;
 const SUSPECTS_MAX: usize = 1024;
 const FAILURES_MAX: usize = 3;
-/// Missing and corrupt objects that one round looks for.
+/// The number of missing or corrupt objects that each round checks, to see whether they have been restored.
 const SAMPLE: usize = 16;
 
-/// Blobs with the key that a read found wrong, until it is checked.
+/// Blobs whose object appeared damaged during a read, each with the object's key. A blob is removed once its object has
+/// been checked.
 #[derive(Clone, Default)]
 pub(crate) struct Suspects(Arc<Mutex<BTreeMap<Digest, String>>>);
 
@@ -50,11 +51,12 @@ impl Suspects {
     }
 }
 
-/// Where the search for returned objects stands.
+/// The progress of the search for damaged objects that have since been restored in the bucket.
 #[derive(Default)]
 struct Sample {
     after: Option<Digest>,
-    /// The entity tags of those that were read and found damaged, so that each version is downloaded once.
+    /// The ETags of objects that were read and found damaged, so that each version of an object is downloaded only
+    /// once.
     versions: BTreeMap<Digest, Option<String>>,
 }
 
@@ -63,11 +65,11 @@ pub(crate) enum Condition {
     Intact,
     Missing,
     Corrupt,
-    /// From this offset on.
+    /// The store fails to serve the object from this byte offset onwards.
     Unreadable(u64),
 }
 
-/// A blob's object, as the state has it.
+/// A blob's object and its condition, as recorded in the replicated state.
 pub(crate) struct Recorded {
     pub(crate) digest: Digest,
     pub(crate) object: Object,
@@ -99,13 +101,15 @@ impl Recorded {
 }
 
 impl Bucket {
-    /// Reads all of the object. A failure of the store is an error, never a condition.
+    /// Reads the whole object and returns its condition. If the store itself fails, this returns an error instead of
+    /// reporting the object as damaged.
     pub(crate) async fn examine(&self, recorded: &Recorded, pace: &Pacer) -> Result<Condition> {
         let Recorded { digest, object, .. } = recorded;
         let (client, path, mut offset_bytes) =
             (&self.store.client, self.store.path(&object.key), 0);
         let matches = async {
-            // Otherwise each try would download all that comes before the damage.
+            // Read at the offset that failed last time first. Otherwise every retry would download all the bytes before
+            // the damage.
             if let Condition::Unreadable(at @ 1..) = recorded.condition {
                 offset_bytes = at;
                 drop(client.read(&path, at).await?);
@@ -143,7 +147,7 @@ impl Bucket {
         }
     }
 
-    /// Records the conditions that have changed.
+    /// Commits the new condition of each object whose condition differs from the recorded one.
     pub(crate) async fn record(&self, found: Vec<(Recorded, Condition)>) -> Result<()> {
         let mut damaged = Vec::new();
         for (recorded, condition) in found {
@@ -156,7 +160,8 @@ impl Bucket {
         if damaged.is_empty() {
             return Ok(());
         }
-        // A wrong address has no objects either. A prefix that only lacks a usable owner object is no wrong address.
+        // Objects also appear to be missing if the bucket's URL is wrong, so check that the prefix is ours before
+        // marking them as damaged. A missing or damaged owner object alone does not mean that the URL is wrong.
         match self.claim().await {
             Ok(_) | Err(BucketError::Ownerless | BucketError::OwnerDamaged) => {}
             Err(error) => return Err(error),
@@ -196,13 +201,14 @@ impl Bucket {
             .propose(resource::delete::<Damaged>(&digest.to_string(), None))
             .await
         {
-            // Another node was faster.
+            // Another node has already cleared the damage record.
             Err(BucketError::Rejected(_)) => Ok(()),
             outcome => outcome.map(drop),
         }
     }
 
-    /// Uploads this node's copy, if it has one, as a new object.
+    /// Replaces a damaged object by uploading this node's copy of the blob as a new object. Does nothing if this node
+    /// has no copy.
     pub(crate) async fn replace_damaged(&self, digest: &Digest) -> Result<()> {
         let _turn = self.replacing.take(*digest).await;
         if self.look(|view| bucket::is_damaged(view, digest))?
@@ -237,14 +243,17 @@ impl Bucket {
             self.replace_damaged(&digest).await?;
             if self.log.is_leader() && !self.look(|view| bucket::is_damaged(view, &digest))? {
                 self.clear_damage(&digest).await?;
-                // A restore that did not know the new object would take it for garbage.
+                // Save the metadata to the bucket soon. A cluster restored from older metadata would delete the new
+                // object as garbage.
                 self.journal.is_urgent.store(true, Ordering::Relaxed);
             }
         }
         checked
     }
 
-    /// In random order and past a few failures, so that one bad object holds up no other, and an outage costs little.
+    /// Checks the objects that reads have reported as damaged. The order is random and a few failures are tolerated, so
+    /// that one bad object cannot block the others. It stops after `FAILURES_MAX` failures, so that an outage costs few
+    /// requests.
     async fn check_suspects(&self) -> Result<()> {
         let (mut suspects, mut errors) = (
             Vec::from_iter(self.suspects.lock().keys().copied()),
@@ -261,7 +270,8 @@ impl Bucket {
         errors.pop().map_or(Ok(()), Err)
     }
 
-    /// A store that has lost some of its drives fails some objects only, and may get them back.
+    /// Periodically checks whether damaged objects are readable again. This happens when an object store loses some of
+    /// its drives and later gets them back.
     pub(crate) async fn recheck(self: Arc<Self>, work: Shutdown) {
         let mut job = Job::new(&work, "bucket-recheck", "recheck an object", RECHECK.0)
             .on_leader(log::leading(&self.log));
@@ -279,8 +289,11 @@ impl Bucket {
         }
     }
 
-    /// Looks for a few of the missing and corrupt objects, since there may be millions. Returns how many are still damaged, or 0
-    /// if one is back, so that the others follow soon.
+    /// Checks whether missing or corrupt objects have been restored. It checks only a sample, since there may be
+    /// millions.
+    ///
+    /// Returns the size of the sample. Returns 0 if any object has been restored, so that the caller checks the others
+    /// soon.
     async fn recheck_sample(&self, sample: &mut Sample) -> Result<u64> {
         if !self.is_leased() {
             return Ok(0);
@@ -317,7 +330,7 @@ impl Bucket {
         })
     }
 
-    /// Returns how many it read.
+    /// Reads every object that is marked as unreadable again, and returns the number of objects checked.
     async fn recheck_unreadable(&self) -> Result<u64> {
         let (mut count, mut after) = (0, None::<String>);
         while self.is_leased() {

@@ -1,4 +1,5 @@
-//! Real reads and writes that have failed. Each stays in `health` until a request that tests the same has succeeded.
+//! Tracks failed reads and writes of the bucket. `clusterctl health` reports each failure until an equivalent request
+//! succeeds.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -18,15 +19,16 @@ use crate::{Bucket, BucketError, Result, keys, promptly};
 
 const INTERVAL: Duration = Duration::from_secs(60);
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
-/// Between two probes of a layer's size.
+/// The shortest and the longest delay between two test writes that are as large as the write that failed.
 const LARGE_RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 const PROBE_MIN_BYTES: u64 = 5;
 const PROBE_MAX_BYTES: u64 = 64 << 20;
-/// How long the failure of a larger blob counts, unless such a push succeeds.
+/// How long a failed write of more than `PROBE_MAX_BYTES` stays reported, because no test write is that large. A
+/// successful push of that size clears the failure earlier.
 const UNTESTED_TIME: Duration = Duration::from_secs(600);
 const READS_MAX: usize = 64;
 
-/// Where an object is written. A store may have other permissions or rules for each.
+/// The part of the bucket that an object is written to. A store may have different permissions or rules for each part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Folder {
     Blobs,
@@ -35,7 +37,7 @@ pub(crate) enum Folder {
 }
 
 impl Folder {
-    /// No walk and no compaction takes these for their own.
+    /// Returns the key used for test writes to this folder. Garbage collection and compaction ignore these keys.
     pub(crate) fn probe(self) -> &'static str {
         match self {
             Folder::Blobs => "argosy/blobs/probe",
@@ -46,7 +48,7 @@ impl Folder {
 }
 
 struct FailedWrite {
-    /// Of the largest that failed.
+    /// The size of the largest write that failed.
     size_bytes: u64,
     message: String,
     untested_until: Instant,
@@ -57,11 +59,11 @@ struct FailedWrite {
 #[derive(Default)]
 struct Failed {
     writes: BTreeMap<Folder, FailedWrite>,
-    /// With the offset at which each failed.
+    /// The blobs that could not be read, each with the byte offset of the failure and the error message.
     reads: BTreeMap<Digest, (u64, String)>,
 }
 
-/// Clones share everything.
+/// The failed bucket requests that are still unresolved. All clones share the same data.
 #[derive(Clone, Default)]
 pub(crate) struct Failures {
     failed: Arc<Mutex<Failed>>,
@@ -81,7 +83,8 @@ impl Failures {
             .map_or(Ok(()), |first| Err(BucketError::Failing(first.clone())))
     }
 
-    /// For a failure of the store. Damage to the object is recorded in the log instead.
+    /// Records a read that failed because of the store itself. Damage to a single object is recorded in the Raft log
+    /// instead.
     pub(crate) fn note_read(&self, digest: Digest, offset_bytes: u64, error: &object_store::Error) {
         let message = format!("failed to read {digest}: {}", objects::describe(error));
         let reads = &mut self.lock().reads;
@@ -94,7 +97,7 @@ impl Failures {
     }
 }
 
-/// Bytes that a store cannot compress.
+/// Returns a payload of random bytes, which the store cannot compress.
 pub(crate) fn filler(size_bytes: u64) -> PutPayload {
     const BLOCK_BYTES: usize = 1 << 20;
     static BLOCK: LazyLock<Bytes> = LazyLock::new(|| {
@@ -110,7 +113,7 @@ pub(crate) fn filler(size_bytes: u64) -> PutPayload {
 }
 
 impl Bucket {
-    /// Takes note of how a write ended, and returns its outcome.
+    /// Records whether a write succeeded or failed, and returns `outcome` unchanged.
     pub(crate) fn written<T>(
         &self,
         folder: Folder,
@@ -153,7 +156,8 @@ impl Bucket {
         outcome
     }
 
-    /// The job `bucket` reports the failures, so that a long probe delays no verdict.
+    /// Retries failed reads and writes in the background. The separate job `bucket` reports the failures, so that a
+    /// slow retry does not delay the health report.
     pub(crate) async fn retry(self: Arc<Self>, work: Shutdown) {
         let mut job = Job::new(&work, "bucket-retry", "repeat a failed request", INTERVAL)
             .woken_by(self.failures.retry_now.clone())
@@ -177,7 +181,7 @@ impl Bucket {
     async fn retry_writes(&self) {
         let folders = Vec::from_iter(self.failures.lock().writes.keys().copied());
         for folder in folders {
-            // The leader repeats the real write.
+            // The leader rewrites the owner object with every heartbeat, so it needs no test write.
             let is_repeated = folder == Folder::Owner && self.log.is_leader() && self.is_leased();
             if !is_repeated {
                 self.retry_write(folder).await;
@@ -195,7 +199,8 @@ impl Bucket {
             .get_mut(&folder)
             .and_then(|failed| {
                 if !works {
-                    // An outage explains the failure, whatever the size was.
+                    // Even a tiny write fails, so the original write failed because of an outage and not because of its
+                    // size.
                     failed.untested_until = now;
                 }
                 let is_due = works && now >= failed.next_probe.max(failed.untested_until);
@@ -210,7 +215,8 @@ impl Bucket {
         }
     }
 
-    /// Writes an object as a blob of that size is written, and deletes it.
+    /// Writes a test object with the same requests that a real write of `size_bytes` would use, and then deletes the
+    /// object.
     pub(crate) async fn probe(&self, folder: Folder, size_bytes: u64) -> Result<()> {
         let (client, path) = (&self.store.client, self.store.path(folder.probe()));
         if size_bytes <= PROBE_MIN_BYTES {
@@ -233,12 +239,12 @@ impl Bucket {
                 return Err(error.into());
             }
         }
-        // Deletes are judged by the garbage.
+        // Ignore a failed delete here. Garbage collection reports whether deletes work.
         drop(promptly(client.objects.delete(&path)).await);
         Ok(())
     }
 
-    /// Stops at the first that still fails, so that an outage costs one read.
+    /// Retries the failed reads. It stops at the first read that still fails, so that an outage costs only one request.
     async fn retry_reads(&self) {
         let first = || {
             let failed = self.failures.lock();

@@ -1,5 +1,7 @@
-//! `argosy init --restore` only holds the lease. The prefix stays the old cluster's until the new node first starts, so a restore
-//! that fails has changed nothing else.
+//! Holds the lease on the bucket during `argosy init --restore`.
+//!
+//! The old cluster remains the owner of the prefix until the new node first starts, so a failed restore changes nothing
+//! but the lease.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -17,11 +19,11 @@ use crate::{Bucket, BucketError, Result, Store};
 #[derive(Default)]
 pub(crate) struct State {
     is_only_holding: AtomicBool,
-    /// The owner object before the load.
+    /// The contents of the owner object before the restore took the lease.
     pub(crate) before: OnceLock<Owner>,
 }
 
-/// The lease of a restore whose node has stopped.
+/// The bucket lease that a restore still holds after its temporary node has stopped.
 pub struct Hold {
     store: Store,
     session: String,
@@ -29,7 +31,7 @@ pub struct Hold {
 }
 
 impl Store {
-    /// The owner object, unless somebody has taken the lease from `session`.
+    /// Reads the owner object. Fails if `session` no longer holds the lease.
     pub(crate) async fn held_by(&self, session: &str) -> Result<Read> {
         let read = self.owner().await?;
         read.filter(|read| read.owner.is_held_by(session))
@@ -38,7 +40,7 @@ impl Store {
 }
 
 impl Hold {
-    /// Ends the lease, so that the new node need not wait for it. The old cluster stays fenced.
+    /// Releases the lease, so that the new node need not wait for it to expire. The old cluster stays fenced.
     pub async fn release(&self) -> Result<()> {
         let read = self.store.held_by(&self.session).await?;
         let mut released = read.owner.clone();
@@ -48,7 +50,7 @@ impl Hold {
         self.store.replace_owner(Some(&read), &released).await
     }
 
-    /// Leaves the prefix as the restore found it.
+    /// Writes back the owner object as it was before the restore, which returns the prefix to the old cluster.
     pub async fn give_back(&self) -> Result<()> {
         let read = self.store.held_by(&self.session).await?;
         self.store.replace_owner(Some(&read), &self.before).await
@@ -56,7 +58,8 @@ impl Hold {
 }
 
 impl Bucket {
-    /// In place of [`Bucket::start`]: after a load, it renews the lease and writes nothing else.
+    /// Starts a job that renews the lease once the metadata has been loaded, and writes nothing else to the bucket. A
+    /// restore calls this instead of [`Bucket::start`].
     pub fn start_holding(self: &Arc<Self>, work: &Shutdown) {
         self.hold.is_only_holding.store(true, Ordering::Relaxed);
         let (bucket, heartbeat) = (self.clone(), self.upkeep.heartbeat());
@@ -72,7 +75,8 @@ impl Bucket {
                     if bucket.hold.before.get().is_none() {
                         return Ok(());
                     }
-                    // A renewal that is cancelled in flight could undo the end of the lease.
+                    // Renew in a separate task, which shutdown does not cancel. A cancelled write could still reach the
+                    // store later and overwrite the release of the lease.
                     let bucket = bucket.clone();
                     let renewal = tokio::spawn(async move { bucket.renew_hold().await });
                     renewal.await.unwrap_or(Err(BucketError::Timeout))
@@ -91,7 +95,8 @@ impl Bucket {
         self.hold(&self.store.held_by(&self.session).await?).await
     }
 
-    /// Tells the restored state whose prefix it may take over: that of this lease, and not of a cluster that has run since.
+    /// Records the prefix's previous owner and this restore's lease in the restored state. The new cluster may then
+    /// take the prefix over from this lease, but not from a cluster that has used the prefix since.
     pub async fn record_hold(&self) -> Result<()> {
         let (
             Some(before),
@@ -119,7 +124,8 @@ impl Bucket {
             .map(drop)
     }
 
-    /// Once the node has stopped. `None` if no load has taken the lease, as when the owner object is unusable.
+    /// Returns the lease that the restore holds. Call this after the node has stopped. Returns `None` if the restore
+    /// never took the lease, for example because the owner object is damaged.
     pub async fn take_hold(&self) -> Option<Hold> {
         let _turn = self.beating.lock().await;
         self.hold.before.get().map(|before| Hold {

@@ -1,4 +1,4 @@
-//! The bucket as the holder that replication reads from and writes to.
+//! Implements `ObjectHolder`, through which replication reads blobs from the bucket and writes blobs to it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -81,7 +81,8 @@ impl ObjectHolder for Bucket {
         let (suspects, digest, key) = (self.suspects.clone(), *digest, self.store.key(&path));
         let is_damaged = self.look(|view| bucket::is_damaged(view, &digest));
         let is_damaged = is_damaged.map_err(unreachable)?;
-        // So that a push sends the blob. A pull still tries, since the object may have been put back.
+        // A read at the end of the blob only checks that the blob exists. Report a damaged object as absent, so that a
+        // pushing client uploads the blob again. A pull still tries to read, since the object may have been restored.
         if offset_bytes >= size_bytes && (is_damaged || suspects.contains(&digest, &key)) {
             return Err(absent);
         }
@@ -112,7 +113,8 @@ impl ObjectHolder for Bucket {
         }
         let stored = match client.objects.head(&path).await {
             Ok(stored) if stored.size == size_bytes => stored,
-            // Only a read tells whether the object or the store is at fault.
+            // A failed HEAD request does not show whether the object is damaged or the store is failing, so send a GET
+            // request.
             _ => client.read(&path, 0).await.map_err(failed)?.meta,
         };
         if stored.size != size_bytes {

@@ -1,4 +1,4 @@
-//! The keys of blobs below the prefix, and which of them are garbage.
+//! Builds the object keys of blobs, and decides which objects are garbage.
 
 use metadata::bucket::Streamed;
 use metadata::ids::TicketId;
@@ -27,7 +27,8 @@ pub(crate) fn named(digest: &Digest, ticket: TicketId) -> String {
     )
 }
 
-/// Random, because a copy of the cluster has the same tickets for other content.
+/// Returns a key for a blob whose digest is not known yet. The key has a random part, because a clone of the cluster
+/// would use the same ticket IDs for different content.
 pub(crate) fn streamed(ticket: TicketId) -> String {
     format!(
         "{BLOBS}/{STREAMED}/{:016x}/{}",
@@ -36,7 +37,7 @@ pub(crate) fn streamed(ticket: TicketId) -> String {
     )
 }
 
-/// The record that says which blob a streamed object holds.
+/// Returns the record that maps the key of a streamed object to the digest of its blob.
 pub(crate) fn record_of(
     view: &dyn MetadataView,
     key: &str,
@@ -68,8 +69,10 @@ pub(crate) fn locate(
     }))
 }
 
-/// A ticket that this node has not seen yet is not closed. A key of another shape, as of a cluster whose prefix lies inside
-/// this one, is never garbage.
+/// Returns true if the object's upload ticket is closed and no blob uses the object.
+///
+/// A ticket that this node has not seen yet does not count as closed. A key in an unknown format is never garbage,
+/// since it may belong to a cluster whose prefix is nested inside ours.
 pub(crate) fn is_garbage(view: &dyn MetadataView, key: &str) -> Result<bool, ViewError> {
     let parts = Vec::from_iter(key.strip_prefix(BLOBS).unwrap_or_default().split('/'));
     let (Some(ticket), ["", algorithm, hex, _]) = (ticket_of(key), &parts[..]) else {

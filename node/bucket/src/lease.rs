@@ -1,5 +1,7 @@
-//! Heartbeats tie the bucket to one history. A copy of a data directory has the cluster's ID, but lacks the heartbeats
-//! that the original has made since, and is fenced (decision 42).
+//! The lease that keeps two clones of a cluster from writing to the same bucket (decision 42).
+//!
+//! The leader records each heartbeat both in the Raft log and in the bucket. A copy of a data directory has the same
+//! cluster ID as the original, but lacks the original's later heartbeats, so it is detected and fenced.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,13 +21,14 @@ use crate::owner::{Head, Owner, Read, Relation};
 use crate::status::in_use;
 use crate::{Bucket, BucketError, Result};
 
-/// Without conditional writes, a rival's write may land this much later.
+/// How long to wait before reading the owner object back. On a store without conditional writes, a competing process
+/// may overwrite the object during this time.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What the state says, from one view.
+/// The bucket's records in the replicated state, read from one consistent view.
 pub(crate) struct Facts {
     pub(crate) cluster_id: String,
     pub(crate) used: Option<BucketInUse>,
@@ -35,7 +38,8 @@ pub(crate) struct Facts {
 
 impl Bucket {
     fn relation(&self, facts: &Facts, owner: &Owner) -> Relation {
-        // After a load, the owner may be a cluster that the state does not know: one that ended before it saved any metadata.
+        // If this process took the lease for a restore, accept the named owner as the predecessor. The restored state
+        // may not know that cluster, if the cluster stopped before it saved any metadata.
         let predecessor = if owner.is_held_by(&self.session) {
             Some(&*owner.cluster_id)
         } else {
@@ -60,7 +64,7 @@ impl Bucket {
         })
     }
 
-    /// The bucket is in use, and every node knows heartbeats.
+    /// Returns true if the bucket is in use and every node's version supports the lease.
     pub(crate) fn is_leased(&self) -> bool {
         self.is_in_use()
             && matches!(
@@ -69,7 +73,8 @@ impl Bucket {
             )
     }
 
-    /// Reads the owner object, creates it for a new cluster, and fails unless it is this history's or its predecessor's.
+    /// Reads the owner object, after creating it if the cluster is new. Fails unless the prefix belongs to this
+    /// cluster, or to the cluster that this one was restored from. A diverged clone also fails.
     pub(crate) async fn own(&self) -> Result<(Read, Facts)> {
         let mut read = self.store.owner().await.inspect_err(|error| {
             if matches!(error, BucketError::OwnerDamaged) {
@@ -92,7 +97,7 @@ impl Bucket {
         self.first_contact.get_or_init(runtime::now);
         let mut facts = self.facts()?;
         if self.relation(&facts, &read.owner) != Relation::Own {
-            // This node may only be lagging.
+            // This node's state may just be stale, so catch up with the leader and check again.
             self.barrier().await?;
             facts = self.facts()?;
         }
@@ -113,7 +118,8 @@ impl Bucket {
         Err(refusal)
     }
 
-    /// Whether the prefix is another history's. It writes nothing.
+    /// Returns true if the prefix belongs to another cluster, or to a diverged clone of this cluster. Writes nothing to
+    /// the bucket.
     pub async fn is_fenced(&self) -> Result<bool> {
         let check = async {
             let Some(read) = self.store.owner().await? else {
@@ -130,7 +136,8 @@ impl Bucket {
             .unwrap_or(Err(BucketError::Timeout))
     }
 
-    /// Whether the bucket has seen no change that this state lacks. `None` until this node, as the leader, has found out.
+    /// Returns whether the bucket confirms that this node's state has every change made to the registry. Returns `None`
+    /// until this node has checked as the leader.
     pub fn proves_current(&self) -> Option<bool> {
         match *self.ownership.borrow() {
             _ if !self.is_leased() || self.is_leaving() => Some(false),
@@ -162,7 +169,8 @@ impl Bucket {
         }
     }
 
-    /// Commits a heartbeat to the log, and then writes it to the bucket with `change`.
+    /// Commits a heartbeat to the Raft log, and then writes it to the bucket's owner object. `change` can modify the
+    /// heartbeat first.
     pub(crate) async fn beat(&self, change: impl FnOnce(&mut Head) + Send) -> Result<Head> {
         let _turn = self.beating.lock().await;
         let (read, mut facts) = self.await_turn().await?;
@@ -197,9 +205,11 @@ impl Bucket {
         Ok(head)
     }
 
-    /// A bucket that was restored, or failed over to a replica, lacks what came after the heartbeat that it has.
+    /// Records the heartbeat read from the bucket, and starts a repair if it is older than expected. That happens when
+    /// the bucket was restored or failed over to a replica, and has lost its latest writes.
     fn note_heartbeat(&self, found: &Head, history: &mut BucketHistory) {
-        // What this process wrote is one heartbeat ahead of what it has read back.
+        // The last heartbeat that this process wrote is newer than the last one that it read back, so compare against
+        // that too.
         let written = self.last_beat.fetch_min(found.beat, Ordering::Relaxed);
         let expected = history.seen_beat.max(if found.session == self.session {
             written
@@ -241,7 +251,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Gives the process that holds the lease time to show that it is alive.
+    /// If another process holds the lease, waits long enough to see whether that process is still running.
     async fn await_turn(&self) -> Result<(Read, Facts)> {
         let (read, facts) = self.own().await?;
         let Some(head) = read
@@ -258,7 +268,8 @@ impl Bucket {
             }
             return self.fence().await;
         }
-        // A node that has been running for a while, as after a failover, has already seen every heartbeat to be its own.
+        // Subtract the time for which this node has already watched the bucket without seeing a foreign heartbeat. A
+        // new leader then usually need not wait after a failover.
         let watched = self
             .first_contact
             .get()
@@ -275,7 +286,8 @@ impl Bucket {
         Ok((read, facts))
     }
 
-    /// For good, or this copy would take over at the original's next outage.
+    /// Fences this cluster from the bucket and returns `Fenced`. The fence is permanent, because a clone would
+    /// otherwise take the bucket over during the original cluster's next outage.
     pub(crate) async fn fence<T>(&self) -> Result<T> {
         let Facts {
             history, revision, ..
@@ -295,7 +307,8 @@ impl Bucket {
         Err(BucketError::Fenced)
     }
 
-    /// On a graceful shutdown of the only node, so that its successor need not wait.
+    /// Releases the lease when a single-node cluster shuts down gracefully, so that the next process need not wait for
+    /// the lease to expire.
     pub async fn release(&self) {
         let release = async {
             if self.is_leased()

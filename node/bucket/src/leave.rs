@@ -1,4 +1,5 @@
-//! Leaving the bucket. Repair copies the blobs to the disks, and the leader then stops counting their objects.
+//! Moves a cluster off its bucket. Repair copies the blobs to the nodes' disks, and the leader then removes the bucket
+//! from each blob's holders.
 
 use metadata::command::{Command, DropPlacement};
 use metadata::entry::OPERATOR;
@@ -10,13 +11,14 @@ use crate::status::InUse;
 use crate::{Bucket, BucketError, Result};
 
 impl Bucket {
-    /// Whether leaving would lift a fence. It fails while that is unknown, since a copy must first stop its jobs.
+    /// Returns true if this cluster is a fenced clone, so that leaving the bucket would make it writable again. Fails
+    /// if that cannot be determined, because a clone must stop its background jobs before it leaves.
     pub async fn leaves_as_copy(&self) -> Result<bool> {
         self.barrier().await?;
         Ok(self.is_in_use() && !self.is_leaving() && self.is_fenced().await?)
     }
 
-    /// Starts moving every blob to the disks, or takes that back.
+    /// Starts moving every blob from the bucket to the nodes' disks. If `leaves` is false, cancels the move.
     pub async fn leave(&self, leaves: bool) -> Result<()> {
         self.barrier().await?;
         if !self.is_in_use() && !self.is_leaving() {
@@ -28,7 +30,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Also once it has left.
+    /// Returns true if the cluster is leaving the bucket or has already left it.
     pub fn is_leaving(&self) -> bool {
         self.look(query::cluster)
             .is_ok_and(|cluster| cluster.is_some_and(|cluster| cluster.leaves_bucket))
@@ -45,7 +47,8 @@ impl Bucket {
         {
             return Ok(());
         }
-        // Condemned blobs are in no group, and a push would bring one back with its holders.
+        // The count above omits blobs that are scheduled for deletion. Remove the bucket from their holders too,
+        // because a push would revive such a blob with its old holders.
         while let Some(digest) = self
             .look(|view| query::blobs_of_node(view, NodeId::BUCKET, None, 1))?
             .pop()
@@ -56,7 +59,8 @@ impl Bucket {
             }))
             .await?;
         }
-        // Removes the journal, which an empty node would take for the registry. A fenced copy leaves it to the original.
+        // Delete the metadata in the bucket, or an empty node would restore an outdated registry from it. A fenced
+        // clone leaves the metadata alone, because it belongs to the original cluster.
         match self.compact_once().await {
             Ok(())
             | Err(

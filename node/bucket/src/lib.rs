@@ -1,11 +1,13 @@
-//! Blobs in object storage.
+//! Stores blobs in object storage.
 //!
-//! The bucket is one more holder, [`NodeId::BUCKET`](metadata::ids::NodeId::BUCKET), and its copy is all that a blob needs. An
-//! object's key has the ticket under which it was written, and the state records that ticket. Only an open ticket can be
-//! recorded, so an object whose ticket is closed and not recorded is garbage for good: however late its delete arrives,
-//! a blob that was pushed again has another key.
+//! The bucket is treated as one more node that holds blobs, [`NodeId::BUCKET`](metadata::ids::NodeId::BUCKET). A blob
+//! in the bucket needs no other copy.
 //!
-//! This crate must not know HTTP servers, gRPC or Raft.
+//! An object's key contains the ID of the ticket (the upload's lease) under which it was written, and the replicated
+//! state records that ID. Only an open ticket can be recorded, so an object whose ticket closed without being recorded
+//! is permanently garbage. A delayed delete is therefore safe: if the blob is pushed again, it gets a different key.
+//!
+//! This crate must not depend on HTTP servers, gRPC or Raft.
 
 mod damage;
 mod failures;
@@ -53,52 +55,62 @@ pub use open::{BucketOptions, Store};
 pub use status::{in_use, status};
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a small object, with its retries.
+/// The timeout for a request for a small object, including all retries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why the bucket did not help.
+/// An error from an operation on the bucket.
 #[derive(Debug, thiserror::Error)]
 pub enum BucketError {
     /// The object store failed.
     #[error("{}", objects::describe(.0))]
     Store(#[from] object_store::Error),
-    /// The object store is silent.
+    /// The object store did not respond in time.
     #[error("the bucket does not respond")]
     Timeout,
-    /// Its settings are wrong.
+    /// The bucket's settings are invalid.
     #[error(transparent)]
     Invalid(#[from] Invalid),
-    /// Another cluster keeps its blobs there, and each would delete the other's.
+    /// The prefix belongs to another cluster. If two clusters shared it, each would delete the other's blobs as
+    /// garbage.
     #[error(
-        "the bucket holds the blobs of another cluster ({0}); start with its data directory, use another prefix, or run \
-         `clusterctl bucket restore` on an empty node if it kept its metadata there"
+        "the bucket holds the blobs of another cluster ({0}). Start this node with that cluster's \
+         data directory, or use another prefix. If that cluster kept its metadata in the bucket, \
+         you can also run `clusterctl bucket restore` on an empty node"
     )]
     Foreign(String),
-    /// The bucket has heartbeats of this cluster that this state never made.
+    /// The bucket has a heartbeat with this cluster's ID that is missing from this node's state. The data directory is
+    /// therefore a copy, or out of date.
     #[error(
-        "this node is fenced: its data directory is a copy, or older than the bucket; run `clusterctl bucket leave` on a copy, or \
-         `clusterctl bucket claim` to keep this state"
+        "this node is fenced: its data directory is a copy, or older than the bucket, so it may \
+         not write to the bucket. To make a copy independent of the bucket, run `clusterctl \
+         bucket leave`. To make this node's data the current version, run `clusterctl bucket \
+         claim`"
     )]
     Fenced,
-    /// What this node writes does not reach the bucket of the others.
+    /// This node is connected to a copy of the bucket, so the other nodes would not see its writes.
     #[error(
-        "this node's bucket is a copy of the cluster's, or lags behind it; correct its bucket.url and bucket.endpoint, or run \
-         `clusterctl bucket claim` if all nodes have moved to that copy"
+        "this node's bucket is a copy of the cluster's bucket, or lags behind it. Correct \
+         bucket.url and bucket.endpoint on this node. If you have moved all nodes to that copy, \
+         run `clusterctl bucket claim`"
     )]
     Stale,
-    /// The leader has not read what this node wrote.
-    #[error("the leader has not confirmed yet that this node uses its bucket")]
+    /// The leader has not yet read the test object that proves this node uses the same bucket.
+    #[error("the leader has not confirmed yet that this node uses the same bucket as the leader")]
     Unproven,
-    /// The reserve is spent.
+    /// The bucket is full, and the remaining space is reserved for metadata.
     #[error(
-        "the bucket is full, and takes no blobs; enlarge it, or delete images and run `clusterctl gc run --now`"
+        "the bucket is full, so no blobs can be pushed; enlarge it, or delete images and run \
+         `clusterctl gc run --now`"
     )]
     Full,
-    /// A request has failed, and no request like it has succeeded since.
+    /// An earlier request to the bucket failed, and no equivalent request has succeeded since.
     #[error("{0}")]
     Failing(String),
-    /// Its owner's lease has not ended.
-    #[error("the bucket is leased to another cluster or copy ({0}), which must stop first")]
+    /// Another cluster, or a clone of this cluster, still holds the lease on the bucket.
+    #[error(
+        "the bucket is leased to another cluster or to a copy of this cluster ({0}), which must \
+         stop first"
+    )]
     Live(String),
     /// The owner object changed between a read and a write.
     #[error("another node wrote the bucket's owner object at the same time")]
@@ -106,38 +118,44 @@ pub enum BucketError {
     /// An object with metadata is missing or corrupt.
     #[error("the bucket's {0} is missing or corrupt")]
     Damaged(String),
-    /// Nobody can tell whose the bucket is.
+    /// The owner object is unreadable or corrupt, so it is unknown which cluster owns the prefix.
     #[error(
-        "the bucket's argosy/owner is unreadable or corrupt; run `clusterctl bucket claim`, on an empty node after `bucket \
-         restore --allow-missing`"
+        "the bucket's argosy/owner is unreadable or corrupt. Run `clusterctl bucket claim` to \
+         write that object again. If this node is empty, run `clusterctl bucket restore \
+         --allow-missing` first"
     )]
     OwnerDamaged,
-    /// The owner object does not know the newest metadata.
+    /// The owner object is older than the newest metadata in the bucket.
     #[error(
-        "the bucket has gone back in time: its argosy/owner is older than its metadata; `clusterctl bucket restore \
-         --allow-missing` restores the newest that is there"
+        "the bucket has gone back in time: its object argosy/owner is older than the metadata \
+         stored there. Run `clusterctl bucket restore --allow-missing` to restore the newest \
+         metadata that the bucket has"
     )]
     RolledBack,
-    /// A new cluster would take the objects for garbage.
+    /// The prefix has objects but no owner object. A new cluster must not use it, because it would delete those objects
+    /// as garbage.
     #[error(
-        "the prefix holds a registry but no argosy/owner; put it back, use another prefix, or run `clusterctl bucket claim`, \
-         on an empty node after `bucket restore --allow-missing`"
+        "the prefix holds a registry but no argosy/owner object. Restore that object, or use \
+         another prefix. To take the prefix over, run `clusterctl bucket claim`. If this node is \
+         empty, run `clusterctl bucket restore --allow-missing` first"
     )]
     Ownerless,
-    /// Nothing can be restored.
+    /// The prefix has no metadata to restore from.
     #[error("the bucket holds no registry under this prefix")]
     NoJournal,
-    /// The cluster has never used it, or has left it.
+    /// The cluster has never used the bucket, or has moved its blobs out of it.
     #[error("this cluster keeps no blobs in the bucket")]
     NotInUse,
     /// Another bucket is configured after `bucket leave`.
     #[error(
-        "the cluster has left its bucket; run `clusterctl bucket leave --cancel` to use this one"
+        "the cluster has left its bucket, but a different bucket is now configured; run \
+         `clusterctl bucket leave --cancel` to start using the new bucket"
     )]
     Left,
     /// The cluster keeps its blobs in another bucket.
     #[error(
-        "this cluster's blobs are in {0}, and the configured bucket is neither that nor a copy of it"
+        "this cluster's blobs are in {0}, and the configured bucket is neither that bucket nor a \
+         copy of it"
     )]
     Other(String),
     /// The blob could not be read, or is corrupt.
@@ -146,10 +164,10 @@ pub enum BucketError {
     /// The metadata could not be read or written.
     #[error("{0}")]
     Io(#[from] std::io::Error),
-    /// The log did not decide.
+    /// A Raft proposal or read did not complete, for example because there is no leader.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The log refused.
+    /// The state machine rejected the command.
     #[error("{0}")]
     Rejected(Rejection),
     /// The state cannot be read.
@@ -171,22 +189,22 @@ async fn promptly<T>(request: impl Future<Output = object_store::Result<T>>) -> 
         .map_err(|_| BucketError::Timeout)??)
 }
 
-/// How the bucket is maintained.
+/// The settings of the bucket's background jobs.
 #[derive(Clone)]
 pub struct Upkeep {
-    /// Set if the metadata goes to the bucket too.
+    /// The source of the metadata to save in the bucket, or `None` if the bucket stores only blobs.
     pub replica: Option<Arc<dyn Replica>>,
-    /// Between two renewals of the lease.
+    /// The interval between two renewals of the lease, in milliseconds.
     pub heartbeat_ms: u32,
-    /// How long garbage stays, in log time.
+    /// How long an unused object is kept before it is deleted, in milliseconds of the cluster's replicated clock.
     pub trash_ttl_ms: u64,
-    /// Between the starts of two scrubs.
+    /// The time from the start of one scrub to the start of the next.
     pub scrub_interval: Duration,
-    /// 0: no limit.
+    /// The maximum rate at which a scrub reads, or 0 for no limit.
     pub scrub_bytes_per_second: u64,
-    /// What scheduled scrubs may read in 30 days; 0: no limit.
+    /// The maximum number of bytes that scheduled scrubs may read in 30 days, or 0 for no limit.
     pub scrub_bytes_per_month: u64,
-    /// Otherwise a scrub compares only sizes.
+    /// True if a scrub downloads objects and verifies their digests. If false, it only checks their sizes.
     pub scrubs_content: bool,
 }
 
@@ -210,51 +228,54 @@ impl Upkeep {
     }
 }
 
-/// One node's access to the bucket.
+/// A node's connection to the bucket, with the state of its background jobs.
 pub struct Bucket {
     store: Store,
     log: Arc<dyn MetadataLog>,
     blobs: Arc<dyn BlobStore>,
     upkeep: Upkeep,
     clock: Clock,
-    /// Names this process in heartbeats.
+    /// A random ID that identifies this process in heartbeats.
     session: String,
     first_contact: OnceLock<Instant>,
     beating: tokio::sync::Mutex<()>,
-    /// The last heartbeat that this process wrote.
+    /// The sequence number of the last heartbeat that this process wrote.
     last_beat: AtomicU64,
-    /// When the store was last seen to be this cluster's.
+    /// The time of the last successful check that this cluster owns the prefix.
     verified: Mutex<Option<Instant>>,
     failures: failures::Failures,
     reserve: reserve::State,
     hold: hold::State,
-    /// A check and several pushes may all want a proof.
+    /// Serializes attempts to prove that this node uses the leader's bucket. The periodic check and several pushes may
+    /// try at the same time.
     proving: tokio::sync::Mutex<()>,
-    /// The sweep and an operator may both empty the trash.
+    /// Keeps the background job and an operator's request from emptying the trash at the same time.
     deleting: tokio::sync::Mutex<()>,
     trash_now: Arc<Notify>,
-    /// What was trashed before this log time is due at once, because an operator's sweep has failed on it.
+    /// Objects moved to the trash before this log time are deleted without the usual delay, because an operator has
+    /// already tried to delete them and failed.
     trash_due_ms: AtomicU64,
     check_now: Notify,
     ownership: watch::Sender<Ownership>,
     journal: journal::State,
     suspects: damage::Suspects,
-    /// A check and the repair job may find the same damaged object.
+    /// A lock for each blob, so that a check and the repair job do not both replace the same damaged object.
     replacing: runtime::Turns<oci::Digest>,
-    /// Requests that no scrub has begun for. A flag would lose one that arrives while a scrub begins.
+    /// The number of scrub requests that have not started a scrub yet. A boolean would lose a request that arrives
+    /// while a scrub is starting.
     scrub_requests: AtomicU64,
     wants_walk: AtomicBool,
-    /// For the parts of all uploads, in bytes.
+    /// Limits the memory that all uploads use for buffered parts. One permit is one byte.
     memory: Semaphore,
 }
 
 impl Bucket {
-    /// Sends nothing yet.
+    /// Creates a `Bucket` with the default settings, without sending any request.
     pub fn new(store: Store, log: Arc<dyn MetadataLog>, blobs: Arc<dyn BlobStore>) -> Arc<Bucket> {
         Bucket::with_upkeep(store, log, blobs, Upkeep::default())
     }
 
-    /// [`Bucket::new`] with other settings.
+    /// Like [`Bucket::new`], but with the given settings for the background jobs.
     pub fn with_upkeep(
         store: Store,
         log: Arc<dyn MetadataLog>,
@@ -264,7 +285,7 @@ impl Bucket {
         Bucket::with_clock(store, log, blobs, upkeep, Clock::default())
     }
 
-    /// [`Bucket::with_upkeep`] with the node's clock.
+    /// Like [`Bucket::with_upkeep`], but with the given clock.
     pub fn with_clock(
         store: Store,
         log: Arc<dyn MetadataLog>,
@@ -301,8 +322,8 @@ impl Bucket {
         })
     }
 
-    /// Takes the bucket into use, moves blobs there and deletes its garbage, until `work` closes. The whole bucket is
-    /// listed every `walk_interval`.
+    /// Starts the background jobs that set the bucket up, move blobs to it and delete its garbage. They run until
+    /// `work` shuts down, and list the whole bucket every `walk_interval`.
     pub fn start(self: &Arc<Self>, walk_interval: Duration, work: &Shutdown) {
         work.background("lease the bucket", self.clone().keep_lease(work.clone()));
         work.background("save the metadata", self.clone().ship(work.clone()));
@@ -312,8 +333,14 @@ impl Bucket {
         work.background("recheck objects", self.clone().recheck(work.clone()));
         work.background("check the bucket", self.clone().watch(work.clone()));
         work.background("repeat failed requests", self.clone().retry(work.clone()));
-        work.background("read the proofs", self.clone().judge_proofs(work.clone()));
-        work.background("keep the reserve", self.clone().keep_reserve(work.clone()));
+        work.background(
+            "check that all nodes use the same bucket",
+            self.clone().judge_proofs(work.clone()),
+        );
+        work.background(
+            "reserve space in the bucket",
+            self.clone().keep_reserve(work.clone()),
+        );
         work.background(
             "empty the bucket's trash",
             self.clone().tend_trash(walk_interval, work.clone()),

@@ -1,4 +1,5 @@
-//! Every node proves that its store is the leader's, and no replica or copy of it: it writes a nonce, which the leader reads.
+//! Checks that every node uses the same bucket as the leader, and not a replica or copy of it. Each node proves this by
+//! writing a nonce to its bucket, which the leader then tries to read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_LONGEST: Duration = Duration::from_secs(5);
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A node that was refuted tries again after so many heartbeats.
+/// If the leader could not read a node's nonce, the node writes a new nonce after this many heartbeats.
 const REPEAT_BEATS: u64 = 4;
 
 metadata::plain_kind! {
@@ -42,7 +43,8 @@ impl Bucket {
         self.look(|view| resource::list::<Proof>(view, "", None, usize::MAX))
     }
 
-    /// Without a verdict or a nonce if it was made for another cluster or address.
+    /// Returns the stored result of the check that this node uses the leader's bucket. Returns an empty record if the
+    /// stored result is for another cluster or bucket address.
     fn own_proof(&self) -> Result<BucketProof> {
         let name = self.log.node_id().to_string();
         let (cluster, stored) =
@@ -58,8 +60,11 @@ impl Bucket {
         Ok(stored.unwrap_or(new))
     }
 
-    /// `is_behind`: this node's store lacks a heartbeat that the leader has read back. For the leader that means a bucket that
-    /// went back in time, unless it was refuted before its election and another member still has the real one.
+    /// Fails with `Stale` if this node uses a copy of the cluster's bucket.
+    ///
+    /// `is_behind` is true if this node's bucket lacks a heartbeat that the leader has already read back. A follower
+    /// then fails. The leader instead assumes that the bucket was rolled back. It fails only if its own bucket was
+    /// found to be a copy before it was elected, and another member is known to use the original.
     pub(crate) fn require_live(&self, is_behind: bool) -> Result<()> {
         let own = self.own_proof()?;
         let mut is_stale = own.is_live == Some(false);
@@ -79,7 +84,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Asks the leader for a verdict, unless this node has a good one and no reason to doubt it.
+    /// Asks the leader to confirm that this node uses the same bucket. Does nothing if that is already confirmed,
+    /// unless `is_doubted` is true.
     pub(crate) async fn offer_proof(&self, is_doubted: bool) -> Result<()> {
         let _turn = self.proving.lock().await;
         let (mut proof, name) = (self.own_proof()?, self.log.node_id().to_string());
@@ -104,7 +110,8 @@ impl Bucket {
         self.propose(put).await.map(drop)
     }
 
-    /// Fails unless a blob that this node writes now is safe in the cluster's bucket.
+    /// Checks that this node may write a blob: the cluster owns the prefix, the bucket is not full, and this node uses
+    /// the same bucket as the leader.
     pub(crate) async fn require_writable(&self) -> Result<()> {
         self.verify().await?;
         self.require_room()?;
@@ -122,7 +129,8 @@ impl Bucket {
         proven.unwrap_or(Err(BucketError::Unproven))
     }
 
-    /// After `bucket claim`, every node proves itself anew.
+    /// Returns the commands that delete all stored proofs, so that after `bucket claim` every node must prove again
+    /// that it uses the leader's bucket.
     pub(crate) fn forget_proofs(&self) -> Result<Vec<DeleteResource>> {
         let delete = |one: Stored<_>| resource::delete_command::<Proof>(&one.name, None);
         Ok(self.proofs()?.into_iter().map(delete).collect())
@@ -166,7 +174,7 @@ impl Bucket {
                 .propose(resource::put::<Proof>(&name, body, Some(revision))?)
                 .await
             {
-                // The node has written another nonce meanwhile.
+                // A rejection means that the node has written a newer nonce, which the next round checks.
                 Ok(_) | Err(BucketError::Rejected(_)) => {}
                 Err(error) => return Err(error),
             }

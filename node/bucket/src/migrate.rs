@@ -1,4 +1,5 @@
-//! Each node uploads its share of the blobs that are only on disks. Their disk copies are surplus then.
+//! Moves blobs from the nodes' disks to the bucket. Each node uploads a share of them, after which the copies on disk
+//! are no longer needed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,8 @@ use crate::{Bucket, BucketError, Result};
 const INTERVAL: Duration = Duration::from_secs(1);
 const BATCH: usize = 256;
 const AT_ONCE: usize = 4;
-/// For the largest blob on a slow link. After a crash it only delays a delete.
+/// How long a blob's upload is protected from garbage collection. This is enough for the largest blob on a slow link.
+/// After a crash, the long timeout only delays the deletion of the unused object.
 const TICKET_TTL_MS: u64 = 24 * 3_600_000;
 
 impl Bucket {
@@ -30,7 +32,8 @@ impl Bucket {
         }
     }
 
-    /// One bad blob fails the pass, and holds up no other.
+    /// Moves all blobs that this node is responsible for. If a blob cannot be read, the others are still moved and the
+    /// error is returned at the end.
     async fn pass(&self) -> Result<()> {
         let (mut after, mut outcome) = (None, Ok(()));
         while self.is_in_use() && self.log.has_quorum() {
@@ -45,13 +48,14 @@ impl Bucket {
         outcome.and(self.finish_leaving().await)
     }
 
-    /// Advances `after` also on a failure.
+    /// Moves one batch of blobs. Advances the cursor `after` even if a move fails.
     async fn round(&self, after: &mut Option<Digest>) -> Result<()> {
         let (me, is_leader) = (self.log.node_id(), self.log.is_leader());
         let is_mine = |topology: &Topology, group: &BlobGroup| {
             let is_allowed = topology.may_store(&group.rules, NodeId::BUCKET);
             if group.holders.contains(&NodeId::BUCKET) {
-                // A rule with regions has taken the blob back.
+                // The blob may no longer be stored in the bucket, for example because a placement rule now restricts it
+                // to certain regions.
                 is_leader && !is_allowed && topology.is_settled(&group.rules, &group.holders)
             } else {
                 is_allowed
@@ -66,10 +70,10 @@ impl Bucket {
             self.look(|view| query::blobs_of_groups_after(view, after.as_ref(), BATCH, is_mine))?;
         *after = digests.last().copied();
         if after.is_some() && !self.is_leaving() {
-            // An outage must not cost two log entries a blob.
+            // Check first that the bucket is reachable. During an outage, each failed move would waste two log entries.
             self.claim().await?;
         }
-        // Each runs to its end, where it closes its ticket.
+        // Let every move finish even if another fails, so that each move closes its ticket.
         let moves = stream::iter(digests)
             .map(|digest| self.move_blob(digest))
             .buffer_unordered(AT_ONCE);
@@ -81,7 +85,7 @@ impl Bucket {
             .look(|view| query::object_ticket(view, &digest))?
             .is_some()
         {
-            // The log refuses this unless the disks have enough copies.
+            // The state machine rejects this command unless the blob has enough copies on disks.
             self.propose(Command::DropPlacement(DropPlacement {
                 node: NodeId::BUCKET,
                 digest,

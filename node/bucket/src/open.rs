@@ -17,34 +17,36 @@ use runtime::trace::{Span, SpanKind};
 
 use crate::Result;
 
-/// The credentials need no rights outside it.
+/// The folder that contains all of Argosy's objects. The credentials need no permissions outside this folder.
 const ROOT: &str = "argosy";
 
 static REQUESTS: LazyLock<Latency<2>> = LazyLock::new(|| {
     Latency::new(
         "argosy_bucket_request_duration_seconds",
-        "Requests to the bucket, each retry on its own, until their response starts.",
+        "Time from sending a request to the bucket until its response starts. Each retry is \
+         counted separately.",
         ["operation", "outcome"],
     )
 });
 static BYTES: LazyLock<Counter<1>> = LazyLock::new(|| {
     Counter::new(
         "argosy_bucket_transferred_bytes_total",
-        "Bytes of objects and listings that went to and came from the bucket.",
+        "Bytes of objects and listings sent to and received from the bucket.",
         ["direction"],
     )
 });
 
-/// Where the bucket is. What is empty comes from the provider's usual variables and identities.
+/// The settings for connecting to the bucket. Omitted settings come from the cloud provider's usual environment
+/// variables and credentials.
 #[derive(Clone, Default)]
 pub struct BucketOptions {
-    /// `s3://`, `gs://` or `az://`, the bucket, and perhaps a prefix.
+    /// The bucket's URL: `s3://`, `gs://` or `az://`, followed by the bucket's name and an optional prefix.
     pub url: String,
-    /// Settings by the names that `object_store` gives them.
+    /// Client settings as key-value pairs, using the configuration keys of the `object_store` crate.
     pub settings: Vec<(String, String)>,
-    /// CAs besides the public ones.
+    /// A file with CA certificates to trust in addition to the public CAs.
     pub ca_file: Option<PathBuf>,
-    /// Send clients to presigned URLs.
+    /// True if clients that pull a blob are redirected to a presigned URL.
     pub redirects: bool,
 }
 
@@ -53,7 +55,7 @@ pub struct BucketOptions {
 pub struct Store {
     pub(crate) client: Client,
     pub(crate) url: String,
-    /// A hash of the URL and the endpoint, which may hold a login.
+    /// A hash of the bucket's URL and endpoint. They are hashed because they may contain credentials.
     pub(crate) address: String,
     pub(crate) settings: BTreeMap<String, String>,
     prefix: String,
@@ -74,7 +76,7 @@ fn observe(operation: &'static str, path: &str) -> Ended {
 }
 
 impl Store {
-    /// Checks the settings. Sends nothing.
+    /// Validates the settings and creates the client, without sending any request.
     pub fn open(options: &BucketOptions) -> Result<Store> {
         let client = Client::open(&objects::Options {
             url: options.url.clone(),
@@ -122,7 +124,7 @@ impl Store {
         below.trim_start_matches('/').to_owned()
     }
 
-    /// Everything under the prefix, for what another program left there.
+    /// Returns a store for all objects under the prefix, to read data that another registry has written there.
     pub fn contents(&self) -> Arc<dyn ObjectStore> {
         Arc::new(PrefixStore::new(self.client.objects.clone(), self.path("")))
     }

@@ -1,6 +1,8 @@
-//! The owner object: a line with the cluster ID, and from feature level 4 on a line with the last heartbeat.
+//! The object `argosy/owner`, which records the cluster that owns the prefix. Its first line is the cluster ID. From
+//! feature level 4 on, a second line holds the last heartbeat.
 //!
-//! Version 0.2.0 compares all of it with its cluster ID, so the second line also fences a copy that runs that version.
+//! Version 0.2.0 compares the whole object with its cluster ID, so the second line also fences a clone that runs that
+//! version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,46 +20,50 @@ pub(crate) const OWNER: &str = "argosy/owner";
 const OWNER_MAX_BYTES: u64 = 64 << 10;
 const CLUSTER_ID_BYTES: usize = 32;
 const SESSIONS_MAX: usize = 32;
-/// An owner that has missed this many heartbeats has stopped.
+/// The lease expires after its holder has missed this many heartbeats.
 const LEASE_BEATS: u32 = 3;
 
-/// A heartbeat. Its session and number are in the log before they are in the bucket.
+/// A heartbeat as stored in the owner object. The leader commits its session and sequence number to the Raft log before
+/// writing it to the bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct Head {
     pub(crate) session: String,
     pub(crate) beat: u64,
     pub(crate) heartbeat_ms: u32,
-    /// The owner has shut down, so nobody need wait for its lease.
+    /// True if the owner has shut down and released the lease, so that the next process need not wait for it to expire.
     pub(crate) is_released: bool,
     pub(crate) journal: Option<Journal>,
-    /// The leader's [`objects::further_settings`], for a restore.
+    /// The leader's additional client settings ([`objects::further_settings`]), such as encryption, so that a restore
+    /// can reuse them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) settings: BTreeMap<String, String>,
 }
 
-/// The objects that make up the metadata.
+/// Describes the checkpoint and the log segments that make up the metadata in the bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct Journal {
     pub(crate) cluster_id: String,
-    /// Its key below the prefix.
+    /// The object key of the checkpoint, relative to the prefix.
     pub(crate) checkpoint: String,
     pub(crate) checkpoint_index: u64,
     pub(crate) checkpoint_unix_ms: u64,
-    /// The sessions whose segments follow it. A fenced writer's do not count.
+    /// The sessions whose log segments follow the checkpoint. Segments of any other session, such as a fenced writer,
+    /// are ignored.
     pub(crate) writers: BTreeSet<String>,
-    /// The segments reach at least this far.
+    /// The log segments contain all entries up to at least this index.
     pub(crate) end_index: u64,
-    /// One node without placement rules, so that an empty one can take its place unasked.
+    /// True if the cluster is a single node without placement rules. An empty node may then restore the cluster
+    /// automatically.
     pub(crate) is_self_contained: bool,
-    /// The journal before its checkpoint. It stays, in case that checkpoint gets damaged.
+    /// The journal that started at the previous checkpoint. It is kept in case the current checkpoint gets damaged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) previous: Option<Box<Journal>>,
 }
 
 impl Journal {
-    /// The same metadata, from the checkpoint before.
+    /// Returns a journal that restores the same metadata, but starts from the previous checkpoint.
     pub(crate) fn fallback(&self) -> Option<Journal> {
         let previous = self.previous.as_deref()?;
         Some(Journal {
@@ -75,7 +81,8 @@ impl Head {
             * if self.is_released { 0 } else { LEASE_BEATS }
     }
 
-    /// Numbers it above any that a copy of this state could know, also one that never reached the bucket.
+    /// Raises this heartbeat's number above every number in `history`, including heartbeats that never reached the
+    /// bucket. No earlier copy of the state can then recognize the heartbeat as its own.
     pub(crate) fn after(mut self, history: &BucketHistory) -> Head {
         let known = history.sessions.iter().map(|session| session.beat);
         self.beat = known.fold(self.beat, |beat, known| beat.max(known.saturating_add(1)));
@@ -109,13 +116,13 @@ pub(crate) struct Owner {
     pub(crate) head: Option<Head>,
 }
 
-/// How an owner object relates to a state.
+/// How the cluster named in the owner object is related to this node's cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Relation {
     Own,
-    /// It names the cluster that this one was recovered or restored from.
+    /// The owner is the cluster that this cluster was recovered or restored from.
     Predecessor,
-    /// It has this cluster's ID, and a heartbeat that this state never made.
+    /// The owner has this cluster's ID, but its last heartbeat is missing from this node's state.
     Diverged,
     Foreign,
 }
@@ -170,7 +177,7 @@ impl Owner {
     }
 }
 
-/// An owner object as it was read.
+/// The contents of the owner object, with the version needed to update it conditionally.
 pub(crate) struct Read {
     pub(crate) owner: Owner,
     pub(crate) version: UpdateVersion,
@@ -196,7 +203,8 @@ impl Store {
         }
     }
 
-    /// The settings of the client that last wrote a registry here, such as encryption. `None` if the prefix has no registry.
+    /// Returns the client settings, such as encryption, of the registry that last wrote to this prefix. Returns `None`
+    /// if the prefix has no registry.
     pub async fn registry_settings(&self) -> Result<Option<BTreeMap<String, String>>> {
         Ok(match self.owner().await {
             Ok(Some(read)) => Some(read.owner.head.unwrap_or_default().settings),
@@ -238,7 +246,7 @@ impl Store {
         }))
     }
 
-    /// For a prefix without an owner object.
+    /// Fails if the prefix contains blobs or metadata. This is called when the owner object is missing.
     pub(crate) async fn require_unused(&self) -> Result<()> {
         let mut blobs = self
             .client
@@ -249,7 +257,8 @@ impl Store {
         is_unused.then_some(()).ok_or(BucketError::Ownerless)
     }
 
-    /// Replaces `read`. Stores refuse conditional writes in many ways, so after any error the content decides.
+    /// Replaces the owner object if it has not changed since `read`. Stores report failed or unsupported conditional
+    /// writes in many ways, so after any store error this reads the object back to see what happened.
     pub(crate) async fn replace_owner(&self, read: Option<&Read>, new: &Owner) -> Result<()> {
         let (path, text) = (self.path(OWNER), new.text()?);
         let mode = read.map_or(PutMode::Create, |read| {
@@ -272,7 +281,8 @@ impl Store {
         }
     }
 
-    /// Unconditional, for an object that cannot be read or a store that refuses the conditional write.
+    /// Writes the owner object unconditionally. This is used if the object is unreadable, or if the store does not
+    /// support conditional writes.
     pub(crate) async fn overwrite_owner(&self, new: &Owner) -> Result<()> {
         let (path, text) = (self.path(OWNER), new.text()?);
         promptly(self.client.objects.put(&path, text.into()))
@@ -280,7 +290,8 @@ impl Store {
             .map(drop)
     }
 
-    /// Watches the owner object for one lease. It compares no clocks.
+    /// Returns true if the owner object stays unchanged for one lease period. This does not depend on synchronized
+    /// clocks.
     pub(crate) async fn has_stopped(&self, owner: &Owner) -> Result<bool> {
         const LOOKS: u32 = 15;
         let lease = owner.head.as_ref().map_or(Duration::ZERO, Head::lease);

@@ -1,4 +1,6 @@
-//! Space for heartbeats and the journal. Nothing is deleted without them, so a full bucket could not be freed otherwise.
+//! Reserves space in the bucket with a filler object, which is deleted when the bucket is full. Garbage collection must
+//! write a heartbeat and the metadata before it deletes anything, so without this reserve it could not free a full
+//! bucket.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +18,7 @@ use crate::failures::{Folder, filler};
 use crate::{Bucket, BucketError, Result, promptly};
 
 const RESERVE: &str = "argosy/reserve";
-/// Small, because its upload competes with the first pushes on a thin link.
+/// The size of the reserve. It is small because its upload competes with the first pushes on a slow link.
 const RESERVE_BYTES: u64 = 1 << 20;
 const INTERVAL: Duration = Duration::from_secs(5);
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
@@ -30,20 +32,21 @@ metadata::plain_kind! {
 #[derive(Default)]
 pub(crate) struct State {
     is_needed: AtomicBool,
-    /// This process has seen the object.
+    /// True if this process has confirmed that the reserve object exists.
     is_known: AtomicBool,
     wake: Arc<Notify>,
     turn: Mutex<()>,
 }
 
 impl State {
-    /// A heartbeat or the journal found the bucket full.
+    /// Requests that the reserve be freed, because the bucket was too full to write a heartbeat or metadata.
     pub(crate) fn ask_for_room(&self) {
         self.is_needed.store(true, Ordering::Relaxed);
         self.wake.notify_one();
     }
 
-    /// The object may be gone, or there may be room for it again.
+    /// Makes the background job check the reserve object again, because the object may be missing or there may now be
+    /// space to recreate it.
     pub(crate) fn look_again(&self) {
         self.is_known.store(false, Ordering::Relaxed);
         self.wake.notify_one();
@@ -56,7 +59,7 @@ impl Bucket {
         Ok(stored.map(|stored| stored.body.is_spent))
     }
 
-    /// Blobs would take the space that the reserve has freed.
+    /// Fails with `Full` while the reserve is freed, so that new blobs cannot use up the space meant for metadata.
     pub(crate) fn require_room(&self) -> Result<()> {
         if self.is_reserve_spent()? == Some(true) && !self.is_leaving() {
             return Err(BucketError::Full);
@@ -70,7 +73,10 @@ impl Bucket {
             return Ok(());
         };
         if !is_spent {
-            tracing::error!("the bucket is full; giving up its reserve, and refusing blobs");
+            tracing::error!(
+                "the bucket is full; freeing the space reserved for metadata, and refusing new \
+                 blobs"
+            );
             self.record_reserve(true).await?;
         }
         self.delete(RESERVE).await
@@ -91,7 +97,7 @@ impl Bucket {
         .on_leader(log::leading_original(&self.log))
         .woken_by(self.reserve.wake.clone())
         .retrying(RETRY.0, RETRY.1)
-        // The job `bucket` reports a spent one.
+        // Failures of this job are only advisory, because the job `bucket` already reports a full bucket.
         .advisory(true);
         loop {
             let step = async {
@@ -115,7 +121,8 @@ impl Bucket {
         self.claim().await?;
         let (objects, path) = (&self.store.client.objects, self.store.path(RESERVE));
         if is_spent == Some(true) {
-            // The space that it has freed itself is not enough.
+            // Require space for twice the reserve. Space for one reserve proves nothing, because deleting the reserve
+            // freed that much.
             self.probe(Folder::Owner, 2 * RESERVE_BYTES).await?;
         }
         let found = promptly(objects.head(&path)).await;

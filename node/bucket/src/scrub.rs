@@ -1,4 +1,4 @@
-//! Reads the objects against their digests, within a monthly budget of bytes.
+//! Verifies the bucket's objects against their digests, reading at most a configured number of bytes per month.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,12 +17,13 @@ use crate::walk::Walk;
 use crate::{Bucket, Result};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// A request costs as much as reading this.
+/// The minimum number of bytes that a read is counted as, to account for the overhead of the request.
 const READ_MIN_BYTES: u64 = 64 << 10;
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 const MONTH_MS: u64 = 30 * 86_400_000;
 
-/// Counts a read against the budget, or pauses the pass. A month's first object may exceed it, or it would never be read.
+/// Counts a read against the monthly budget. If the read does not fit, pauses the scrub and returns false. The first
+/// object of a month always fits, because an object larger than the budget would otherwise never be read.
 fn spend(pass: &mut BucketScrub, bytes: u64, budget_bytes: u64, now_ms: u64) -> bool {
     if now_ms.abs_diff(pass.month_started_unix_ms) >= MONTH_MS {
         (pass.month_started_unix_ms, pass.month_bytes) = (now_ms, 0);
@@ -46,7 +47,8 @@ impl Bucket {
         }
     }
 
-    /// Its progress is replicated, so the next leader resumes.
+    /// Starts or continues a scrub. The progress is saved in the replicated state, so that a new leader can resume the
+    /// scrub.
     async fn scrub_step(&self) -> Result<()> {
         if !self.is_leased() {
             return Ok(());
@@ -108,7 +110,8 @@ impl Bucket {
                 break;
             }
             pace.take(READ_MIN_BYTES).await;
-            // An outage must not use the budget up, so only a read that ends counts.
+            // Charge the budget only after the read has completed, so that retries during an outage do not use the
+            // budget up.
             self.check_object(digest, &pace).await?;
             (read.after, read.blobs) = (digest.to_string(), read.blobs + 1);
             *pass = read;

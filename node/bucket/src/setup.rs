@@ -1,4 +1,4 @@
-//! Takes the bucket into use once every node can reach it, and keeps checking it.
+//! Starts using the bucket once every node can reach it, and then checks it periodically.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,7 +25,8 @@ impl Bucket {
         matches!(self.look(in_use), Ok(Some(_)))
     }
 
-    /// Makes sure that the store is this cluster's, and claims it if it is nobody's yet. A recent answer is reused.
+    /// Checks that this cluster owns the prefix, and claims the prefix if it has no owner yet. Skips the check if one
+    /// succeeded recently.
     pub async fn verify(&self) -> Result<()> {
         if self
             .verified()
@@ -41,14 +42,16 @@ impl Bucket {
     }
 
     pub(crate) async fn claim(&self) -> Result<BucketInUse> {
-        // Before the read, so that the live bucket cannot be behind it.
+        // Read the expected heartbeat number before reading the bucket. In the other order, a new heartbeat could make
+        // a current bucket look stale.
         let seen_beat = self.facts().map_or(0, |facts| facts.history.seen_beat);
         let (read, facts) = self.own().await?;
         if read.owner.cluster_id == facts.cluster_id {
             let found = read.owner.head.as_ref().map_or(0, |head| head.beat);
             self.require_live(found < seen_beat.min(facts.history.seen_beat))?;
         } else if !self.is_only_holding() {
-            // A recovery gave the cluster a new ID. Taking over stops what may be left of the old one from deleting.
+            // A recovery gave the cluster a new ID. Write that ID to the owner object, so that surviving nodes of the
+            // old cluster can no longer delete objects.
             match &read.owner.head {
                 None => {
                     self.write_owner(
@@ -111,16 +114,18 @@ impl Bucket {
         }
         let registered = self.register().await;
         if let Ok(true) | Err(BucketError::Stale) = registered {
-            // A node that may only read is fine until somebody pushes through it.
+            // Ignore a failure to write the proof. A node with read-only credentials is healthy until a client pushes
+            // through it.
             drop(self.offer_proof(registered.is_err()).await);
         }
         let is_set_up = registered?;
         self.require_room()?;
-        // A full or read-only bucket still serves its owner object.
+        // Reading the owner object also succeeds on a full or read-only bucket, so check for other failed requests too.
         self.failures.require_none().map(|()| is_set_up)
     }
 
-    /// False while other nodes are missing: they could not read what went to the bucket.
+    /// Records that this node can reach the bucket, and returns true if the bucket is in use. The cluster starts using
+    /// the bucket only when all nodes can reach it, because they must all be able to read its blobs.
     pub(crate) async fn register(&self) -> Result<bool> {
         let (bucket, me) = (self.claim().await?, self.log.node_id().to_string());
         if self

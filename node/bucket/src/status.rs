@@ -1,4 +1,4 @@
-//! Whether the bucket is in use, and by which nodes.
+//! Reports whether the bucket is in use, and which nodes can reach it.
 
 use metadata::bucket::{DAMAGED_COUNTED_MAX, Scrub, damaged};
 use metadata::ids::NodeId;
@@ -10,14 +10,14 @@ use proto::admin::BucketStatus;
 use proto::resource::BucketInUse;
 
 metadata::plain_kind! {
-    /// Exists once pushes go to the bucket.
+    /// A record that exists while the cluster stores its blobs in the bucket.
     pub(crate) InUse(BucketInUse) = "bucket",
     fn summary(body: &BucketInUse) -> String {
         body.url.clone()
     }
 }
 metadata::plain_kind! {
-    /// By node ID: that node has reached the bucket.
+    /// A record for each node that has connected to the bucket, keyed by node ID.
     pub(crate) Reached(BucketInUse) = "bucket-node",
     const IS_BOOKKEEPING: bool = true;
 }
@@ -27,12 +27,12 @@ pub fn in_use(view: &dyn MetadataView) -> std::result::Result<Option<BucketInUse
     Ok(resource::get::<InUse>(view, SINGLETON)?.map(|stored| stored.body))
 }
 
-/// The nodes that have not reached `bucket`.
+/// Returns the IDs of the nodes that have not connected to `bucket` yet.
 pub(crate) fn waiting(
     view: &dyn MetadataView,
     bucket: &BucketInUse,
 ) -> std::result::Result<Vec<u64>, ViewError> {
-    // Once it is in use, its address may change.
+    // Compare URLs only during setup. Once the bucket is in use, its URL may change.
     let (mut waiting, is_in_use) = (Vec::new(), in_use(view)?.is_some());
     for node in query::nodes(view)? {
         if resource::get::<Reached>(view, &node.node.to_string())?.is_none_or(|reached| {
@@ -44,7 +44,7 @@ pub(crate) fn waiting(
     Ok(waiting)
 }
 
-/// The bucket's first URL, unless all members now reach it at another one.
+/// Returns the bucket URL that all members use. If they disagree, returns the URL with which the bucket was set up.
 fn address(view: &dyn MetadataView, bucket: BucketInUse) -> std::result::Result<String, ViewError> {
     let mut urls = Vec::new();
     for node in query::nodes(view)? {
@@ -58,7 +58,7 @@ fn address(view: &dyn MetadataView, bucket: BucketInUse) -> std::result::Result<
     })
 }
 
-/// Whether a bucket is in use, and how much is still to move there.
+/// Returns the bucket's status, including whether it is in use and how many blobs still have to be moved to it.
 pub fn status(view: &dyn MetadataView) -> std::result::Result<BucketStatus, ViewError> {
     let used = in_use(view)?;
     let wanted = resource::list::<Reached>(view, "", None, 1)?

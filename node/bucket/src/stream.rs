@@ -1,6 +1,8 @@
-//! Sends parts while the push arrives, so that its last request has little left to wait for.
+//! Uploads a blob to the bucket while the client is still pushing it, so that the final request of the push finishes
+//! quickly.
 //!
-//! Clients name the digest only at the end, so the key has none, and the state records which blob the object holds.
+//! Clients send the digest only at the end, so the object's key cannot contain it. The replicated state records which
+//! blob the object holds.
 
 use std::sync::Arc;
 
@@ -24,10 +26,12 @@ use crate::failures::Folder;
 use crate::upload::{Multipart, PART_BYTES, PARTS_MAX, Part, Uploads};
 use crate::{Bucket, BucketError, Result, keys};
 
-/// How far a client may be ahead of the bucket. More than a part and the write batches that are not readable yet.
+/// The maximum number of bytes received from a client but not yet sent to the bucket. This must exceed one part plus
+/// the buffered writes that are not readable yet.
 const LEAD_BYTES: u64 = 4 * PART_BYTES;
 
-/// Staged bytes have no checksums yet, so what is sent is hashed again.
+/// The hash of the bytes sent to the bucket. An unfinished upload has no checksums on disk yet, so its bytes are hashed
+/// again to detect corruption.
 type Hashed = Arc<Mutex<Hasher>>;
 
 pub(crate) struct Streaming {
@@ -62,7 +66,8 @@ fn hashing<'a>(
 }
 
 impl Bucket {
-    /// Whole parts, until `stop` or until the staged bytes are gone.
+    /// Yields each full part of the upload as it arrives. The stream ends when `stop` is cancelled or the upload's data
+    /// is no longer available.
     fn staged_parts<'a>(
         &'a self,
         staged: &'a StagedReader,
@@ -143,7 +148,7 @@ impl Streaming {
         bucket.put_parts(&mut upload, rest, |_| {}).await?;
         if self.hashed.lock().await.clone().finish() != blob.digest() {
             return Err(BucketError::Source(
-                "the parts that were sent differ from it".to_owned(),
+                "the parts sent to the bucket do not match the blob's digest".to_owned(),
             ));
         }
         let completed = bucket.complete(&mut upload).await;
@@ -152,7 +157,8 @@ impl Streaming {
             digest: blob.digest().to_string(),
             key: self.key,
         };
-        // One entry, which is rejected once the leader has given the upload up.
+        // Make both changes in one log entry, so that it is rejected if the leader has already aborted the upload and
+        // deleted its record.
         let change = ChangeResources {
             puts: vec![resource::put_command::<Streamed>(
                 &self.ticket.as_u64().to_string(),
@@ -171,7 +177,7 @@ impl Streaming {
 #[async_trait]
 impl ObjectUpload for Streaming {
     async fn keep_up(&mut self, received_bytes: u64) {
-        // A stream that has ended holds nobody back.
+        // The wait fails if the upload to the bucket has ended. Ignore that, and let the client continue.
         drop(
             self.sent_parts
                 .wait_for(|parts| parts * PART_BYTES + LEAD_BYTES >= received_bytes)

@@ -1,4 +1,4 @@
-//! The leader finds the objects that nothing can need again, and aborts abandoned multipart uploads.
+//! A job on the leader that finds permanently unused objects and aborts abandoned multipart uploads.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -53,7 +53,8 @@ impl Bucket {
                 continue;
             };
             if self.look(|view| query::ticket(view, ticket))? == TicketState::Closed {
-                // A copy must not abort what the original is still uploading.
+                // Renew the lease first, so that a clone of the cluster cannot abort an upload that the original is
+                // still running.
                 self.beat(|_| {}).await?;
                 let multipart = &self.store.client.multipart;
                 match multipart

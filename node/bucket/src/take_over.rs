@@ -1,4 +1,4 @@
-//! `clusterctl bucket claim`.
+//! Implements `clusterctl bucket claim`, which makes this cluster the owner of the prefix.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,12 +14,13 @@ use crate::owner::{Owner, Read};
 use crate::status::InUse;
 use crate::{Bucket, BucketError, Result};
 
-/// Longer than the longest lease.
+/// How long to wait for the previous owner's lease to expire. This is longer than the longest possible lease.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Bucket {
-    /// An operator's word that this history is the one to keep. It is refused while the owner is running.
+    /// Makes this cluster the owner of the prefix at an operator's request. Fails while the current owner is still
+    /// running.
     pub async fn take_over(&self) -> Result<()> {
         match self.own().await {
             Err(
@@ -39,7 +40,7 @@ impl Bucket {
             revision,
         } = self.facts()?;
         let mut used = used.ok_or(BucketError::NotInUse)?;
-        // With a heartbeat, so that every other copy of this state is fenced.
+        // The new owner object gets a fresh heartbeat, so that every other clone of this cluster is fenced.
         let mut new = Owner {
             cluster_id,
             head: None,
@@ -47,7 +48,8 @@ impl Bucket {
         let head = self.next_head(&new).after(&history);
         let mut read = self.store.owner().await;
         if matches!(read, Err(BucketError::OwnerDamaged)) {
-            // The store may only have failed for a moment, and then a running owner shows.
+            // The read may have failed only temporarily. Wait for one lease period and read again, to detect an owner
+            // that is still running.
             sleep(head.lease()).await;
             read = self.store.owner().await;
         }
@@ -84,12 +86,14 @@ impl Bucket {
         } else if new.head.is_some() {
             self.store.replace_owner(None, &new).await?;
         }
-        // The bucket may lack objects that this state needs.
+        // The bucket may lack objects that this cluster needs, so request a check of the whole bucket.
         self.wants_walk.store(true, Ordering::Relaxed);
         self.await_lease().await
     }
 
-    /// A leader that was refuted goes on once no member vouches for another store. Any other node is refuted again.
+    /// Accepts that the cluster has moved to a copy of its bucket, by discarding the results of all nodes' bucket
+    /// checks. The leader then continues with its own bucket. A follower that uses a different bucket fails its next
+    /// check.
     async fn accept_move(&self) -> Result<()> {
         if self.require_live(false).is_ok() {
             return Ok(());
@@ -103,7 +107,7 @@ impl Bucket {
         self.require_writable().await
     }
 
-    /// The leader takes a predecessor's lease over only once it has run out.
+    /// Waits until the previous owner's lease has expired and the leader has taken it over.
     async fn await_lease(&self) -> Result<()> {
         let deadline = Instant::now() + TAKE_OVER_TIMEOUT;
         loop {

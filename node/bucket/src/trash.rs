@@ -1,4 +1,5 @@
-//! Garbage waits out a trash period where it is, so that a state which needs it can still read it. Then the leader deletes it.
+//! Deletes garbage objects after a delay. During the delay an object keeps its key, so that a cluster with older
+//! metadata can still read it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,16 +24,17 @@ use crate::{Bucket, BucketError, Result, keys};
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 const BATCH: usize = 256;
 const AT_ONCE: usize = 8;
-/// A store takes a moment to notice the space that the reserve has freed.
+/// The number of retries of a write after freeing the reserve. A store may take a moment to notice the freed space.
 const ROOM_ATTEMPTS: u32 = 10;
 const ROOM_PAUSE: Duration = Duration::from_secs(1);
 const LEFT_SHOWN: usize = 10;
 
-/// Which objects of the trash a pass deletes.
+/// Selects which objects in the trash are deleted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
     Due,
-    /// The same, but only while some deletes succeed. A store that refuses them all then costs few requests.
+    /// Like `Due`, but stops when a whole batch of deletes fails. A store that refuses all deletes then gets only a few
+    /// requests.
     Retry,
     All,
 }
@@ -47,7 +49,7 @@ impl Bucket {
         } in listed
         {
             let (key, upload) = (self.store.key(&path), format!("{path} "));
-            // While its upload is recorded, a streamed object can still get a digest.
+            // Skip objects whose multipart upload is still recorded, because they may yet be assigned to a blob.
             if self.look(|view| {
                 Ok(keys::is_garbage(view, &key)?
                     && resource::list::<Uploads>(view, &upload, None, 1)?.is_empty()
@@ -70,7 +72,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// A job of its own, so that an object that cannot be deleted costs no listing.
+    /// Periodically empties the trash. This is separate from the job that finds garbage, so that retrying a failed
+    /// delete does not list the whole bucket again.
     pub(crate) async fn tend_trash(self: Arc<Self>, interval: Duration, work: Shutdown) {
         let mut job = Job::new(
             &work,
@@ -98,7 +101,7 @@ impl Bucket {
         }
     }
 
-    /// Deletes all garbage without the trash period, and says what is left.
+    /// Deletes all garbage without the usual delay, and reports which objects could not be deleted.
     pub async fn sweep_now(&self) -> Result<BucketSweep> {
         let mut sweep = BucketSweep::default();
         self.barrier().await?;
@@ -121,9 +124,10 @@ impl Bucket {
             }
             Err(error) => return Err(error),
         }
-        // So that pushes work when this returns, if there is room now.
+        // Recreate the reserve now if there is space, so that pushes are accepted as soon as this function returns.
         drop(self.fill_reserve().await);
-        // An earlier failure is tested again only later, so it counts only if the sweep has failed too.
+        // A recorded failure may be out of date, because it is only retried later. Report it only if this sweep has
+        // failed too.
         let is_failing = !sweep.error.is_empty() && self.failures.require_none().is_err();
         sweep.refuses_pushes = is_failing || self.require_room().is_err();
         self.trash_now.notify_one();
@@ -152,7 +156,8 @@ impl Bucket {
         }
     }
 
-    /// An object that cannot be deleted fails the pass, and holds up no other.
+    /// Deletes the objects in the trash that `pass` selects. If one object cannot be deleted, the others are still
+    /// tried and the error is returned at the end.
     async fn empty_trash(&self, pass: Pass, sweep: &mut BucketSweep) -> Result<()> {
         let _turn = self.deleting.lock().await;
         let (mut after, mut outcome) = (None, Ok(()));
@@ -191,7 +196,8 @@ impl Bucket {
         outcome
     }
 
-    /// Fences every copy that does not know these objects to be garbage, and makes the journal know it.
+    /// Writes a heartbeat and the latest metadata before objects are deleted. The heartbeat fences clones of the
+    /// cluster that may still use the objects. The metadata ensures that a restore does not refer to them.
     async fn prepare_deletes(&self) -> Result<()> {
         let mut attempts = 0;
         loop {
@@ -225,7 +231,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Returns the keys that are gone, and the first failure. Unless it `tries_all`, it ends when several in a row have failed.
+    /// Deletes `keys`, and returns the deleted keys and the first error. Unless `tries_all` is true, it stops when a
+    /// whole batch of deletes has failed.
     pub(crate) async fn delete_each(
         &self,
         keys: Vec<String>,
@@ -251,7 +258,7 @@ impl Bucket {
                 break;
             }
         }
-        // A proxy may confirm deletes that it does not pass on.
+        // Check that one object is really gone, because a proxy may acknowledge deletes without forwarding them.
         if let Some(key) = gone.first()
             && self
                 .store
@@ -270,7 +277,8 @@ impl Bucket {
     pub(crate) async fn delete(&self, key: &str) -> Result<()> {
         let (client, path) = (&self.store.client, self.store.path(key));
         match client.objects.delete(&path).await {
-            // A proxy without its backend says that too.
+            // A proxy that has lost its backend may also respond with 404, so confirm with a read that the object is
+            // gone.
             Err(error @ Error::NotFound { .. }) => match Box::pin(client.read(&path, 0)).await {
                 Err(read) if Failure::of(&read) == Failure::Absent => Ok(()),
                 _ => Err(error.into()),

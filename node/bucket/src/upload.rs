@@ -19,12 +19,13 @@ use crate::failures::Folder;
 use crate::{Bucket, BucketError, Result, keys};
 
 pub(crate) const MEMORY_BYTES: usize = 64 << 20;
-/// S3 takes no part below 5 MiB, and at most 10,000.
+/// The size of each part of a multipart upload. S3 requires parts of at least 5 MiB, and allows at most 10,000 parts.
 pub(crate) const PART_BYTES: u64 = 8 << 20;
 pub(crate) const PARTS_MAX: u64 = 9000;
 const PARTS_AT_ONCE: usize = 4;
 
-/// Multipart uploads under way, by object key. Listing the store's own would need an API that not all have.
+/// The records of multipart uploads in progress, by object key. They are kept in the replicated state because not every
+/// store can list its multipart uploads.
 pub(crate) struct Uploads;
 
 impl Kind for Uploads {
@@ -37,20 +38,21 @@ impl Kind for Uploads {
     }
 }
 
-/// A multipart upload that the leader aborts if its ticket closes first.
+/// A multipart upload in progress. The leader aborts it if its ticket (the upload's lease) is closed before it
+/// completes.
 pub(crate) struct Multipart {
     path: Path,
     id: String,
-    /// Its name among [`Uploads`].
+    /// The name of this upload's record in [`Uploads`].
     pub(crate) record: String,
     pub(crate) parts: Vec<PartId>,
 }
 
-/// The bytes of one request, and their share of the node's memory.
+/// The body of one upload request, with the permit that counts it against the node's memory limit.
 pub(crate) type Part<'a> = (PutPayload, Option<SemaphorePermit<'a>>);
 
 impl Bucket {
-    /// The reader checks every chunk, so a corrupt copy never gets there.
+    /// Uploads a blob to the bucket. `blob` verifies each chunk as it is read, so a corrupt copy is never uploaded.
     pub(crate) async fn upload(&self, blob: &BlobReader, ticket: TicketId) -> Result<()> {
         self.require_writable().await?;
         let outcome = self.write(blob, &keys::named(&blob.digest(), ticket)).await;
@@ -82,10 +84,12 @@ impl Bucket {
     }
 
     pub(crate) async fn open_multipart(&self, key: &str) -> Result<Multipart> {
-        // A crash before this is recorded leaves an upload without parts.
+        // If the node crashes before the upload is recorded below, the upload is never aborted. It has no parts yet, so
+        // it takes no space.
         let path = self.store.path(key);
         let id = self.store.client.multipart.create_multipart(&path).await?;
-        // Unique, because a client may repeat its request under the same ticket.
+        // Include the upload ID in the record's name, because a client's retry can start a second upload for the same
+        // object key.
         let record = format!(
             "{path} {}",
             oci::Digest::of(oci::Algorithm::Sha256, id.as_bytes()).hex()
@@ -118,7 +122,7 @@ impl Bucket {
             .boxed()
     }
 
-    /// `sent` learns how many parts the upload has.
+    /// Uploads `parts` concurrently. After each part, calls `sent` with the number of parts uploaded so far.
     pub(crate) async fn put_parts<'a>(
         &'a self,
         upload: &mut Multipart,
@@ -173,7 +177,9 @@ impl Bucket {
             let read = read_at(start, usize::try_from(end - start).unwrap_or(usize::MAX)).await;
             let chunk = read.map_err(|error| BucketError::Source(error.to_string()))?;
             if chunk.is_empty() {
-                return Err(BucketError::Source("it ends early".to_owned()));
+                return Err(BucketError::Source(
+                    "the blob's data is shorter than its recorded size".to_owned(),
+                ));
             }
             start += chunk.len() as u64;
             chunks.push(chunk);

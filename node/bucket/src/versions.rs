@@ -1,4 +1,5 @@
-//! Notices a bucket that keeps old versions for ever. Its lifecycle rules cannot be read, so one version is watched.
+//! Detects a versioned bucket that never deletes old object versions. The client cannot read the bucket's lifecycle
+//! rules, so this module watches whether one old version expires.
 
 use metadata::bucket::Versions;
 use metadata::resource::{self, SINGLETON};
@@ -18,7 +19,8 @@ impl Bucket {
                 let delete = resource::delete::<Versions>(SINGLETON, None);
                 return self.propose(delete).await.map(drop);
             }
-            // Google numbers generations also without versioning.
+            // Google Cloud Storage returns a generation number even if versioning is off, so assume that old versions
+            // expire there.
             (None, Some(_)) => self.store.url.starts_with("gs:"),
             (Some(known), Some(_)) => {
                 let options = GetOptions {

@@ -1,4 +1,5 @@
-//! Compares a listing of the bucket with the state: is every blob's object there, with its size?
+//! Compares a listing of the bucket with the replicated state, to check that every blob's object exists and has the
+//! right size.
 
 use std::hash::{BuildHasher as _, RandomState};
 
@@ -15,7 +16,8 @@ use crate::{Bucket, Result, keys};
 const PAGE: usize = 256;
 const CHECKS_AT_ONCE: usize = 16;
 
-/// Eight bytes for each listed object. Stores need not list in order, and streamed objects are not named by their digests.
+/// A listing of the bucket, stored as an 8-byte hash per object. The whole listing is kept because it cannot be
+/// compared in digest order: stores may list in any order, and the keys of streamed objects contain no digest.
 #[derive(Default)]
 struct Listing {
     hasher: RandomState,
@@ -28,17 +30,17 @@ impl Listing {
     }
 }
 
-/// Who compares.
+/// The reason why the bucket is being listed and checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Walk {
-    /// The leader's sweep, which finds garbage in the same listing.
+    /// The leader's periodic sweep, which also uses the listing to find garbage.
     Sweep,
-    /// An operator, who may have put damaged objects back.
+    /// An operator's request. Damaged objects are read again, because the operator may have restored them.
     Request,
 }
 
 impl Bucket {
-    /// Returns the number of blobs that it checked.
+    /// Lists the bucket, records which blobs have a missing or damaged object, and returns the number of blobs checked.
     pub(crate) async fn walk(&self, walk: Walk) -> Result<u64> {
         let (mut listing, blobs) = (Listing::default(), self.store.path(keys::BLOBS));
         let mut pages = self.store.client.objects.list(Some(&blobs)).chunks(PAGE);
@@ -89,7 +91,7 @@ impl Bucket {
         let fingerprint = listing.fingerprint(&object.key, object.size_bytes);
         let is_listed = listing.objects.binary_search(&fingerprint).is_ok();
         let condition = match (recorded.condition, is_listed) {
-            // It may be newer than the listing.
+            // The object may have been written after the listing, so check it directly.
             (Condition::Intact, false) => {
                 match self
                     .store
@@ -112,7 +114,8 @@ impl Bucket {
         Ok((recorded, condition))
     }
 
-    /// A sweep leaves an object that the store does not send to the repair job, or it would list everything again.
+    /// Reads an object and returns its condition. If the read fails during a sweep, the object is queued for the repair
+    /// job, because a failed sweep would list the whole bucket again.
     async fn examine_for(&self, walk: Walk, recorded: &Recorded) -> Result<Condition> {
         match self.examine(recorded, &Pacer::new(0)).await {
             Err(_) if walk == Walk::Sweep => {
@@ -124,8 +127,8 @@ impl Bucket {
         }
     }
 
-    /// Checks every object's presence and size, and replaces the damaged ones that this node has a copy of. It needs no cursor,
-    /// and so returns none.
+    /// Checks that every object exists and has the right size, and replaces damaged objects from this node's copies. It
+    /// checks everything in one call, so the returned cursor is always `None`.
     pub async fn check_sizes(&self, _after: Option<Digest>) -> Result<Option<Digest>> {
         self.barrier().await?;
         if !self.is_leased() {
@@ -139,7 +142,7 @@ impl Bucket {
                 return Ok(None);
             };
             after = Some(*last);
-            // A copy that cannot be uploaded leaves its blob lost, which the caller sees.
+            // Ignore a failed upload. The blob then stays marked as lost, which the caller reports.
             let replace = |digest| async move { drop(self.replace_damaged(&digest).await) };
             stream::iter(page)
                 .for_each_concurrent(CHECKS_AT_ONCE, replace)

@@ -1,4 +1,5 @@
-//! Checkpoints, which bound the time of a restore and replace whatever the journal has lost.
+//! Writes checkpoints of the state to the bucket. A checkpoint limits how much log a restore must replay, and replaces
+//! lost log segments.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,9 +15,9 @@ use super::layout::{self, Chain, Listed};
 use crate::owner::{Head, Journal};
 use crate::{Bucket, Result};
 
-/// Heartbeats between two listings of the journal.
+/// The interval between two listings of the journal's objects, as a number of heartbeats.
 const INTERVAL_BEATS: u32 = 12;
-/// The log may cost a restore as much as the checkpoint, and at least this.
+/// A new checkpoint is due when the log is larger than both the last checkpoint and this size.
 const LOG_MIN_BYTES: u64 = 64 << 20;
 const WRITERS_MAX: usize = 8;
 const AGE_MAX_MS: u64 = 86_400_000;
@@ -32,7 +33,7 @@ fn is_due(journal: &Journal, listed: &[Listed], now_ms: u64) -> bool {
 }
 
 impl Bucket {
-    /// Starts the journal anew, and returns at which index.
+    /// Writes a checkpoint of the state, makes it the start of the journal, and returns its log index.
     pub(super) async fn checkpoint(&self, replica: &dyn Replica) -> Result<u64> {
         let _turn = self.journal.checkpointing.lock().await;
         let breaks = self.journal.breaks.load(Ordering::Relaxed);
@@ -74,17 +75,19 @@ impl Bucket {
         Ok(index.0)
     }
 
-    /// The log is written up to the checkpoint too, so that the one before leads to the same state.
+    /// Writes a checkpoint and then flushes the log, so that a restore can also reach the same state from the previous
+    /// checkpoint.
     pub(super) async fn checkpoint_with_log(&self, replica: &dyn Replica) -> Result<()> {
         self.checkpoint(replica).await?;
         self.flush().await
     }
 
-    /// Cheaper than verifying the journal, and it repairs it too.
+    /// Writes the metadata to the bucket again. This is cheaper than verifying the stored metadata, and it also repairs
+    /// any damage.
     pub(crate) async fn rewrite_journal(&self) -> Result<()> {
         if let Some(replica) = self.replica() {
             self.flush().await?;
-            // Either of the two that are kept may be damaged.
+            // The bucket keeps two checkpoints and either may be damaged, so replace both.
             self.checkpoint_with_log(replica).await?;
             self.checkpoint_with_log(replica).await?;
         }
@@ -102,7 +105,8 @@ impl Bucket {
         .on_leader(log::leading(&self.log))
         .delayed();
         loop {
-            // Other jobs report a prefix that is not this cluster's, and stop doing so sooner.
+            // Skip the round if the prefix is not known to be ours. Other jobs report that problem, and they clear the
+            // report sooner once it is fixed.
             let step = async {
                 if self.verified().is_none() {
                     return Ok(());
@@ -113,7 +117,8 @@ impl Bucket {
         }
     }
 
-    /// It deletes before it writes a checkpoint, so a late write of the owner object finds its journal intact.
+    /// Deletes obsolete metadata objects, and then writes a checkpoint if one is due. With this order, a delayed write
+    /// of the owner object still refers to objects that exist.
     pub(crate) async fn compact_once(&self) -> Result<()> {
         if !self.is_leased() {
             return Ok(());
@@ -122,7 +127,8 @@ impl Bucket {
         let turn = self.journal.checkpointing.lock().await;
         let before = self.beat(|_| {}).await?;
         let listed = self.store.list_metadata().await?;
-        // A successor's objects are in the listing only if it shows here.
+        // Check the lease again after the listing. If this process still holds it, the listing cannot contain objects
+        // of a new owner.
         let Some(head) = self
             .own()
             .await?
@@ -139,7 +145,8 @@ impl Bucket {
                 .flatten(),
         );
         let mut deleted = Ok(());
-        // Beside a journal that does not restore, the other objects may be all there is.
+        // Delete old objects only if the current journal is complete. Otherwise they may be the only metadata left to
+        // restore from.
         if kept
             .first()
             .is_none_or(|journal| Chain::of(journal, &listed).is_complete)
@@ -147,11 +154,11 @@ impl Bucket {
             let unneeded = listed
                 .iter()
                 .filter(|one| !kept.iter().any(|journal| one.is_part_of(journal)));
-            // What cannot be deleted must not hold up the next checkpoint.
+            // Report a failed delete only at the end, so that it does not block the next checkpoint.
             let keys = Vec::from_iter(unneeded.map(|one| one.key.clone()));
             deleted = self.delete_each(keys, false).await.1;
         } else {
-            // Whatever took them may have taken blobs too.
+            // Metadata objects are missing, so blobs may be missing too. Request a check of the whole bucket.
             self.wants_walk.store(true, Ordering::Relaxed);
         }
         drop(turn);

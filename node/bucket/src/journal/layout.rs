@@ -1,4 +1,5 @@
-//! The objects of the journal, under `argosy/metadata/SESSION/`: `state-INDEX` and `log-FIRST-LAST`.
+//! The layout of the metadata in the bucket. Checkpoints are named `state-INDEX` and log segments `log-FIRST-LAST`,
+//! both under `argosy/metadata/SESSION/`.
 
 use std::collections::BTreeSet;
 
@@ -14,12 +15,13 @@ use crate::{BucketError, Result, Store};
 
 const METADATA: &str = "argosy/metadata";
 const CHECKSUM_BYTES: usize = 64;
-/// Twice what a node writes at most.
+/// The size of the largest log segment that a node reads. This is twice the size of the largest segment that a node
+/// writes.
 const SEGMENT_MAX_BYTES: u64 = 64 << 20;
-/// A request costs as much as reading this.
+/// The minimum number of bytes that a read is counted as, to account for the overhead of the request.
 const READ_MIN_BYTES: u64 = 64 << 10;
 
-/// A listed object.
+/// A checkpoint or log segment found by listing the bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Listed {
     pub(super) key: String,
@@ -27,12 +29,13 @@ pub(crate) struct Listed {
 }
 
 impl Listed {
-    /// What a read counts against a budget.
+    /// Returns the cost of reading this object: its size, but at least `READ_MIN_BYTES`.
     pub(super) fn cost_bytes(&self) -> u64 {
         self.size_bytes.max(READ_MIN_BYTES)
     }
 
-    /// Of a segment: its writer, and its first and last index.
+    /// Returns the session that wrote this log segment, and the segment's first and last log index. Returns `None` if
+    /// the object is not a segment.
     pub(super) fn span(&self) -> Option<(&str, u64, u64)> {
         let (session, name) = self
             .key
@@ -43,7 +46,8 @@ impl Listed {
         Some((session, first.parse().ok()?, last.parse().ok()?))
     }
 
-    /// A segment after a gap stays, since the gap may be a write that the listing missed.
+    /// Returns true if `journal` needs this object. This includes segments after a gap in the log, because the listing
+    /// may have missed a recently written segment.
     pub(super) fn is_part_of(&self, journal: &Journal) -> bool {
         self.key == journal.checkpoint
             || self.span().is_some_and(|(session, _, last)| {
@@ -56,7 +60,8 @@ pub(super) fn checkpoint_key(session: &str, index: u64) -> String {
     format!("{METADATA}/{session}/state-{index:020}")
 }
 
-/// The journal of the two highest checkpoints, for a prefix without a usable owner object.
+/// Reconstructs the journal's description from the two checkpoints with the highest indexes. This is used when the
+/// owner object, which normally describes the journal, is unusable.
 pub(super) fn infer_journal(listed: &[Listed]) -> Option<Journal> {
     let checkpoints = listed.iter().filter_map(|one| {
         Some((
@@ -81,7 +86,7 @@ pub(super) fn infer_journal(listed: &[Listed]) -> Option<Journal> {
     })
 }
 
-/// Only a failure of that one object is damage.
+/// Converts a read error. Returns `Damaged` only if the error concerns this one object, and not the whole store.
 pub(super) fn failed(key: &str, error: object_store::Error) -> BucketError {
     if !Failure::of(&error).is_of_object() {
         return error.into();
@@ -99,11 +104,11 @@ fn segment_key(session: &str, first: u64, last: u64) -> String {
 
 /// The segments that follow a checkpoint without a gap. They may overlap.
 pub(super) struct Chain {
-    /// `None` if the checkpoint is missing.
+    /// The size of the checkpoint, or `None` if the checkpoint is missing.
     pub(super) checkpoint_bytes: Option<u64>,
     pub(super) segments: Vec<Listed>,
     pub(super) end: u64,
-    /// Nothing that is known to have been written is missing.
+    /// True if the checkpoint and every log entry known to have been written are present.
     pub(super) is_complete: bool,
 }
 
@@ -145,7 +150,7 @@ fn checksum(body: &[u8]) -> String {
     Digest::of(Algorithm::Sha256, body).hex().to_string()
 }
 
-/// Its key and its bytes.
+/// Encodes a log segment, and returns the object's key and contents.
 pub(super) fn encode(session: &str, segment: &Segment) -> (String, Vec<u8>) {
     let (body, last) = (
         segment.encode_to_vec(),
@@ -172,7 +177,7 @@ impl Store {
             })
             .try_collect()
             .await?;
-        // Anything deeper belongs to a cluster whose prefix lies inside this one.
+        // Ignore keys with more path components. They belong to another cluster whose prefix is nested inside ours.
         listed.retain(|one| {
             one.key.split('/').count() == 4 && (one.span().is_some() || one.key.contains("/state-"))
         });

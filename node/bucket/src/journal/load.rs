@@ -1,4 +1,4 @@
-//! Reads the journal for an empty node, after fencing the cluster that wrote it.
+//! Restores an empty node's metadata from the bucket, after fencing the cluster that wrote the metadata.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,27 +16,28 @@ use crate::{Bucket, BucketError, Result};
 
 const SEGMENTS_AT_ONCE: usize = 8;
 
-/// Builds a state from the journal.
+/// Rebuilds the replicated state from a checkpoint and the log segments that follow it.
 #[async_trait]
 pub trait Loader: Send {
-    /// Starts anew with a snapshot stream. `InvalidData` says that the stream is corrupt.
+    /// Replaces the state with the contents of a snapshot stream. Fails with `InvalidData` if the stream is corrupt.
     async fn install(&mut self, state: BoxStream<'static, io::Result<Bytes>>) -> io::Result<()>;
-    /// Applies the entries that the state lacks.
+    /// Applies the entries of `segment` that have not been applied yet.
     async fn replay(&mut self, segment: Segment) -> io::Result<()>;
 }
 
-/// Who asks for a load.
+/// The kind of restore from the bucket: who requested it, and whether metadata may be missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
-    /// A node that starts empty and alone. It takes only the place of such a node.
+    /// A single node restores automatically because it started with an empty disk. This is allowed only if the previous
+    /// cluster also had a single node.
     Automatic,
-    /// An operator.
+    /// An operator requested the restore, and it fails if any metadata is missing.
     Complete,
-    /// An operator who accepts that the log ends at its first gap.
+    /// An operator requested the restore, and accepts losing the log entries after the first missing segment.
     Partial,
 }
 
-/// The checkpoints from which a load can start, the newest first, each with its log.
+/// Returns the checkpoints that a restore can start from, newest first, each with the log segments that follow it.
 fn starts(journal: &Journal, listed: &[Listed], load: Load) -> Result<Vec<(String, Chain)>> {
     let journals = [Some(journal.clone()), journal.fallback()]
         .into_iter()
@@ -57,7 +58,8 @@ fn starts(journal: &Journal, listed: &[Listed], load: Load) -> Result<Vec<(Strin
 }
 
 impl Bucket {
-    /// Returns whether the journal was complete. The prefix is this process's afterwards.
+    /// Loads the bucket's metadata into `loader`, and returns true if none was missing. If the owner object is usable,
+    /// this process holds the lease on the prefix afterwards.
     pub async fn load(&self, load: Load, loader: &mut dyn Loader) -> Result<bool> {
         let read = match self.store.owner().await {
             Err(BucketError::OwnerDamaged) if load == Load::Partial => None,
@@ -83,7 +85,8 @@ impl Bucket {
         {
             return Err(BucketError::Live(read.owner.cluster_id));
         }
-        // A load that cannot succeed must not fence an owner that may come back.
+        // Check that the metadata is usable before taking the lease. A restore that is bound to fail must not fence the
+        // old cluster, which may come back.
         let listed = self.store.list_metadata().await?;
         let usable = if self.has_later_writer(&head, &listed).await? {
             Err(BucketError::RolledBack)
@@ -130,13 +133,15 @@ impl Bucket {
         if outcome.is_ok() {
             self.hold.before.get_or_init(|| read.owner.clone());
         } else if let Ok(held) = self.store.held_by(&self.session).await {
-            // The owner may come back, and nothing else has changed.
+            // The restore failed and changed nothing else, so give the lease back to the old cluster, which may come
+            // back.
             drop(self.store.replace_owner(Some(&held), &read.owner).await);
         }
         outcome
     }
 
-    /// A heartbeat that no state knows.
+    /// Takes or renews the lease by writing a heartbeat to the bucket, without recording the heartbeat in the
+    /// replicated state.
     pub(crate) async fn hold(&self, read: &Read) -> Result<()> {
         self.write_owner(
             read,
@@ -148,7 +153,8 @@ impl Bucket {
         .await
     }
 
-    /// Heartbeats rise across restores and claims, so a segment with a later one shows that the owner object was rolled back.
+    /// Returns true if the owner object was rolled back. Heartbeat numbers keep increasing across restores and claims,
+    /// so a log segment with a higher number than the owner object proves a rollback.
     async fn has_later_writer(&self, head: &Head, listed: &[Listed]) -> Result<bool> {
         let spans = listed.iter().filter_map(|one| Some((one.span()?.0, one)));
         let mut last = BTreeMap::from_iter(spans);

@@ -1,4 +1,5 @@
-//! The journal: a checkpoint of the state and the log after it, from which the bucket alone restores the registry.
+//! The journal is the copy of the metadata in the bucket: a checkpoint of the state and the log entries after it. It
+//! allows the registry to be restored from the bucket alone.
 
 mod compact;
 mod layout;
@@ -20,31 +21,35 @@ pub use load::{Load, Loader};
 /// This node's copy of the state and the log.
 #[async_trait]
 pub trait Replica: Send + Sync + 'static {
-    /// A bounded batch of the applied entries after `index`; `None` if they are purged.
+    /// Returns a batch of limited size of the applied entries after `index`. Returns `None` if those entries have been
+    /// purged.
     async fn entries_after(&self, index: LogIndex) -> io::Result<Option<Vec<Bytes>>>;
-    /// The whole state as a snapshot stream, and its index.
+    /// Returns the log index of the current state, and the whole state as a snapshot stream.
     async fn export_state(&self) -> io::Result<(LogIndex, BoxStream<'static, io::Result<Bytes>>)>;
 }
 
 #[derive(Default)]
 pub(crate) struct State {
-    /// Where this process continues the journal. Whoever holds the lock writes for all who wait.
+    /// The log index after which this process appends to the journal. The task that holds the lock also writes the
+    /// entries of the tasks waiting for it.
     cursor: Mutex<Option<u64>>,
     /// The last index that this process knows to be in the bucket.
     shipped: AtomicU64,
-    /// How often a part of it was found lost, and how many of those times a later checkpoint has made up for.
+    /// The number of times that part of the journal was found to be lost. `repaired_breaks` counts how many of these
+    /// losses a later checkpoint has repaired.
     breaks: AtomicU64,
     repaired_breaks: AtomicU64,
-    /// The log has a change that must be saved, although it made no event.
+    /// True if the log has a change that must be saved to the bucket soon, even though the change produced no event.
     pub(crate) is_urgent: AtomicBool,
-    /// Its log does not lead from the checkpoint before to the newest, so it needs another.
+    /// True if another checkpoint is needed, because a restore could not fall back to the previous checkpoint if the
+    /// newest were damaged.
     lacks_fallback: AtomicBool,
     checkpointing: Mutex<()>,
     verified: Mutex<verify::Progress>,
 }
 
 impl State {
-    /// The journal then continues with a checkpoint.
+    /// Records that part of the journal is lost, so that the next flush writes a new checkpoint.
     pub(crate) fn note_break(&self) {
         self.breaks.fetch_add(1, Ordering::Relaxed);
     }

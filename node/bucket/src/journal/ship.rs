@@ -1,4 +1,4 @@
-//! The leader appends what it has applied.
+//! Copies the log entries that the leader has applied to the bucket.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,11 +21,12 @@ use crate::{Bucket, BucketError, Result};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_LONGEST: Duration = Duration::from_secs(5);
-/// Ticks, heartbeats and other bookkeeping wait until there are this many entries.
+/// Internal entries such as clock ticks and heartbeats cause a write to the bucket only once per this many entries.
 const IDLE_ENTRIES: u64 = 100;
 
 impl Bucket {
-    /// `None` unless the metadata goes to the bucket.
+    /// Returns the source of the metadata to save, or `None` if this node does not currently save metadata to the
+    /// bucket.
     pub(super) fn replica(&self) -> Option<&dyn Replica> {
         self.upkeep
             .replica
@@ -33,7 +34,8 @@ impl Bucket {
             .filter(|_| self.is_in_use() && !self.is_leaving() && !self.is_only_holding())
     }
 
-    /// Not a predecessor's, nor one that `bucket claim` found. Those stay restorable until a checkpoint replaces them.
+    /// Returns the journal in `head` if this cluster wrote it. Returns `None` for the journal of a previous cluster, or
+    /// one that existed before `bucket claim`. Such a journal stays restorable until a new checkpoint replaces it.
     pub(super) fn own_journal(&self, head: &Head) -> Result<Option<Journal>> {
         let facts = self.facts()?;
         Ok(head.journal.clone().filter(|journal| {
@@ -42,7 +44,7 @@ impl Bucket {
         }))
     }
 
-    /// For the next heartbeat.
+    /// Updates the description of the journal in `head`, which the next heartbeat writes to the bucket.
     pub(crate) fn describe_journal(&self, head: &mut Head) -> Result<()> {
         if self.replica().is_none() {
             head.journal = None;
@@ -59,7 +61,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Whether the journal ends with entries that this log lacks, as on a disk that was copied after the last heartbeat.
+    /// Returns true if the bucket's journal ends with entries that this node's log does not have. This happens if the
+    /// node runs on a copy of a disk that was made after the last heartbeat.
     pub(crate) async fn lacks_tail(&self, head: &Head) -> Result<bool> {
         let Some((replica, journal)) = self.replica().zip(self.own_journal(head)?) else {
             return Ok(false);
@@ -89,7 +92,7 @@ impl Bucket {
         Ok(own.is_some_and(|own| own.first() != segment.entries.get(at)))
     }
 
-    /// Returns once the bucket has all that this node has applied.
+    /// Writes every log entry that this node has applied to the bucket.
     pub(crate) async fn flush(&self) -> Result<()> {
         self.flush_through(self.look(|view| Ok(view.applied()))?)
             .await
@@ -114,7 +117,8 @@ impl Bucket {
 
     async fn resume(&self, replica: &dyn Replica) -> Result<u64> {
         let head = self.beat(|_| {}).await?;
-        // Again: the previous owner could acknowledge until that heartbeat.
+        // Check for unknown log entries again, because the previous owner could still acknowledge writes until the
+        // heartbeat that we just wrote.
         if self.lacks_tail(&head).await? {
             return self.fence().await;
         }
@@ -144,7 +148,8 @@ impl Bucket {
         };
         let end = after + entries.len() as u64;
         if end == after {
-            // The state shows an entry a moment before it counts as applied.
+            // An entry is visible in the state shortly before Raft reports it as applied. Yield, and let the caller
+            // retry.
             tokio::task::yield_now().await;
             return Ok(end);
         }
@@ -159,7 +164,8 @@ impl Bucket {
         let (size_bytes, path) = (bytes.len() as u64, self.store.path(&key));
         let put = self.store.client.objects.put(&path, bytes.into()).await;
         self.written(Folder::Metadata, size_bytes, put.map_err(Into::into))?;
-        // A successor writes the owner object before it lists the segments, so it has this one unless it shows here.
+        // Check that we still own the prefix. A new owner writes the owner object before it lists the segments, so any
+        // later owner will see the segment that we just wrote.
         let head = self.own().await?.0.owner.head.unwrap_or_default();
         let is_listed = self
             .own_journal(&head)?
@@ -193,7 +199,8 @@ impl Bucket {
                     self.flush().await?;
                     saved = Some(now);
                 }
-                // Here no push waits for it. After a failure, compaction makes up for it.
+                // Write the second checkpoint in this background job, so that no push waits for it. If the write fails,
+                // the compaction job writes the checkpoint later.
                 if self.journal.lacks_fallback.swap(false, Ordering::Relaxed)
                     && let Some(replica) = self.replica()
                 {
@@ -231,7 +238,8 @@ impl Archive for Bucket {
     }
 
     async fn confirm(&self, index: LogIndex) -> std::result::Result<(), LogError> {
-        // An edge that is not upgraded yet holds the journal back. A node on its own raises the level in a moment.
+        // The journal starts only when every node, including edges, is upgraded, so a cluster must not wait for it. A
+        // single node does wait, because it raises its feature level almost at once.
         if !self.is_leased() && self.look(query::nodes).map_err(not_archived)?.len() > 1 {
             return Ok(());
         }

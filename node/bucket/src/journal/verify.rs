@@ -1,22 +1,25 @@
-//! Reads the log back, a little after each listing, since a listing does not show a corrupt segment.
+//! Verifies the log segments in the bucket by reading a few after each listing. A listing alone cannot detect a corrupt
+//! segment.
 
 use super::layout::Listed;
 use crate::{Bucket, BucketError, Result};
 
-/// Eight small segments, so that the longest log beside a small checkpoint takes 128 rounds.
+/// The number of bytes to verify per round, which equals eight small segments. With a small checkpoint, the log grows
+/// to 64 MiB and takes 128 rounds to verify.
 const ROUND_BYTES: u64 = 512 << 10;
 
-/// How far the rounds have come.
+/// The progress of log verification, which is kept between rounds.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// The last index of the segment that was read last.
+    /// The last log index in the most recently verified segment.
     after: u64,
-    /// What was read and is not paid for yet. A large segment takes the budget of several rounds.
+    /// The bytes read that still count against the budget. Each round subtracts `ROUND_BYTES`, so a large segment uses
+    /// the budget of several rounds.
     spent_bytes: u64,
 }
 
 impl Bucket {
-    /// Reads the next of `segments`, and has the journal start anew if one is damaged.
+    /// Verifies the next few of `segments`, and requests a new checkpoint if a segment is damaged.
     pub(super) async fn verify_log(&self, segments: &[Listed]) -> Result<()> {
         let mut progress = self.journal.verified.lock().await;
         progress.spent_bytes = progress.spent_bytes.saturating_sub(ROUND_BYTES);
