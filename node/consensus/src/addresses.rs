@@ -66,7 +66,7 @@ impl RaftNode {
         let mut job = Job::new(
             &self.tasks,
             "peer-addresses",
-            "follow members that have moved",
+            "update the addresses of members that have moved",
             REVIEW,
         );
         loop {

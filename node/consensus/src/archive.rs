@@ -1,4 +1,5 @@
-//! The state and the applied log, for a copy outside the cluster.
+//! Exports the state and the applied log entries to an archive outside the cluster (the bucket), and restores them from
+//! it.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -26,10 +27,12 @@ use crate::restore::FROM_BUCKET;
 use crate::snapshot::{self, Exported};
 use crate::state_machine::apply_commands;
 
-/// The old cluster may have used indexes that never reached the archive, as tickets and as revisions.
+/// The number of log indexes that a restore skips. The old cluster may have handed out indexes that never reached the
+/// archive, as ticket IDs or revisions, and these must not be reused.
 const SKIPPED_INDEXES: u64 = 1 << 24;
 
-/// What a client counts on once it is acknowledged. Administration must go on while the archive is down.
+/// Returns true if `command` changes manifests or tags. Only these commands wait for the archive, so that
+/// administration still works while the archive is down.
 fn changes_images(command: &Command) -> bool {
     matches!(
         command.inner(),
@@ -43,12 +46,14 @@ fn changes_images(command: &Command) -> bool {
 }
 
 impl RaftNode {
-    /// While this node is the only voter, it acknowledges a change of images only once `archive` has it.
+    /// Sets the archive. While this node is the only voter, it acknowledges a change to manifests or tags only after
+    /// `archive` has stored the change.
     pub fn archive_to(&self, archive: Weak<dyn Archive>) {
         self.archive.get_or_init(|| archive);
     }
 
-    /// While its state may be out of date, this node runs no job that changes something outside the cluster.
+    /// Pauses or resumes this node's jobs that change anything outside the cluster. They are paused while the node's
+    /// state may be out of date.
     pub fn hold_back(&self, is_held_back: bool) {
         self.held_back.store(is_held_back, Ordering::Relaxed);
     }
@@ -108,7 +113,8 @@ impl RaftNode {
         Ok(outcome)
     }
 
-    /// A bounded batch of the applied entries after `index`, empty for those of Raft itself. `None` if they are purged.
+    /// Returns a batch of limited size of the applied entries after `index`, or `None` if they have been purged. Blank
+    /// and membership entries are returned as empty bytes.
     pub async fn entries_after(&self, index: LogIndex) -> io::Result<Option<Vec<Bytes>>> {
         let (log, range) = (self.log.clone(), index.0 + 1..self.applied().0 + 1);
         if range.is_empty() {
@@ -125,7 +131,8 @@ impl RaftNode {
         Ok(follows.then(|| commands.collect()))
     }
 
-    /// Applies archived entries, of which `state` may have the first ones already. Blocks.
+    /// Applies archived log entries to `state`, skipping those that are already applied. This function blocks the
+    /// thread.
     pub fn replay(
         &self,
         state: &dyn StateStore,
@@ -135,7 +142,7 @@ impl RaftNode {
         let applied = state.applied().map_err(io::Error::other)?;
         if first.0 > applied.index.0 + 1 {
             return Err(io::Error::other(format!(
-                "the entries after {} are missing",
+                "the log entries after index {} are missing",
                 applied.index
             )));
         }
@@ -155,7 +162,7 @@ impl RaftNode {
             .map_err(io::Error::other)
     }
 
-    /// Makes this empty node a new cluster with a replayed state, as the restore of a backup does.
+    /// Turns this empty node into a new cluster with the given `state`, in the same way as restoring a backup.
     pub async fn restore_replayed(
         self: &Arc<Self>,
         state: Arc<dyn StateStore>,
@@ -164,7 +171,7 @@ impl RaftNode {
         self.restore_with_rules(state, keep, Vec::new()).await
     }
 
-    /// [`RaftNode::restore_replayed`] with placement rules.
+    /// Like [`RaftNode::restore_replayed`], but also sets the given placement rules.
     pub async fn restore_with_rules(
         self: &Arc<Self>,
         state: Arc<dyn StateStore>,
@@ -204,13 +211,14 @@ impl RaftNode {
             }
         }
         match incoming.install(FROM_BUCKET, Duration::ZERO).await {
-            // It registers once it has joined.
+            // `Late` only means that the node is not the leader yet. It registers itself later, once it has joined the
+            // new cluster.
             Ok(_) | Err(RestoreError::Late) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// The whole state as a snapshot stream, and its index.
+    /// Returns the log index of the current state, and the whole state as a snapshot stream.
     pub async fn export_state(
         &self,
         deadline: Instant,

@@ -1,5 +1,5 @@
-//! Whether this node has caught up, and keeps up. Once it has, an election elsewhere is no reason to take it out of a load
-//! balancer.
+//! Tracks whether this node has caught up with the log and is keeping up. A node that has caught up stays ready during
+//! an election, so that load balancers keep using it.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -13,36 +13,42 @@ use parking_lot::Mutex;
 use crate::node::RaftNode;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A node that takes longer to apply what it lacks asks again, for a newer index.
+/// The timeout of the linearizable read that tests whether the node has caught up. After a timeout, the node retries
+/// with a newer read index.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// After most outages a node has caught up by then.
+/// How long after an outage a node may catch up before it is reported as lagging. This is enough for most outages.
 const CATCH_UP_GRACE: Duration = Duration::from_secs(1);
-/// Longer than a large entry takes, and well below the 15 s after which Docker gives up on a token.
+/// A node counts as stalled when it lags by this much time. This is longer than a large entry takes to apply, and well
+/// below Docker's 15-second timeout for token requests.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(5);
-/// A node that spends this long on one batch is not catching up, or a short outage would excuse any stall.
+/// A node that spends this long applying one batch counts as stalled, even after an outage. Without this limit, a hung
+/// node would look as if it were still catching up.
 pub(crate) const STUCK_AFTER: Duration = Duration::from_secs(60);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
-/// Five minutes. A node that is further behind shows less lag while it applies the rest.
+/// The maximum number of read indexes kept for measuring lag, which covers five minutes. A node that is further behind
+/// underestimates its lag once it has applied them.
 const SAMPLES_MAX: usize = 1200;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Starting,
-    /// It had no quorum until then.
+    /// The node had no quorum until the given time, and has not caught up since.
     AfterOutage(Instant),
-    /// A linearizable read has succeeded since.
+    /// A linearizable read has succeeded since the node started or last lost its quorum.
     CaughtUp,
 }
 
-/// Lag in time: one entry can take longer than a thousand others.
+/// Tracks how far this node lags in applying the log. Lag is measured in time and not in entries, because one entry can
+/// take longer to apply than a thousand others.
 pub(crate) struct Progress {
     stage: Stage,
-    /// Read indexes that were not applied when they came, the oldest first.
+    /// The read indexes that this node has not applied yet, oldest first, each with the time when it was received.
     awaited: VecDeque<(LogIndex, Instant)>,
 }
 
 impl Progress {
-    /// An edge may be restarted in the middle of a long catch-up, and nothing waits for it to be current.
+    /// Creates the tracker. An edge starts as if it had just had an outage, because it may have been restarted during a
+    /// long catch-up, and it must serve requests before it is up to date.
     pub(crate) fn new(profile: &NodeProfile) -> Mutex<Progress> {
         let is_edge = profile.blobs == BlobDuty::Cache;
         Mutex::new(Progress {
@@ -66,14 +72,15 @@ impl Progress {
         }
     }
 
-    /// The end of a hang must not bring the fallback of an earlier outage back.
+    /// Forgets an outage that ended before the state machine was last stuck (`until`). Otherwise the node would serve
+    /// stale reads again after the hang, as it may after an outage.
     fn note_stuck(&mut self, until: Option<Instant>) {
         if matches!(self.stage, Stage::AfterOutage(since) if Some(since) <= until) {
             self.stage = Stage::Starting;
         }
     }
 
-    /// How long the oldest read has waited that still does.
+    /// Returns the age of the oldest read index that is not applied yet, or `None` if all are applied.
     fn lag(&mut self, applied: LogIndex, now: Instant) -> Option<Duration> {
         while self
             .awaited
@@ -98,8 +105,8 @@ impl Progress {
 }
 
 impl RaftNode {
-    /// Whether this node has caught up since its start or its last outage, keeps up, and is in contact with a quorum. Unlike
-    /// [`RaftNode::is_ready`], it holds through a failover.
+    /// Returns true if this node has caught up since its start or its last outage, is keeping up, and is in contact
+    /// with a quorum. Unlike [`RaftNode::is_ready`], it stays true during a leader failover.
     pub fn can_serve(&self) -> bool {
         let lag = self
             .known_committed()
@@ -123,7 +130,8 @@ impl RaftNode {
         progress.behind(applied, runtime::now())
     }
 
-    /// A new node replays states from before its time, such as one without logins, until it reaches its own record.
+    /// Returns true once this node has applied its own registration. Until then, a new node is replaying old states
+    /// that are unsafe to serve, such as a state from before logins were required.
     pub(crate) fn is_registered(&self) -> bool {
         if !self.registered.load(Ordering::Acquire) && self.has_record(self.options.node) {
             self.registered.store(true, Ordering::Release);
@@ -156,7 +164,8 @@ impl RaftNode {
         }
     }
 
-    /// Without clients, a node that stays behind would look current each time that it reaches the last read's index.
+    /// Keeps requesting read indexes while this node lags. Otherwise a lagging node without clients would appear up to
+    /// date as soon as it had applied the index of the last read.
     async fn sample_while_behind(&self) {
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;

@@ -1,4 +1,5 @@
-//! Measures how far this node's wall clock is from the leader's, by the times in its heartbeats.
+//! Estimates the offset between this node's wall clock and the leader's, from the timestamps in the leader's
+//! heartbeats.
 
 use std::collections::VecDeque;
 
@@ -9,7 +10,7 @@ use crate::node::RaftNode;
 
 const SAMPLES: usize = 16;
 
-/// The latest differences between arrival and departure, in milliseconds.
+/// The receive time minus the send time of each recent heartbeat, in milliseconds.
 #[derive(Default)]
 pub(crate) struct ClockSkew(Mutex<VecDeque<i64>>);
 
@@ -22,7 +23,7 @@ impl ClockSkew {
         samples.push_back(received_unix_ms.wrapping_sub(sent_unix_ms).cast_signed());
     }
 
-    /// Every sample includes a delay, so the smallest is the best.
+    /// Returns the smallest sample, which is the most accurate because it includes the least network delay.
     fn estimate_ms(&self) -> Option<i64> {
         let samples = self.0.lock();
         samples.iter().copied().min()
@@ -30,7 +31,8 @@ impl ClockSkew {
 }
 
 impl RaftNode {
-    /// How far this node's clock is ahead of the leader's, plus the one-way delay. `None` while that is unknown.
+    /// Returns how far this node's clock is ahead of the leader's, plus the one-way network delay. Returns `None` if
+    /// the offset is unknown.
     pub fn clock_skew_ms(&self) -> Option<i64> {
         if self.is_leader() {
             return Some(0);

@@ -1,9 +1,12 @@
-//! Notices when this node has applied another history than its leader.
+//! Detects that this node has applied different log entries than its leader.
 //!
-//! Raft rules that out only while a majority keeps what it has acknowledged. After two of three machines are reverted, they elect a
-//! leader that lacks committed entries, and openraft would take the third node's applied entries for matching ones. Three checks run
-//! before Raft sees an append, each in constant time unless the leader repeats entries: log IDs, repeated entries, and checksums.
-//! A snapshot is compared by its log ID and by the gaps of its history.
+//! Raft prevents this only as long as a majority keeps the entries that it has acknowledged. If two of three machines
+//! are reverted to disk snapshots, they elect a leader that lacks committed entries, and openraft would assume that the
+//! third node's applied entries match the leader's.
+//!
+//! Before Raft sees an append request, this module compares its log IDs, any resent entries and its checksum with what
+//! this node has applied. The checks take constant time unless entries are resent. For a snapshot, it compares the log
+//! ID and the gaps recorded in the snapshot's history.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,29 +22,31 @@ use tokio::sync::watch;
 use crate::node::RaftNode;
 use crate::types::{LogId, TypeConfig};
 
-/// More than one batch of `apply`, and than a leader can trail its follower in applying.
+/// The number of recent checksums to keep. It exceeds both the size of one applied batch and the number of entries that
+/// a follower can apply ahead of its leader.
 const CHECKSUMS_KEPT: usize = 4096;
 
-/// What this node has applied. Clones share everything.
+/// The last applied log ID and the checksums of recently applied entries. All clones share the same data.
 #[derive(Clone, Default)]
 pub(crate) struct History {
     known: Arc<Mutex<Known>>,
-    /// An index at which the histories differ.
+    /// A log index at which this node differs from the leader, or `None` if no difference has been found.
     diverged: watch::Sender<Option<LogIndex>>,
 }
 
 #[derive(Default)]
 struct Known {
     applied: Option<LogId>,
-    /// Of the last commands, ascending.
+    /// The checksums of the most recently applied commands, in log order.
     checksums: VecDeque<Checksum>,
-    /// A leader's, at an index that this node has yet to apply.
+    /// A checksum received from the leader, to be compared once this node has applied its index.
     expected: Option<Checksum>,
     is_forgotten: bool,
 }
 
 impl Known {
-    /// `None` while this node has not come that far. One that is too old to compare counts as equal; the next will tell.
+    /// Returns whether this node has the same checksum at that index, or `None` if it has not applied the index yet. A
+    /// checksum that is too old to compare counts as equal, since a later checksum will reveal any difference.
     fn has(&self, theirs: Checksum) -> Option<bool> {
         self.applied
             .filter(|applied| applied.index >= theirs.index)?;
@@ -57,7 +62,7 @@ impl History {
         self.known.lock()
     }
 
-    /// Starts over from a state that was opened or installed.
+    /// Resets the history after the state was opened or a snapshot was installed.
     pub(crate) fn reset(&self, applied: Option<LogId>, checksum: Option<Checksum>) {
         *self.known() = Known {
             applied,
@@ -66,7 +71,7 @@ impl History {
         };
     }
 
-    /// Adds a batch, before readers hear of it.
+    /// Records a batch of applied entries. Call this before readers are notified of the batch.
     pub(crate) fn extend(&self, applied: LogId, checksums: Vec<Checksum>) {
         let mut known = self.known();
         known.applied = Some(applied);
@@ -88,7 +93,8 @@ impl History {
 
     fn compare_with(&self, known: &mut Known, theirs: Checksum) {
         match known.has(theirs) {
-            // The first one stays, or a node that always trails would never reach one.
+            // Keep the oldest pending checksum. If each new checksum replaced it, a node that always lags would never
+            // compare any.
             None => known.expected = known.expected.or(Some(theirs)),
             Some(true) => {}
             Some(false) => self.diverge(theirs.index),
@@ -100,7 +106,8 @@ impl History {
             .send_modify(|at| *at = at.or(Some(LogIndex(index))));
     }
 
-    /// The cluster lacks this node's registration, so its history through `applied` is another.
+    /// Marks this node as diverged because the cluster has no record of its registration. The cluster's log must then
+    /// differ from this node's at or before `applied`.
     pub(crate) fn note_forgotten(&self, applied: LogIndex) {
         self.known().is_forgotten = true;
         self.diverge(applied.0);
@@ -111,28 +118,30 @@ impl History {
     }
 }
 
-/// In one log, leaders never go back as the index grows.
+/// Returns true if both log IDs can be in the same log. Within one log, the leader ID never decreases as the index
+/// grows.
 fn fit_one_log(one: LogId, other: LogId) -> bool {
     one.leader_id == other.leader_id
         || one.leader_id.cmp(&other.leader_id) == one.index.cmp(&other.index)
 }
 
 impl RaftNode {
-    /// Completes when this node's applied history is not the leader's, with an index at which they differ. The node then
-    /// refuses its peers and all reads, and must stop: it may hold the only copy of acknowledged writes.
+    /// Waits until this node finds that it has applied different entries than the leader, and returns an index at which
+    /// they differ. The node then refuses its peers and all reads. It must stop, because it may hold the only copy of
+    /// acknowledged writes.
     pub async fn diverged(&self) -> LogIndex {
         let mut diverged = self.history.diverged.subscribe();
         let found = diverged.wait_for(Option::is_some).await.map(|at| *at);
-        // The sender is a part of this node.
+        // The wait cannot fail, because `self` owns the sender.
         found.ok().flatten().unwrap_or_default()
     }
 
-    /// Whether the reason of [`RaftNode::diverged`] is that the cluster does not know this node.
+    /// Returns true if [`RaftNode::diverged`] completed because the cluster has no record of this node.
     pub fn is_forgotten(&self) -> bool {
         self.history.known().is_forgotten
     }
 
-    /// Compares an append with what this node has applied, and returns whether they fit.
+    /// Returns true if the append request is consistent with the entries that this node has applied.
     pub(crate) fn shares_history(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -144,7 +153,8 @@ impl RaftNode {
         let applied = self.history.known().applied;
         if let Some(applied) = applied
             && let Some(index) = self.first_conflict(applied, request)?
-            // A deposed leader may have entries that its successor replaced. The vote is saved before they are applied.
+            // Ignore conflicts with a deposed leader, whose entries a newer leader may have replaced. The saved vote
+            // reveals this, because it is saved before the newer leader's entries are applied.
             && self.log.saved_vote()?.is_none_or(|vote| vote.leader_id <= request.vote.leader_id)
         {
             self.history.diverge(index);
@@ -152,7 +162,8 @@ impl RaftNode {
         Ok(!self.history.has_diverged())
     }
 
-    /// The same for a snapshot through `last` from a leader that is not stale.
+    /// Returns true if a snapshot that ends at `last` is consistent with the entries that this node has applied. The
+    /// snapshot must come from a current leader.
     pub(crate) fn shares_snapshot(
         &self,
         last: LogId,
@@ -164,7 +175,8 @@ impl RaftNode {
             .map(|applied| applied.index);
         if let (None, Some(gaps)) = (fork, gaps) {
             fork = metadata::log::read(self, |view| {
-                // Raft ignores a snapshot that is not ahead, and this node may have gaps that came after it.
+                // Skip a snapshot that is not ahead of this node. Raft ignores it anyway, and this node's history may
+                // have newer gaps that would look like a difference.
                 if view.applied().0 >= last.index {
                     Ok(None)
                 } else {

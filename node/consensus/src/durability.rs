@@ -1,5 +1,8 @@
-//! The copy counts R and W. The leader raises them to its own settings, but lowers them only as far as every voter's
-//! settings allow: one wrong file must not trim the cluster's copies when its node is elected.
+//! Maintains the cluster's target number of copies per blob (R), and the number of copies required to acknowledge a
+//! push (W).
+//!
+//! The leader raises both to match its own configuration, but lowers them only as far as every voter's configuration
+//! allows. Otherwise electing one misconfigured node would delete copies throughout the cluster.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -18,26 +21,27 @@ use crate::facts;
 use crate::node::RaftNode;
 use crate::options::Member;
 
-/// How many nodes vote, and how many of them hold blobs; at least one each.
+/// The number of voters, and the number of voters that store blobs. Both are at least 1.
 #[derive(Clone, Copy)]
 struct Voters {
     all: u32,
     holders: u32,
-    /// The default R is no less, whoever votes.
+    /// The lower bound on the default number of copies, regardless of which nodes are voters.
     least_copies: u32,
 }
 
-/// What the members justify, with or without a vote.
+/// Returns the lower bound on the default number of copies, based on all members including learners.
 fn least_copies(topology: &Topology) -> u32 {
     let count = |is_counted: fn(&&Standing) -> bool| {
         u32::try_from(topology.nodes.values().filter(is_counted).count()).unwrap_or(u32::MAX)
     };
     if topology.spans_regions() {
-        // Spreading the votes may take fewer voters, or a witness in place of a holder. R stays what their votes made it.
+        // Spreading the voters over regions may reduce their number, or replace a voter that stores blobs with a
+        // witness. That must not lower the number of copies.
         let justified = count(|node| node.profile.blobs != BlobDuty::Cache).div_ceil(2);
         count(|node| node.holds()).min(topology.copies.min(justified).max(3))
     } else {
-        // With one voter and a spare, each has every blob.
+        // In a cluster of one voter and one learner, both nodes store every blob.
         count(|node| node.holds() && !node.state.is_draining).min(2)
     }
 }
@@ -47,8 +51,8 @@ impl Voters {
         (self.all - 1) / 2
     }
 
-    /// R and W as configured, but no less than one more copy than the losses that consensus survives (protocols.md
-    /// section 0). Witnesses count for the losses and not for the copies.
+    /// Returns `(copies, write_copies)` for `settings`. Unless weak durability is allowed, both exceed the number of
+    /// voter failures that Raft tolerates (protocols.md section 0). Witnesses count as voters, but cannot hold copies.
     fn wanted(self, settings: ReplicationSettings) -> (u32, u32) {
         let write_copies = match settings.write_copies {
             configured @ 1.. if settings.allow_weak_durability => configured,
@@ -61,8 +65,10 @@ impl Voters {
         (copies, write_copies)
     }
 
-    /// What the leader sets. A voter whose settings are unknown keeps R, since a lower R deletes copies. It does not keep W
-    /// against a majority: operators lower W exactly when a voter is down.
+    /// Returns the `(copies, write_copies)` that the leader should set, given the other voters' settings.
+    ///
+    /// If any voter's settings are unknown, `copies` is not lowered, since that would delete copies. A majority can
+    /// still lower `write_copies`, because operators need to do that precisely when a voter is down.
     fn agreed(
         self,
         current: (u32, u32),
@@ -91,10 +97,10 @@ impl RaftNode {
         }
     }
 
-    /// R and W as this node's configuration asks for them with the present voters.
+    /// Returns the `(copies, write_copies)` that this node's configuration implies for the current voters.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn wanted_copies(&self) -> Result<(u32, u32), ViewError> {
         Ok(self.count_voters()?.wanted(self.replication_settings()))
     }
@@ -116,7 +122,8 @@ impl RaftNode {
         })
     }
 
-    /// On the leader: sets R and W. False while other voters keep them above this node's settings.
+    /// Updates the cluster's `copies` and `write_copies` from the leader's configuration. Returns false if other voters
+    /// prevent lowering them to the configured values.
     pub(crate) async fn align_copies(
         &self,
         cluster: &ClusterRecord,
@@ -126,7 +133,8 @@ impl RaftNode {
         let mut current = (cluster.copies, cluster.write_copies);
         let own = voters.wanted(self.replication_settings());
         if own != current {
-            // A new leader may not have applied the last change yet, and would take a cut for a raise.
+            // Catch up first. A new leader may not have applied the last change yet, and could mistake a decrease for
+            // an increase.
             self.barrier(deadline).await?;
             let cluster = facts::cluster(&*self.state)?;
             current = cluster.map_or(current, |now| (now.copies, now.write_copies));
@@ -149,7 +157,9 @@ impl RaftNode {
             tracing::warn!(
                 copies,
                 write_copies,
-                "keeping more copies than this node's [replication] asks for until every voter is reachable and agrees"
+                "keeping more copies than this node's [replication] settings ask for; the number \
+                 is only lowered once every voter is reachable and is also configured with fewer \
+                 copies"
             );
         }
         Ok(!is_disputed)

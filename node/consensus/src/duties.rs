@@ -57,7 +57,7 @@ impl RaftNode {
             node.follow_members_forever().await
         });
         let node = self.clone();
-        self.tasks.spawn("raft disk watch", async move {
+        self.tasks.spawn("monitor the Raft log's disk", async move {
             node.watch_disk_until_closed().await
         });
         let node = self.clone();
@@ -65,13 +65,15 @@ impl RaftNode {
             node.announce_changes_forever().await
         });
         let node = self.clone();
-        self.tasks.background("raft apply watch", async move {
-            node.watch_apply_forever().await
-        });
+        self.tasks
+            .background("monitor the Raft state machine", async move {
+                node.watch_apply_forever().await
+            });
         let node = self.clone();
-        self.tasks.spawn("raft log size", async move {
-            node.shorten_log_until_closed().await
-        });
+        self.tasks
+            .spawn("limit the size of the Raft log", async move {
+                node.shorten_log_until_closed().await
+            });
         let node = self.clone();
         self.tasks
             .background("raft ticks", async move { node.tick_forever().await });

@@ -48,7 +48,7 @@ impl RaftNode {
             .any(|member| member.node == self.options.node)
         {
             return Err(MembershipError::Invalid(
-                "the list does not include this node".into(),
+                "the member list does not include this node".into(),
             ));
         }
         let nodes: BTreeMap<u64, NodeAddress> = members

@@ -1,4 +1,5 @@
-//! Latency and spans of proposals. A traced entry carries its trace context, so every node's apply joins the trace.
+//! Records latency metrics and tracing spans for proposals. A traced log entry carries its trace context, so that every
+//! node can add a span when it applies the entry.
 
 use std::sync::LazyLock;
 use std::time::Instant;
@@ -19,7 +20,7 @@ static COMMIT: LazyLock<Latency<0>> = LazyLock::new(|| {
     Latency::new("argosy_consensus_commit_duration_seconds", help, [])
 });
 
-/// A proposal under way.
+/// The tracing span and start time of a proposal in progress.
 pub(crate) struct Proposal {
     span: Span,
     started: Instant,
@@ -37,7 +38,8 @@ impl Proposal {
         }
     }
 
-    /// Concatenated Protobuf messages decode as one.
+    /// Appends the trace context to an encoded entry if the trace is sampled. This works because concatenated Protobuf
+    /// messages decode as a single message.
     pub(crate) fn mark(&self, entry: Bytes) -> Bytes {
         let Some(context) = self.span.context().filter(|context| context.is_sampled()) else {
             return entry;
@@ -59,7 +61,7 @@ impl Proposal {
     }
 }
 
-/// A span for each traced entry of a batch.
+/// Starts a span for each entry in the batch that carries a trace context.
 pub(crate) fn apply_spans(entries: &[(LogIndex, Bytes)]) -> Vec<Span> {
     let span = |(index, entry): &(LogIndex, Bytes)| {
         let parent = TraceContext::parse(&EntryTrace::decode(entry.clone()).ok()?.traceparent)?;

@@ -1,7 +1,7 @@
-//! Whether this node is in contact with a quorum.
+//! Tracks whether this node is in contact with a quorum.
 //!
-//! Hearing the leader is not enough, since the leader may have lost its quorum. So every append tells how long ago a
-//! quorum acknowledged its sender.
+//! Receiving messages from the leader is not enough, since the leader may have lost its quorum. Every append request
+//! therefore says how long ago a quorum last acknowledged the leader.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -16,16 +16,17 @@ use runtime::Age as _;
 
 use crate::types::{Metrics, Raft, TypeConfig};
 
-/// The last evidence of a quorum.
+/// Tracks when this node last had evidence that a quorum is reachable.
 pub(crate) struct QuorumContact {
     pub(crate) election_timeout: Duration,
     started: Instant,
     last: Mutex<Option<Instant>>,
-    /// When a peer last reported a quorum.
+    /// The last time that a peer reported being in contact with a quorum.
     reported: Mutex<Option<Instant>>,
-    /// The first and the latest of consecutive read rounds that failed although the leader was heard.
+    /// The times of the first and the latest failure in a series of read index requests that failed while the leader's
+    /// messages kept arriving.
     failed_reads: Mutex<Option<(Instant, Instant)>>,
-    /// Raft's network needs this contact before Raft exists.
+    /// Raft's metrics. They are set later, because Raft's network layer needs this struct before Raft can be created.
     metrics: OnceLock<WatchReceiverOf<TypeConfig, Metrics>>,
 }
 
@@ -45,7 +46,7 @@ impl QuorumContact {
         self.metrics.get_or_init(|| raft.metrics());
     }
 
-    /// By the newest membership in this node's log.
+    /// Returns true if `node` is a voter in the newest membership in this node's log.
     pub(crate) fn is_voter(&self, node: NodeId) -> bool {
         self.metrics.get().is_some_and(|metrics| {
             let metrics = metrics.borrow_watched();
@@ -56,14 +57,15 @@ impl QuorumContact {
         })
     }
 
-    /// Records that a quorum responded `age` ago, if that is known. Returns the latest such moment.
+    /// Records that a quorum responded `age` ago, unless `age` is `None`. Returns the latest time at which a quorum is
+    /// known to have responded.
     pub(crate) fn note(&self, age: Option<Duration>) -> Option<Instant> {
         let mut last = self.last.lock();
         *last = (*last).max(age.and_then(|age| runtime::now().checked_sub(age)));
         *last
     }
 
-    /// On the leader: how long ago a quorum acknowledged it.
+    /// Returns how long ago a quorum last acknowledged this node as the leader, or `None` if it is not the leader.
     pub(crate) fn acknowledged(&self) -> Option<Duration> {
         let metrics = self.metrics.get()?.borrow_watched();
         if !metrics.state.is_leader() {
@@ -76,13 +78,13 @@ impl QuorumContact {
         metrics.last_quorum_acked.map(|acked| acked.elapsed())
     }
 
-    /// Completes once a quorum has acknowledged a message sent after this call, or this node no longer leads. openraft
-    /// refuses writes when the last such message is an election timeout old.
+    /// Sends a heartbeat, and waits until a quorum acknowledges it or this node loses leadership. This is needed
+    /// because openraft refuses writes once the last acknowledged message is older than the election timeout.
     pub(crate) async fn renew_lease(&self, raft: &Raft) {
         let asked = runtime::now();
         let is_fresh = |age| age <= asked.age().min(self.election_timeout);
         let mut metrics = raft.metrics();
-        // It fails when Raft has stopped, which also ends the wait.
+        // This fails only if Raft has stopped, in which case the loop below ends too.
         let _ = raft.trigger().heartbeat().await;
         while metrics.borrow_and_update().state.is_leader() {
             if self.acknowledged().is_some_and(is_fresh) || metrics.changed().await.is_err() {
@@ -97,7 +99,7 @@ impl QuorumContact {
 
     fn limit(&self, loss: QuorumLoss) -> Duration {
         match loss {
-            // A failover takes up to two timeouts.
+            // A leader failover takes up to two election timeouts.
             QuorumLoss::Noticed => self.election_timeout * 2,
             QuorumLoss::Lasting => self.election_timeout * 6,
         }
@@ -127,7 +129,8 @@ impl QuorumContact {
         failed.filter(|(_, latest)| latest.age() < self.limit(QuorumLoss::Lasting))
     }
 
-    /// The leader reaches this node, but this node does not reach the leader, as behind a firewall.
+    /// Returns true if the leader can reach this node but this node cannot reach the leader, for example because of a
+    /// firewall.
     fn is_one_way(&self) -> bool {
         self.failed_reads()
             .is_some_and(|(first, latest)| latest - first >= self.limit(QuorumLoss::Lasting))
@@ -142,11 +145,13 @@ impl QuorumContact {
         self.last().is_some_and(|last| last.age() < limit)
     }
 
-    /// Completes once the quorum has been out of reach for that long, counted from the start at the earliest.
+    /// Waits until the quorum has been unreachable for the time that `loss` stands for. If this node has never reached
+    /// a quorum, the time counts from its startup.
     pub(crate) async fn lost(&self, loss: QuorumLoss) {
         loop {
             let due = self.last().unwrap_or(self.started) + self.limit(loss);
-            // Writes keep trying: a congested link also fails read rounds.
+            // A suspected one-way link never counts as a lasting loss, so writes keep retrying. The link may only be
+            // congested.
             if due <= runtime::now() || (loss == QuorumLoss::Noticed && self.is_one_way()) {
                 return;
             }

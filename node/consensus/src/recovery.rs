@@ -115,7 +115,7 @@ fn other_voters(
         facts::registered(state, survivor)?.is_some_and(|own| own.profile.blobs == BlobDuty::Cache);
     if is_edge || membership.get_node(&survivor.0).is_none() {
         return Err(StartError::Options(format!(
-            "node {survivor} cannot vote: it is an edge, or no member"
+            "node {survivor} cannot vote: it is an edge, or it is not a member of the cluster"
         )));
     }
     Ok(membership

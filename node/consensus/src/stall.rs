@@ -1,4 +1,5 @@
-//! An entry that takes long to apply. Heartbeats go on meanwhile, so a stalled node would lead on while it confirms no write.
+//! Detects that this node is stuck applying a log entry, and transfers leadership away. Heartbeats continue during such
+//! a stall, so the node would otherwise stay the leader without completing any write.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,24 +16,26 @@ use crate::network::peers::Lane;
 use crate::node::RaftNode;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A large entry holds up every node, and they do not finish it at the same moment.
+/// How long another voter must be ahead before a stalled leader transfers leadership. A large entry delays every node,
+/// and they finish it at slightly different times.
 const OVERTAKEN_FOR: Duration = Duration::from_secs(4);
 
-/// The batch that is being applied. Clones share it.
+/// Tracks the batch of entries that is being applied. All clones share the same data.
 #[derive(Clone, Default)]
 pub(crate) struct Applying(Arc<Mutex<Batches>>);
 
 #[derive(Default)]
 struct Batches {
     current: Option<Work>,
-    /// When the last one ended that took [`STUCK_AFTER`].
+    /// The time at which the most recent batch that took at least [`STUCK_AFTER`] finished.
     stuck_until: Option<Instant>,
 }
 
 #[derive(Clone)]
 struct Work {
     since: Instant,
-    /// Its current entry, or the last one while it is committed.
+    /// The index of the entry being applied. While the batch is written to the state store, this is the batch's last
+    /// entry.
     index: LogIndex,
     command: String,
 }
@@ -82,7 +85,8 @@ impl RaftNode {
             tokio::time::sleep(POLL_INTERVAL).await;
             let applied = self.applied();
             let (mut overtaken_at, mut is_logged) = (None::<Instant>, false);
-            // Followers look too, so that one which is elected hands over at once.
+            // Followers run this check too, so that a stalled follower that wins an election transfers leadership at
+            // once.
             while self.applying.age() >= POLL_INTERVAL && self.applied() == applied {
                 let work = self.applying.lock().current.clone();
                 if let Some(work) =
@@ -114,7 +118,7 @@ impl RaftNode {
         }
     }
 
-    /// The voter that has applied most, if that is more than `applied`.
+    /// Returns the voter with the highest applied index, if that index is greater than `applied`.
     async fn voter_ahead_of(&self, applied: LogIndex) -> Option<NodeId> {
         let (peers, me) = (&self.cluster.peers, self.options.node);
         if !self.is_voter(me) {

@@ -1,4 +1,4 @@
-//! Steps of opening a node.
+//! Helper functions for starting a Raft node.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -16,7 +16,8 @@ use crate::options::RaftOptions;
 use crate::state_machine::StateMachine;
 use crate::types::Raft;
 
-/// With the disks and the cluster ID of the state, because calls begin before this node has joined.
+/// Creates the peer table with the disk IDs and the cluster ID from the stored state. They are needed now, because RPCs
+/// begin before this node has joined the cluster.
 pub(crate) fn known_peers(
     options: &RaftOptions,
     state: &dyn StateStore,
@@ -31,7 +32,8 @@ pub(crate) fn known_peers(
     Ok(peers)
 }
 
-/// Returns once the metrics of Raft know the members: before, a voter takes itself for none.
+/// Starts Raft and waits until its metrics include the membership. Before that, a voter would not know that it is a
+/// voter.
 pub(crate) async fn start_raft(
     node: NodeId,
     config: openraft::Config,

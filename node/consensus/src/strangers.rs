@@ -1,4 +1,5 @@
-//! Nodes that call this one as members and are none: those that the cluster has forgotten, and those of another cluster.
+//! Tracks nodes that contact this node as if they were members, but are not. Either this cluster has lost their
+//! registration, or they belong to another cluster.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,34 +16,36 @@ use crate::node::RaftNode;
 
 const STRANGERS_MAX: usize = 64;
 const NAME_MAX_CHARS: usize = 100;
-/// A forgotten node fences itself and stops calling, so an operator must have time to see it.
+/// How long to keep reporting a node whose registration the cluster has lost. Such a node fences itself and stops
+/// sending requests, so the report must last long enough for an operator to see it.
 const FORGOTTEN_KEPT: Duration = Duration::from_secs(3600);
 const RIVAL_KEPT: Duration = Duration::from_secs(15);
-/// A node of a recovered cluster's predecessor has fenced itself by then.
+/// A non-member counts as persistent after sending requests for this long. After a recovery, nodes of the old cluster
+/// fence themselves within this time.
 const LASTING: Duration = Duration::from_secs(30);
-/// Within the time that a probe has.
+/// The timeout for catching up with the leader while answering a probe. It is shorter than the probe's own timeout.
 const BARRIER_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// A caller that is no member of this cluster.
+/// A node that sends Raft requests to this node but is not a member of this cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stranger {
-    /// It has applied its own registration, which this cluster has lost.
+    /// A node that was registered in this cluster, but whose registration the cluster has lost.
     Forgotten {
-        /// The ID that it claims.
+        /// The node ID that the caller claims to have.
         node: NodeId,
-        /// Its gRPC address.
+        /// The caller's gRPC address.
         address: String,
     },
-    /// It takes this node for a member of its own cluster.
+    /// A node of another cluster that treats this node as a member of that cluster.
     Rival {
-        /// Its ID there.
+        /// The caller's node ID in the other cluster.
         node: NodeId,
-        /// That cluster.
+        /// The ID of the other cluster.
         cluster_id: String,
     },
 }
 
-/// With the first and the last call of each.
+/// The non-members that have contacted this node, each with the times of its first and its last request.
 #[derive(Default)]
 pub(crate) struct Strangers(Mutex<BTreeMap<Stranger, (Instant, Instant)>>);
 
@@ -70,7 +73,8 @@ impl Strangers {
 }
 
 impl RaftNode {
-    /// Who has called lately, and whether it has kept calling. A machine that has since joined anew is left out.
+    /// Returns the non-members that have recently contacted this node, each with a flag that is true if it kept doing
+    /// so for at least 30 seconds. A machine that has since rejoined the cluster is left out.
     pub fn strangers(&self) -> Vec<(Stranger, bool)> {
         let members = self.status().members;
         let mut all = self.strangers.current();
@@ -83,7 +87,8 @@ impl RaftNode {
         lasted.collect()
     }
 
-    /// Whether this cluster has lost the caller's registration, as when its voters were reverted. False while that is unproven.
+    /// Returns true if this cluster has lost the caller's registration, for example because the voters' disks were
+    /// rolled back. Returns false if that cannot be confirmed with a quorum.
     pub(crate) async fn has_forgotten(
         &self,
         caller: &wire::ProbeRequest,
@@ -96,7 +101,8 @@ impl RaftNode {
                     && !facts::is_removed(&*self.state, node)?,
             )
         };
-        // A node that waits to be added knows nobody, and its barrier would only delay a probe that may have come far.
+        // Skip the check while this node is still waiting to be added. It knows no members yet, and its read barrier
+        // would only delay the response to a caller that may already be close to its timeout.
         let is_forgotten = caller.is_registered
             && self.has_joined()
             && self.has_record(self.options.node)

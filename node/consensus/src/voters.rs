@@ -1,4 +1,5 @@
-//! Replaces the set of voters in one change, so that their number is never even in between.
+//! Replaces the whole set of voters in one membership change, which avoids an intermediate step with an even number of
+//! voters.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -11,7 +12,7 @@ use crate::node::RaftNode;
 use crate::options::Member;
 
 impl RaftNode {
-    /// On the leader: whether `node` has responded within two election timeouts.
+    /// Returns true if `node` has responded within two election timeouts. Only the leader has this information.
     pub fn is_reachable(&self, node: NodeId) -> bool {
         node == self.options.node
             || self
@@ -19,13 +20,13 @@ impl RaftNode {
                 .is_some_and(|silence| silence < self.options.election_timeout_max * 2)
     }
 
-    /// Whether `member` responds to this node, even if it was removed.
+    /// Returns true if `member` responds to a probe. This also works for a member that has been removed.
     pub async fn responds(&self, member: &Member) -> bool {
         self.probe(member).await.is_some()
     }
 
-    /// Makes `wanted` the voters, if they are still `expected`. The others stay as learners. Only on the leader, which
-    /// must be among them.
+    /// Changes the set of voters to `wanted`, provided that it still equals `expected`. Demoted voters remain as
+    /// learners. This must be called on the leader, and `wanted` must include the leader.
     pub async fn set_voters(
         &self,
         expected: &BTreeSet<NodeId>,

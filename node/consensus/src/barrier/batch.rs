@@ -1,4 +1,5 @@
-//! Groups callers into rounds. A round that is under way cannot serve a later caller, so on a long link rounds overlap.
+//! Batches concurrent callers into rounds that share one read index request. A caller cannot use a request that was
+//! sent before it arrived, so on a high-latency link several rounds run at once.
 
 use std::time::Duration;
 
@@ -9,10 +10,12 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{CALLERS, ROUNDS_AT_ONCE};
 
-/// On a quicker link it is cheaper to wait, and to have a larger round.
+/// The minimum time between the starts of two overlapping rounds. If the round-trip time is shorter, it is cheaper to
+/// wait and batch more callers.
 const GAP_MIN: Duration = Duration::from_millis(10);
 
-/// Each round takes one of the `idle` askers. Ends when nobody can ask any more.
+/// Answers the `waiting` callers in batches, with one call of `ask` per batch. Each call borrows an element of `idle`,
+/// which limits concurrency. Returns when the channel is closed.
 pub(super) async fn run<A, T: Copy, F: Future<Output = (T, A)>>(
     mut waiting: mpsc::Receiver<oneshot::Sender<T>>,
     mut idle: Vec<A>,
@@ -38,7 +41,7 @@ pub(super) async fn run<A, T: Copy, F: Future<Output = (T, A)>>(
         let (Some(first), Some(asker)) = (first, idle.pop()) else {
             return;
         };
-        // Callers that are ready to ask join this round.
+        // Yield, so that other runnable tasks can queue their requests and join this round.
         tokio::task::yield_now().await;
         let round = Vec::from_iter(
             [first]
@@ -51,7 +54,7 @@ pub(super) async fn run<A, T: Copy, F: Future<Output = (T, A)>>(
         running.push(async move {
             let (answer, asker) = asked.await;
             for caller in round {
-                // Gone when its deadline passed.
+                // Sending fails if the caller has already timed out.
                 let _ = caller.send(answer);
             }
             (asker, started.elapsed() / ROUNDS_AT_ONCE)

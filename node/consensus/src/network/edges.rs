@@ -1,4 +1,5 @@
-//! What the leader does differently for edges: fewer and smaller heartbeats, and snapshots in turns. See decision 68.
+//! Limits the load that edges (caching learners) put on the leader. They get fewer and smaller heartbeats, and only a
+//! few receive a snapshot at a time. See decision 68.
 
 use std::time::Duration;
 
@@ -13,22 +14,26 @@ use super::peers::Lane;
 use super::pipeline::Call;
 use crate::types::TypeConfig;
 
-/// A quarter of the time after which an edge with the default timeouts has lost its quorum (rule 10.9).
+/// The longest interval between heartbeats to an edge. With the default timeouts, an edge considers the quorum lost
+/// after four times this interval (protocols.md, rule 10.9).
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_millis(450);
 const HEARTBEATS_PER_INTERVAL: u32 = 3;
 
-/// Snapshots that may compete with pushes for the leader's CPU and link.
+/// The maximum number of recently started snapshot transfers to edges. These transfers compete with pushes for the
+/// leader's CPU and bandwidth.
 const FAST_SNAPSHOTS: usize = 4;
-/// A snapshot that takes longer is limited by the edge's own link, and lets the next one start.
+/// After this time, a transfer no longer counts against `FAST_SNAPSHOTS`. Such a slow transfer is limited by the edge's
+/// own link, so another may start.
 const TURN: Duration = Duration::from_secs(30);
-/// Each has a thread and a few MiB of buffers.
+/// The maximum number of concurrent snapshot transfers to edges. Each transfer uses a thread and a few MiB of buffers.
 const SNAPSHOTS_MAX: usize = 32;
 
-/// The heartbeats to one edge.
+/// The state of the heartbeats that the leader sends to one edge.
 #[derive(Default)]
 pub(super) struct Heartbeats {
     sent_at: Option<Instant>,
-    /// A unary call comes first, and again after each failure: only that can fence a node, and every version has it.
+    /// True if the last heartbeat succeeded, so that the next may use the stream. Otherwise a unary call is used,
+    /// because every version supports it and only a unary call can fence a node.
     has_responded: bool,
     stream: Option<Call>,
 }
@@ -38,7 +43,8 @@ impl Connection {
         self.peers.is_edge(self.target) && !self.quorum.is_voter(self.target)
     }
 
-    /// Holds the heartbeat back until it is due. openraft drops those that come up meanwhile.
+    /// Waits until the edge's next heartbeat is due, and then sends it. openraft skips the heartbeats that it would
+    /// have sent during the wait.
     pub(super) async fn send_edge_heartbeat(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -75,8 +81,11 @@ impl Connection {
         &mut self,
         message: wire::AppendRequest,
     ) -> Result<wire::AppendResponse, Status> {
-        let (route, ended) = (self.route(), || Status::unavailable("the call has ended"));
-        // Also for an open stream, because this fails for a blocked link.
+        let (route, ended) = (self.route(), || {
+            Status::unavailable("the heartbeat stream was closed")
+        });
+        // Look the client up even if the stream is already open, because the lookup fails if the link to the peer is
+        // blocked.
         self.peers
             .client(Lane::Control, self.target, &route.address)?;
         let open = self.heartbeats.stream.take();
@@ -92,7 +101,7 @@ impl Connection {
     }
 }
 
-/// Spreads out the snapshots for edges that all return at once.
+/// Limits concurrent snapshot transfers when many edges reconnect at the same time.
 pub(super) struct SnapshotTurns {
     fast: Semaphore,
     all: Semaphore,
@@ -109,7 +118,7 @@ impl Default for SnapshotTurns {
 
 impl SnapshotTurns {
     pub(super) async fn run<T>(&self, transfer: impl Future<Output = T>) -> T {
-        // They are never closed.
+        // Acquiring cannot fail, because the semaphores are never closed.
         let _place = self.all.acquire().await;
         let turn = self.fast.acquire().await;
         let yield_turn = async move {

@@ -1,7 +1,8 @@
-//! Holds back the appends that nobody waits for.
+//! Delays append requests that are not urgent, to send fewer messages.
 //!
-//! An append that only carries a commit index is replaced by the next one, and an idle learner gets its entries in batches.
-//! Raft tolerates any delay. A peer that reads or proposes waits for the commit index, and gets everything at once.
+//! An append that only carries a commit index is replaced by the next append, and an idle learner receives its entries
+//! in batches. This is safe because Raft tolerates any delay. A peer that has recently sent a read or a proposal needs
+//! the commit index, so its appends are not delayed.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -21,18 +22,20 @@ use crate::types::TypeConfig;
 
 const COMMIT_DELAY: Duration = Duration::from_millis(20);
 const LEARNER_INTERVAL: Duration = Duration::from_millis(50);
-/// After a request, for the commit that follows it.
+/// For this long after a peer's request, appends to that peer are not delayed, so that it learns of the resulting
+/// commit at once.
 const WAITING_FOR: Duration = Duration::from_millis(100);
-/// After a batch of this size a learner is behind, and gets the next at once.
+/// A batch of this size means that the learner is lagging, so the next batch is sent without delay.
 const BACKLOG_ENTRIES: usize = 32;
 const BACKLOG_BYTES: usize = 256 << 10;
 
 type Append = AppendEntriesRequest<TypeConfig>;
 
-/// The peers that have asked this node for something lately.
+/// The peers that have recently sent this node a read or a proposal.
 #[derive(Default)]
 pub(crate) struct Waiting {
-    /// Without TLS the caller is not known, and `None` stands for all.
+    /// The time of each peer's last request. Without TLS the caller is unknown, so the request is stored under `None`
+    /// and counts for every peer.
     asked: Mutex<HashMap<Option<NodeId>, Instant>>,
     changed: Notify,
 }
@@ -53,7 +56,7 @@ impl Waiting {
         last.is_some_and(|last| last.elapsed() < WAITING_FOR)
     }
 
-    /// Completes at `deadline`, or as soon as the node waits.
+    /// Sleeps until `deadline`. Returns early if `node` sends, or has recently sent, a read or a proposal.
     async fn hold(&self, node: NodeId, deadline: Instant) {
         loop {
             let changed = self.changed.notified();
@@ -70,11 +73,13 @@ struct Pace<S, F> {
     waiting: Arc<Waiting>,
     node: NodeId,
     is_voter: F,
-    /// `None` before the first append, which probes where the peer stands.
+    /// The earliest time for the next append. It is `None` before the first append, which finds the end of the peer's
+    /// log and is never delayed.
     next_at: Option<Instant>,
 }
 
-/// The appends of `input` that are sent, when they are.
+/// Wraps `input` in a stream that delays appends that are not urgent, and drops empty appends that a newer append
+/// replaces.
 pub(super) fn paced(
     input: impl Stream<Item = Append> + Unpin,
     waiting: Arc<Waiting>,

@@ -243,7 +243,9 @@ impl Peers {
 
     fn channel(&self, lane: Lane, node: NodeId, address: &str) -> Result<Channel, Status> {
         if self.blocked.read().contains(&node) {
-            return Err(Status::unavailable("the link passes only small packets"));
+            return Err(Status::unavailable(
+                "the network path to this peer drops large packets",
+            ));
         }
         let mut channels = self.channels.lock();
         let (key, edition) = ((lane, node, address.to_owned()), self.dialer.edition());

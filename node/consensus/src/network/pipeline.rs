@@ -1,4 +1,5 @@
-//! The leader's end of `AppendStream`: one call for many appends, several of them in flight on a long link.
+//! The leader's side of `AppendStream`, which sends many append requests over one gRPC stream. On a high-latency link,
+//! several requests are in flight at once.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -18,7 +19,8 @@ use super::client::{APPEND_TIMEOUT, Connection, Rpc, Sent, failed};
 use super::peers::{Lane, Route};
 use crate::types::TypeConfig;
 
-/// On a quicker link it is cheaper to wait for the response and send a larger batch.
+/// The round-trip time from which appends are pipelined. On a faster link it is cheaper to wait for each response and
+/// then send a larger batch.
 const LONG_LINK: Duration = Duration::from_millis(3);
 const IN_FLIGHT_MAX: usize = 32;
 const IN_FLIGHT_BYTES: usize = 1 << 20;
@@ -41,7 +43,7 @@ impl Connection {
         first: wire::AppendRequest,
     ) -> Result<Call, Status> {
         let (requests, outgoing) = mpsc::channel(IN_FLIGHT_MAX);
-        // A new channel has room.
+        // Sending cannot fail, because the new channel is empty.
         let _ = requests.try_send(first);
         let mut client = self.peers.client(lane, self.target, &route.address)?;
         let request = self
@@ -61,11 +63,12 @@ struct InFlight {
     bytes: usize,
 }
 
-/// When it ends, openraft starts another from the last acknowledged entry.
+/// Sends a stream of append requests to one peer. When the pipeline ends, openraft starts a new one from the last
+/// acknowledged entry.
 pub(super) struct Pipeline<'a, S> {
     connection: &'a mut Connection,
     option: RPCOption,
-    /// `None` when nothing more is to be sent.
+    /// The requests still to be sent, or `None` if this pipeline sends no more requests.
     input: Option<S>,
     call: Option<Call>,
     in_flight: VecDeque<InFlight>,
@@ -128,7 +131,8 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
             && self.in_flight.iter().map(|one| one.bytes).sum::<usize>() < IN_FLIGHT_BYTES
     }
 
-    /// `None` when the response is yet to come.
+    /// Sends one request. Returns `None` if the request is now in flight, or the outcome if it has already completed or
+    /// failed.
     async fn send(&mut self, request: Append) -> Option<Outcome> {
         if self.connection.is_unary {
             return Some(self.send_unary(request).await);
@@ -138,7 +142,8 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
             let moved = Status::aborted("the peer's address or our certificate changed");
             return Some(Err(failed(moved)));
         }
-        // Only a new call can find that the peer has no `AppendStream`.
+        // When opening a stream, keep a copy of the request. It is resent as a unary call if the peer does not support
+        // `AppendStream`.
         let fallback = self.call.is_none().then(|| request.clone());
         let (message, sent) = self.connection.prepare(request);
         if sent.is_shortened {
@@ -163,7 +168,7 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
         let response = self.connection.append_entries(request, self.option.clone());
         let response = response.await;
         self.connection.is_unary = response.is_ok();
-        // The next request would leave a gap after a shortened one.
+        // Stop if only some of the entries were appended, because the next request would leave a gap in the peer's log.
         if matches!(response, Ok(Ok(matched)) if matched != last) {
             self.input = None;
         }
@@ -172,7 +177,7 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
 
     async fn put(&mut self, message: wire::AppendRequest, route: Route) -> Result<(), Status> {
         if let Some(call) = &self.call {
-            // The responses say why a call is closed.
+            // If the stream is closed, ignore the error here. Reading the next response returns the reason.
             let _ = call.requests.try_send(message);
             return Ok(());
         }
@@ -182,7 +187,8 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
         Ok(())
     }
 
-    /// `None` when the peer ended the call, as it does when it shuts down.
+    /// Handles the response to the oldest request in flight. Returns `None` if the peer has closed the stream, for
+    /// example because it is shutting down.
     fn receive(
         &mut self,
         response: Result<Option<wire::AppendResponse>, Status>,
@@ -193,7 +199,7 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
         };
         let InFlight { sent, at, .. } = self.in_flight.pop_front()?;
         let shortest = self.shortest_round_trip.unwrap_or(Duration::MAX);
-        // The floor notices a link that has become long.
+        // Keep the estimate at no less than 1/32 of the latest sample, so that it rises when the link's latency does.
         self.shortest_round_trip = Some(shortest.min(at.age()).max(at.age() / 32));
         Some(self.connection.conclude(&sent, response))
     }

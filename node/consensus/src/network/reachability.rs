@@ -8,7 +8,7 @@ use metadata::ids::NodeId;
 use parking_lot::Mutex;
 use runtime::Age as _;
 
-/// Shorter failures are not worth a warning.
+/// A peer is only logged as unreachable after requests to it have failed for this long.
 const GRACE: Duration = Duration::from_secs(1);
 
 struct Outage {

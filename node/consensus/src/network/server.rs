@@ -49,7 +49,9 @@ pub(super) fn stopped(error: impl std::fmt::Display) -> Status {
 }
 
 pub(super) fn diverged() -> Status {
-    Status::failed_precondition("this node has applied another history than the leader")
+    Status::failed_precondition(
+        "this node has diverged: it has applied different log entries than the leader",
+    )
 }
 
 impl Service {

@@ -292,7 +292,8 @@ impl RaftNode {
             last_membership: membership.map_err(malformed)?,
         };
         let Some(last) = last.filter(|_| !is_newer(&meta, &vote)) else {
-            let why = "the snapshot is empty, or newer than its leader";
+            let why =
+                "the snapshot is empty, or comes from a later term than the leader that sent it";
             return Err(Status::invalid_argument(why));
         };
         if !self

@@ -1,4 +1,5 @@
-//! The asking end of `StandingStream`. A message on an open call costs a fraction of a call of its own.
+//! The client side of `StandingStream`, which linearizable reads use to confirm who the leader is. A message on an open
+//! stream is much cheaper than a separate gRPC call.
 
 use metadata::ids::NodeId;
 use proto::raft as wire;
@@ -8,27 +9,30 @@ use tonic::{Code, Status, Streaming};
 
 use super::peers::{Lane, Peers, Route};
 
-/// A call that is this many responses behind is replaced.
+/// A stream with this many unanswered requests is closed and opened again.
 const UNANSWERED_MAX: usize = 64;
 
-/// The way to ask one peer.
+/// A client that sends leadership confirmation requests to one peer.
 #[derive(Default)]
 pub(crate) struct StandingCall {
     open: Option<Open>,
-    /// The peer was older than `StandingStream`, until a call failed.
+    /// True if the peer is too old to support `StandingStream`, so unary calls are used. The stream is tried again
+    /// after a call fails.
     is_unary: bool,
 }
 
 struct Open {
     requests: mpsc::Sender<wire::StandingRequest>,
     responses: Streaming<wire::StandingResponse>,
-    /// Only the response to the last request was made after the reader arrived.
+    /// The number of requests that await a response. Only the last response may be used, because the earlier ones may
+    /// predate the current read.
     unanswered: usize,
     route: Route,
 }
 
 impl StandingCall {
-    /// The response to a request that is sent now. Cancel safe.
+    /// Sends a request and returns the response to it, skipping the responses to earlier requests. This method is
+    /// cancel safe.
     pub(crate) async fn ask(
         &mut self,
         peers: &Peers,
@@ -42,7 +46,7 @@ impl StandingCall {
             && open.requests.try_send(wire::StandingRequest {}).is_ok()
         {
             open.unanswered += 1;
-            // It may have broken while it was idle, so a new call decides.
+            // The stream may have broken while it was idle, so on an error retry below with a new stream.
             if let Ok(response) = open.last_response().await {
                 return Ok(response);
             }
@@ -78,7 +82,9 @@ impl Open {
     async fn last_response(&mut self) -> Result<wire::StandingResponse, Status> {
         loop {
             let response = self.responses.message().await?;
-            let response = response.ok_or_else(|| Status::unavailable("the call has ended"))?;
+            let response = response.ok_or_else(|| {
+                Status::unavailable("the peer closed the stream before responding")
+            })?;
             self.unanswered = self.unanswered.saturating_sub(1);
             if self.unanswered == 0 {
                 return Ok(response);

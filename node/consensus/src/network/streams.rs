@@ -1,4 +1,4 @@
-//! The serving ends of the calls that carry many requests. Each request is checked like a call of its own.
+//! The server side of the streaming Raft RPCs. Each request on a stream goes through the same checks as a unary call.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use super::server::{Service, stopped};
 
 pub(super) type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
-/// Whether a caller is still let in. The gRPC front adds it to every call, because a certificate may lose its trust, or a
-/// node be removed, while a call stays open.
+/// A callback that checks whether the caller is still authorized. The gRPC server attaches it to every call, because a
+/// certificate may become untrusted, or a node may be removed, while a stream is open.
 #[derive(Clone)]
 pub struct Admission(pub Arc<dyn Fn() -> Result<(), Status> + Send + Sync>);
 
@@ -23,7 +23,8 @@ impl Service {
         call: Request<Streaming<wire::AppendRequest>>,
     ) -> Responses<wire::AppendResponse> {
         let (service, bearer) = (self.clone(), Service::bearer(&call));
-        // Beside each request that Raft gets, in order; a refusal comes last. Raft bounds how many wait.
+        // This channel carries the quorum age of each request passed to Raft, in order, followed by the error if a
+        // request is refused. It can be unbounded because Raft limits the number of pending requests.
         let (notes, mut noted) = mpsc::unbounded_channel();
         let accepted = self.requests(call).scan((), move |(), request| {
             let accepted = request.and_then(|request| service.accept_append(request, bearer));
@@ -63,7 +64,8 @@ impl Service {
         self.requests(call).and_then(respond).boxed()
     }
 
-    /// Once the node shuts down a call ends after its first request: an open one would hold up the server.
+    /// Returns the requests of a stream, checking the caller for each one. During shutdown, the stream ends after its
+    /// first request, because an open stream would keep the server from stopping.
     fn requests<T: Send + 'static>(
         &self,
         call: Request<Streaming<T>>,
