@@ -1,4 +1,5 @@
-//! The leader records which edges are absent, so that no other node has to ping them. See decision 68.
+//! The leader records in the replicated state which edge nodes are unreachable, so that the other nodes need not ping
+//! them. See decision 68.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,17 +17,18 @@ use runtime::Age as _;
 use crate::{Registry, RegistryError, Result};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// An edge that has missed its heartbeats for this long is pinged. On a long link they time out, and pings do not.
+/// The leader starts to ping an edge that has not answered Raft heartbeats for this long. On a high-latency link,
+/// heartbeats can time out while pings still succeed.
 const PING_AFTER: Duration = Duration::from_secs(2);
 const PING_SILENCE: Duration = Duration::from_secs(3);
 const SILENT_AFTER: Duration = Duration::from_secs(5);
 
-/// What the leader knows of an edge.
+/// The reachability of an edge node, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Heard {
     Ready,
     Responding,
-    /// Too briefly silent to tell.
+    /// The edge is not responding, but not yet for long enough to count as unreachable.
     Unsure,
     Silent,
 }
@@ -54,7 +56,7 @@ fn absence(
 
 pub(crate) fn start(registry: &Arc<Registry>) {
     let leading_since = Arc::new(Mutex::new(None::<Instant>));
-    let job = registry.job("edges", "watch the edges", INTERVAL);
+    let job = registry.job("edges", "check which edges are reachable", INTERVAL);
     registry.repeat(job, move |registry| {
         let led_for = {
             let mut since = leading_since.lock();

@@ -1,4 +1,5 @@
-//! How old this node's state may be: the last moment of which it is known to have everything acknowledged until then.
+//! Tracks how stale this node's state may be. A *confirmation* is a moment at which the node is known to have had every
+//! write acknowledged until then.
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock, Weak};
@@ -12,18 +13,20 @@ use tokio::sync::Semaphore;
 use crate::error::not_stored;
 use crate::{Registry, Result};
 
-/// The note that carries a confirmation over a restart: Unix milliseconds, and the index applied by then.
+/// The name of the local record that saves, across restarts, when this node was last known to be up to date. It holds
+/// the Unix time in milliseconds and the applied index.
 const NOTE: &str = "confirmed";
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
-/// Long enough for an election.
+/// The timeout for confirming with a quorum that the state is up to date. It is long enough to outlast an election.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Confirmed {
     last: Mutex<Option<Instant>>,
-    /// Held by who asks in the background: one question is enough for all.
+    /// Allows only one background read index request at a time, since all readers benefit from its result.
     pub(crate) asking: Arc<Semaphore>,
-    /// The last confirmation of an earlier process, and the index that it holds for.
+    /// The time at which this node was last known to be up to date before its restart, and the index that it had
+    /// applied then.
     before_restart: OnceLock<(SystemTime, LogIndex)>,
 }
 
@@ -38,7 +41,8 @@ impl Default for Confirmed {
 }
 
 impl Confirmed {
-    /// A quorum answered a question that was asked at `moment`.
+    /// Records that this node has every write acknowledged before `moment`, the time at which a successful read barrier
+    /// started.
     pub(crate) fn at(&self, moment: Instant) {
         let mut last = self.last.lock();
         *last = (*last).max(Some(moment));
@@ -48,15 +52,16 @@ impl Confirmed {
         *self.last.lock()
     }
 
-    /// Whether an earlier process has confirmed a state that `revision` includes, whatever the clock says.
+    /// Returns true if `revision` includes the state that was last confirmed as up to date before the restart, however
+    /// long ago that was.
     pub(crate) fn covers(&self, revision: LogIndex) -> bool {
         self.before_restart
             .get()
             .is_some_and(|(_, applied)| revision >= *applied)
     }
 
-    /// The age of the state at `revision` by the wall clock, for a process that has no confirmation of its own. Unknown if
-    /// the clock or the state went back.
+    /// Returns the wall-clock time since the state was last confirmed as up to date before the restart. Returns `None`
+    /// if the clock has gone backwards, or if `revision` is older than that state.
     pub(crate) fn age_before_restart(
         &self,
         revision: LogIndex,
@@ -73,7 +78,11 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     let Some(interval) = registry.options.reads.confirm_interval else {
         return;
     };
-    let job = registry.job("confirm-state", "confirm the state", interval);
+    let job = registry.job(
+        "confirm-state",
+        "confirm that this node is up to date",
+        interval,
+    );
     registry.repeat(job, move |registry| async move {
         registry.confirm_if_idle(interval).await;
         Ok::<(), Infallible>(())
@@ -81,24 +90,29 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     if registry.options.reads.level.falls_back() {
         let loading = registry.clone();
         let load = async move { loading.load_confirmation().await };
-        drop(registry.shutdown.spawn("load the confirmation", load));
+        drop(
+            registry
+                .shutdown
+                .spawn("load the time when this node was last up to date", load),
+        );
         registry.shutdown.background(
-            "save the first confirmation",
+            "save the time when this node first caught up",
             save_first(Arc::downgrade(registry)),
         );
         let job = registry.job(
             "save-confirmation",
-            "save the time of the last confirmation",
+            "save the time when this node was last up to date",
             NOTE_INTERVAL,
         );
-        // A node with a full disk still serves.
+        // A failure of this job is only advisory, because a node with a full disk can still serve reads.
         registry.repeat(job.advisory(true), |registry| async move {
             registry.save_confirmation().await
         });
     }
 }
 
-/// A node that is switched off soon after it has joined must still know that it was current once.
+/// Waits until this node first catches up, and saves that time at once. A node that is switched off soon after joining
+/// then still knows that it was once up to date.
 async fn save_first(owner: Weak<Registry>) {
     while let Some(registry) = owner.upgrade() {
         if registry
@@ -106,7 +120,7 @@ async fn save_first(owner: Weak<Registry>) {
             .await
             .is_ok()
         {
-            // The job repeats it, and reports a failure.
+            // Ignore a failure here. The periodic job saves the time again and reports errors.
             return drop(registry.save_confirmation().await);
         }
         drop(registry);
@@ -118,7 +132,7 @@ impl Registry {
     async fn confirm_if_idle(&self, interval: Duration) {
         let last = self.confirmed.last();
         if last.is_none_or(|last| last.age() >= interval) {
-            // Without a response the state just grows older.
+            // Ignore a failure. The state is then simply treated as older.
             let _ = self.barrier(runtime::now() + CONFIRM_TIMEOUT).await;
         }
     }

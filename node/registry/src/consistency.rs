@@ -180,7 +180,10 @@ impl Registry {
             }
             drop(turn);
         };
-        drop(self.shutdown.spawn("ask for bounded reads", question));
+        drop(
+            self.shutdown
+                .spawn("refresh the state for bounded-staleness reads", question),
+        );
     }
 
     /// A look, noted in `state`, and how far behind what it saw may be.

@@ -1,4 +1,4 @@
-//! Who serves a client's download of a stored blob: a nearer node, the bucket, or this node.
+//! Decides where a client downloads a blob from: a node closer to the client, the bucket, or this node.
 
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
@@ -8,9 +8,11 @@ use runtime::metrics::Counter;
 
 use crate::{Caller, OpenBlob, Registry, Result, Seen};
 
-/// Programs on go-containerregistry, such as crane, cosign, kaniko and Trivy, name it in their `User-Agent`.
+/// The `User-Agent` substrings of clients that refuse redirects to private IP addresses. This covers the programs built
+/// on go-containerregistry, such as crane, cosign, kaniko and Trivy.
 const REFUSES_PRIVATE_ADDRESSES: [&str; 1] = ["go-containerregistry"];
-/// They leave redirects to Go's HTTP client, which keeps `Authorization` within a domain, whatever the port.
+/// The `User-Agent` substrings of clients that forward the `Authorization` header on a redirect within the same domain,
+/// even to another port. This is the default behaviour of Go's HTTP client.
 const KEEPS_LOGIN: [&str; 9] = [
     "containerd",
     "buildkit",
@@ -26,7 +28,8 @@ const KEEPS_LOGIN: [&str; 9] = [
 static REDIRECTS: LazyLock<Counter<2>> = LazyLock::new(|| {
     Counter::new(
         "argosy_redirects_total",
-        "Downloads that a route or bucket.redirect applied to, by whether they were redirected or why not.",
+        "Downloads that matched a route or bucket.redirect. The outcome is either a redirect, or \
+         the reason why the client was not redirected.",
         ["target", "outcome"],
     )
 });
@@ -38,27 +41,28 @@ pub(crate) fn count(target: &str, outcome: &str) {
 /// How a client has reached this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Connection {
-    /// Without TLS.
+    /// The client connected without TLS.
     #[default]
     Plain,
-    /// It has accepted this node's certificate.
+    /// The client connected with TLS, and has accepted this node's certificate.
     Tls,
-    /// It has seen only the certificate of a proxy.
+    /// The client connected through a proxy that terminates TLS, so it has seen only the proxy's certificate.
     TlsProxy,
 }
 
-/// What a request shows of its client. The default is an unknown one, to which no route applies.
+/// The information about a client that decides whether it can be redirected. The default value is an unknown client,
+/// which matches no route.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Client<'a> {
-    /// `None` if no route applies.
+    /// The client's IP address. If this is `None`, the client is never redirected to another node.
     pub address: Option<IpAddr>,
-    /// Tells which certificates it can be expected to trust.
+    /// How the client connected, which indicates the certificates that it is likely to trust.
     pub connection: Connection,
-    /// The host that it has asked, perhaps with a port.
+    /// The host that the request was addressed to, with an optional port.
     pub host: &'a str,
-    /// Its `User-Agent`.
+    /// The request's `User-Agent` header.
     pub user_agent: &'a str,
-    /// It has sent `Authorization`.
+    /// True if the request has an `Authorization` header.
     pub has_login: bool,
 }
 
@@ -95,14 +99,15 @@ impl Client<'_> {
         programs.iter().any(|name| user_agent.contains(name))
     }
 
-    /// Whether it is known not to follow a redirect to this URL.
+    /// Returns true if this client is known to refuse a redirect to `url`.
     pub(crate) fn refuses(&self, url: &str) -> bool {
         has_private_address(url)
             && host_of(url) != host_of(self.host)
             && self.is_one_of(&REFUSES_PRIVATE_ADDRESSES)
     }
 
-    /// An object store refuses a presigned URL that comes with a login.
+    /// Returns true if this client would forward its `Authorization` header to `url`. An object store rejects a request
+    /// for a presigned URL that has this header.
     fn sends_login_to(&self, url: &str) -> bool {
         let target = format!(".{}", host_of(url)).to_ascii_lowercase();
         let domain = format!(".{}", host_of(self.host)).to_ascii_lowercase();
@@ -111,21 +116,25 @@ impl Client<'_> {
 }
 
 /// Where a client gets a stored blob.
-#[allow(clippy::large_enum_variant, reason = "one per request, moved once")]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "each request creates only one value and moves it once"
+)]
 pub enum Download {
-    /// From the node at this URL, which lacks the path.
+    /// Redirect the client to the node with this base URL. The caller appends the blob's path.
     Node(String),
-    /// From this presigned URL.
+    /// Redirect the client to this presigned URL in the bucket.
     Bucket(String),
-    /// From this node.
+    /// Serve the blob from this node.
     Here(Seen<OpenBlob>),
 }
 
 impl Registry {
-    /// A redirect has no way back, so this node serves the blob wherever it has reason to expect a failure.
+    /// Decides whether to redirect a download or to serve it from this node. A client cannot fall back after a failed
+    /// redirect, so this node serves the blob whenever a redirect is likely to fail.
     ///
     /// # Errors
-    /// Those of [`Registry::open_blob`].
+    /// Returns the same errors as [`Registry::open_blob`].
     pub async fn download(
         self: &Arc<Self>,
         caller: &Caller,

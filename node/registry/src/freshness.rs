@@ -9,29 +9,33 @@ use runtime::Age as _;
 use crate::read_level::Promise;
 use crate::{Caller, ReadLevel, Registry, RegistryError, Result, Seen, SeenState};
 
-/// The oldest state from which a stalled node serves pulls. It may miss a revocation for that long.
+/// The maximum age of the state from which a stalled node still serves pulls. The node may keep accepting revoked
+/// credentials for this long.
 const STALLED_MAX_AGE: Duration = Duration::from_secs(60);
 const BEHIND_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How up to date the state must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// Up to date at some time since this process started, if a quorum can tell.
+    /// The state must have been up to date at least once since this process started. This is waived if there is no
+    /// quorum.
     SinceStart,
-    /// As for a blob: like `Configured`, but a recent state does during an outage.
+    /// The requirement for reading a blob. It is like `Configured`, but a recent state is also accepted while the
+    /// quorum is lost.
     Blob,
-    /// At the configured read level, whatever the request asks for.
+    /// The state must meet the node's configured read level, regardless of the level that the request asks for.
     Configured,
-    /// Linearizable.
+    /// The state must include every acknowledged write, as for a linearizable read.
     Current,
-    /// As for a manifest that its digest names.
+    /// The requirement for reading a manifest by its digest.
     Digest,
-    /// For a write with a [`Permit`](crate::Permit): as at `Bounded` while there is a quorum, and otherwise linearizable.
+    /// The requirement for a write that carries a [`Permit`](crate::Permit). Bounded staleness is enough while there is
+    /// a quorum. Otherwise a linearizable read is required.
     Recent,
 }
 
 impl Freshness {
-    /// For a read of this manifest.
+    /// Returns the freshness required to read the manifest that `reference` names.
     pub fn of(reference: &Reference) -> Freshness {
         match reference {
             Reference::Tag(_) => Freshness::Configured,
@@ -41,15 +45,16 @@ impl Freshness {
 }
 
 impl Registry {
-    /// Whether a quorum responded lately.
+    /// Returns true if a quorum has responded recently.
     pub fn has_quorum(&self) -> bool {
         self.log.has_quorum()
     }
 
-    /// Waits until the state is fresh enough. A barrier that this passes also serves the request's reads.
+    /// Waits until this node's state is as up to date as `freshness` requires. If that takes a read barrier, the
+    /// request's later reads reuse it.
     ///
     /// # Errors
-    /// `Unavailable`.
+    /// Returns `Unavailable` if the state cannot be brought up to date in time.
     pub async fn refresh(&self, caller: &Caller, freshness: Freshness) -> Result<()> {
         self.catch_up(caller).await?;
         match freshness {
@@ -78,7 +83,8 @@ impl Registry {
             return Ok(());
         }
         let is_current = promise.level.falls_back() && self.barrier_unless_lost(caller).await?;
-        // A token reads nothing else that would mark its response.
+        // Record the staleness here for a token request, because it makes no later read that would mark its response as
+        // stale.
         let unmarked = SeenState::default();
         let marks = promise.level.falls_back() && freshness == Freshness::Blob;
         let seen = if marks { &caller.seen } else { &unmarked };
@@ -91,10 +97,11 @@ impl Registry {
         Ok(())
     }
 
-    /// After [`Registry::refresh`], before acting on what the state lacks: the level `Tags` relaxes only what is present.
+    /// Catches up with the leader before the caller acts on a record being absent. Call this after
+    /// [`Registry::refresh`]: the read level `Tags` accepts a stale state only for records that exist.
     ///
     /// # Errors
-    /// `Unavailable`.
+    /// Returns `Unavailable` if the state cannot be brought up to date in time.
     pub async fn refresh_for_absence(&self, caller: &Caller) -> Result<()> {
         if self.options.reads.level == ReadLevel::Tags && self.barrier_unless_lost(caller).await? {
             caller.seen.note_current();
@@ -102,14 +109,15 @@ impl Registry {
         Ok(())
     }
 
-    /// Whether this node's state keeps the promise. The lag in the response is that of the read itself.
+    /// Returns true if this node's state is fresh enough for `promise`. This does not record the lag for the response,
+    /// because the actual read does that later.
     fn keeps(&self, promise: &Promise) -> Result<bool> {
         Ok(self
             .own_answer(&SeenState::default(), promise, |_| Ok(Ok(())))?
             .is_some())
     }
 
-    /// A weaker promise that is tried first.
+    /// Returns the weaker consistency guarantee that a read by digest may try first, or `None` if there is none.
     pub(crate) fn relaxed(&self, promise: &Promise, freshness: Freshness) -> Option<Promise> {
         self.options
             .reads
@@ -125,10 +133,12 @@ impl Registry {
         }
     }
 
-    /// Whether this node, at a level that falls back, serves its own state although it has a quorum.
+    /// Returns true if this node may serve stale data although it has a quorum, because it is catching up or has just
+    /// stalled. This applies only to read levels that can fall back to the local state.
     pub(crate) fn is_excused(&self, is_pull: bool) -> bool {
         match self.log.behind() {
-            // A new node passes through states that nobody may see any more, such as one without logins.
+            // A node that has never caught up must not serve its state. It is replaying old states, such as a state
+            // from before logins were required.
             Some(Behind::AfterOutage) => self.was_ever_current(),
             Some(Behind::Stalled(_)) => is_pull && self.has_just_stalled(),
             None => false,
@@ -145,7 +155,8 @@ impl Registry {
         last.is_some_and(|last| last.age() < STALLED_MAX_AGE)
     }
 
-    /// False if there is no quorum, or this node is too far behind it.
+    /// Waits until this node has caught up with the leader. Returns false if there is no quorum, or if this node lags
+    /// too far to wait for.
     pub(crate) async fn barrier_unless_lost(&self, caller: &Caller) -> Result<bool> {
         if caller.seen.is_current() {
             return Ok(true);

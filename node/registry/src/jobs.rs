@@ -1,4 +1,5 @@
-//! Runs the periodic work of a registry as jobs, which end when it is dropped or its shutdown begins.
+//! Runs the registry's periodic work as background jobs. The jobs end when the registry is dropped or begins to shut
+//! down.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -8,11 +9,11 @@ use runtime::Job;
 
 use crate::Registry;
 
-/// The pause of a job that has nothing to do until it is woken.
+/// The delay to use for a job that should not run again until it is woken.
 pub(crate) const UNTIL_WOKEN: Duration = Duration::MAX;
 
 impl Registry {
-    /// A job that first runs after `interval`, and retries at the same pace.
+    /// Creates a job that first runs after `interval`, and retries failures at the same interval without backoff.
     pub(crate) fn job(&self, name: &str, action: &'static str, interval: Duration) -> Job {
         Job::new(&self.shutdown, name, action, interval)
             .delayed()
@@ -34,7 +35,7 @@ impl Registry {
         });
     }
 
-    /// Runs `step`, which may return the pause before its next run.
+    /// Runs `step` repeatedly. `step` can return a delay to use before its next run, instead of the job's interval.
     pub(crate) fn repeat_paced<F, E>(
         self: &Arc<Self>,
         job: Job,
@@ -43,7 +44,7 @@ impl Registry {
         F: Future<Output = Result<Option<Duration>, E>> + Send + 'static,
         E: Display + Send + 'static,
     {
-        // They keep running without a quorum, because most of them have local work as well.
+        // These jobs keep running without a quorum, because most of them also have local work to do.
         let mut job = job.needing_quorum(metadata::log::quorum(&self.log));
         let owner = Arc::downgrade(self);
         self.shutdown

@@ -159,7 +159,10 @@ impl Registry {
     /// `ReadOnly`; `ManifestTooLarge`, `ManifestInvalid`; `DigestInvalid` when the body has not the digest it is pushed under;
     /// `ReferencesUnknown`, `ReferenceSizeInvalid`; `PreconditionFailed`; those of
     /// [`Registry::complete_copies`]; `NoSpace`; `Unavailable`.
-    #[allow(clippy::too_many_arguments, reason = "one per part of the request")]
+    #[allow(
+        clippy::too_many_arguments,
+        reason = "each part of the request is a separate argument"
+    )]
     pub async fn put_manifest(
         self: &Arc<Self>,
         caller: &Caller,

@@ -1,7 +1,7 @@
-//! The node-wide budget for what is buffered on behalf of requests.
+//! Limits the total memory that a node uses to buffer requests and responses.
 //!
-//! Each use has a share of its own. No request waits for a share that it already holds, so there is no deadlock, and slow
-//! readers of large content cannot starve small requests.
+//! Each kind of buffer has its own pool, so slow readers of large content cannot starve small requests. A request never
+//! waits for a pool from which it already holds memory, so there is no deadlock.
 
 mod chunks;
 
@@ -20,13 +20,13 @@ pub(crate) use self::chunks::Reader as ChunkReader;
 use crate::Result;
 use crate::error::RegistryError;
 
-/// Bodies up to this size are small.
+/// The maximum size of a body that is charged to the pools for small requests and responses.
 pub const SMALL_BODY_BYTES: usize = 64 << 10;
 
 /// Parsing, proposing and applying a manifest take about this many times its size.
 const PROCESSING_FACTOR: usize = 4;
 
-/// One share of the budget, counted in KiB.
+/// A part of the memory budget. Each semaphore permit stands for one KiB.
 #[derive(Clone)]
 struct Pool {
     free: Arc<Semaphore>,
@@ -42,7 +42,8 @@ impl Pool {
         }
     }
 
-    /// What exceeds the whole share takes all of it, so that it can still run alone.
+    /// Returns the number of permits needed for `bytes`. A request larger than the whole pool takes all permits, so
+    /// that it can still run on its own.
     fn permits(&self, bytes: usize) -> u32 {
         u32::try_from(bytes.div_ceil(1024)).map_or(self.total, |kib| kib.min(self.total))
     }
@@ -68,7 +69,8 @@ impl Pool {
     }
 }
 
-/// Bytes that release their reservation when their last clone is dropped, for a response once it is sent.
+/// A buffer that releases its memory reservation when its last clone is dropped. For a response, that happens once it
+/// has been sent.
 struct Held<G> {
     bytes: Bytes,
     _guard: G,
@@ -87,7 +89,7 @@ fn held<G: Send + 'static>(bytes: Bytes, guard: G) -> Bytes {
     })
 }
 
-/// Memory taken from the budget until it is dropped.
+/// A reservation of memory, which is returned to the budget when this value is dropped.
 #[derive(Default)]
 pub struct Reservation {
     small: Option<OwnedSemaphorePermit>,
@@ -101,23 +103,24 @@ impl Reservation {
     }
 }
 
-/// See the module.
+/// The node-wide limit on memory for request and response buffers, divided into one pool for each kind of buffer.
 pub struct MemoryBudget {
     small: Pool,
-    /// Apart from `small`, so that stalled pushes cannot stop pulls.
+    /// The pool for small responses. It is separate from the pool for small requests, so that stalled pushes cannot
+    /// block pulls.
     small_responses: Pool,
-    /// Large manifests and lists, while they are received or sent.
+    /// The pool for large manifests and lists that are being received or sent.
     documents: Pool,
     processing: Pool,
     transfers: Pool,
-    /// Charged to `transfers`.
+    /// The cache of verified blob chunks. Its memory comes from the `transfers` pool.
     chunks: Chunks,
-    /// Large manifests that are being sent; all readers of one share a copy.
+    /// The large manifests that are currently being sent. All requests for the same manifest share one buffer.
     shared: Mutex<HashMap<Digest, Weak<Bytes>>>,
 }
 
 impl MemoryBudget {
-    /// Divides `total_bytes`. [`MemoryBudget::read_buffer_bytes`] of it are left to the HTTP server.
+    /// Divides `total_bytes` among the pools, leaving [`MemoryBudget::read_buffer_bytes`] for the HTTP server.
     pub fn new(total_bytes: usize) -> MemoryBudget {
         let sixteenths = |count| Pool::new(total_bytes / 16 * count);
         let transfers = sixteenths(6);
@@ -137,7 +140,7 @@ impl MemoryBudget {
         total_bytes / 16 * 2
     }
 
-    /// Bytes reserved now.
+    /// Returns the number of bytes currently reserved in all pools.
     pub fn used_bytes(&self) -> usize {
         let pools = [
             &self.small,
@@ -149,11 +152,13 @@ impl MemoryBudget {
         pools.map(Pool::used_kib).iter().sum::<usize>() * 1024
     }
 
-    /// Grows the reservation of a body that has reached `size_bytes` and may reach `limit_bytes`. A small body pays only
-    /// for what has arrived. A large one reserves its limit in one step: bodies that each held a part would block each other.
+    /// Grows the reservation for a request body that has reached `size_bytes` and may reach `limit_bytes`.
+    ///
+    /// A small body reserves only the bytes that have arrived. A large body reserves `limit_bytes` in one step, because
+    /// several bodies with partial reservations could deadlock.
     ///
     /// # Errors
-    /// `Overloaded` when there is no room by `deadline`.
+    /// Returns `Overloaded` if the memory is not available by `deadline`.
     pub async fn grow(
         &self,
         reservation: &mut Reservation,
@@ -173,7 +178,7 @@ impl MemoryBudget {
         let reserved_bytes = reserved.map_or(0, |permit| permit.num_permits() * 1024);
         let more = size_bytes.saturating_sub(reserved_bytes);
         match &mut reservation.small {
-            // Partial bodies that waited for the rest of their memory would block each other.
+            // Fail instead of waiting. Requests that hold some memory while they wait for more could deadlock.
             Some(permit) => {
                 let more = self.small.try_reserve(more);
                 permit.merge(more.ok_or(RegistryError::Overloaded)?);
@@ -183,10 +188,11 @@ impl MemoryBudget {
         Ok(())
     }
 
-    /// Charges a response that is already built. It cannot wait for room, since waiting would hold the memory.
+    /// Reserves memory for a response that has already been built. This never waits, because the response would occupy
+    /// unaccounted memory in the meantime.
     ///
     /// # Errors
-    /// `Overloaded`.
+    /// Returns `Overloaded` if the pool is exhausted.
     pub fn hold(&self, bytes: Bytes) -> Result<Bytes> {
         let is_small = bytes.len() <= SMALL_BODY_BYTES;
         let pool = if is_small {
@@ -198,7 +204,8 @@ impl MemoryBudget {
         Ok(held(bytes, permit.ok_or(RegistryError::Overloaded)?))
     }
 
-    /// Room to process a manifest; a small one needs none beyond its body's.
+    /// Reserves memory for parsing and committing a manifest. Returns `None` for a small manifest, which needs no
+    /// additional reservation.
     pub(crate) async fn processing(
         &self,
         size_bytes: usize,
@@ -211,7 +218,8 @@ impl MemoryBudget {
         self.processing.reserve(bytes, deadline).await.map(Some)
     }
 
-    /// A large manifest, loaded once there is room unless another request holds it already.
+    /// Returns the body of a large manifest, sharing the buffer of another request if possible. Otherwise waits for
+    /// memory and calls `load`.
     pub(crate) async fn share(
         &self,
         digest: Digest,
@@ -239,7 +247,7 @@ impl MemoryBudget {
         self.chunks.reader(digest)
     }
 
-    /// Admits a streamed response of about `size_bytes`.
+    /// Reserves the minimum memory needed to start streaming a response of about `size_bytes`.
     pub(crate) async fn transfer(&self, size_bytes: usize, deadline: Instant) -> Result<Transfer> {
         let base = if size_bytes <= SMALL_BODY_BYTES {
             self.small_responses.reserve(size_bytes, deadline)
@@ -257,16 +265,16 @@ impl MemoryBudget {
     }
 }
 
-/// The memory of a streamed response. It can always have one small piece in flight, so it never fails halfway, and
-/// larger pieces while half of the share is free.
+/// The memory reservation of a streamed response. It always covers one small buffer, so a response never runs out of
+/// memory halfway. Larger buffers are allowed while more than half of the pool is free.
 pub(crate) struct Transfer {
     pool: Pool,
     base: Arc<OwnedSemaphorePermit>,
-    /// Held by the small piece in flight.
+    /// A single permit, which is held while the response's one guaranteed small buffer is in use.
     turn: Arc<Semaphore>,
 }
 
-/// Room for the next piece of a [`Transfer`].
+/// The memory reserved for the next buffer of a [`Transfer`].
 pub(crate) struct Allowance {
     pub(crate) max_bytes: usize,
     permit: Option<OwnedSemaphorePermit>,
@@ -274,7 +282,8 @@ pub(crate) struct Allowance {
 }
 
 impl Transfer {
-    /// Waits until the client has taken the last small piece, if there is no other room.
+    /// Reserves memory for the next buffer. If the pool has none to spare, waits until the previous small buffer has
+    /// been sent to the client.
     pub(crate) async fn next(&self, wanted_bytes: usize) -> Allowance {
         let has_spare = self.pool.used_kib() < self.pool.total as usize / 2;
         let spare = has_spare.then(|| self.pool.try_reserve(wanted_bytes));
@@ -294,7 +303,7 @@ impl Transfer {
 }
 
 impl Allowance {
-    /// Gives back what a shorter piece does not need.
+    /// Ties the reservation to `bytes`, and releases the unused part if `bytes` is shorter than the reserved size.
     pub(crate) fn attach(mut self, bytes: Bytes) -> Bytes {
         let unused_kib = self
             .max_bytes

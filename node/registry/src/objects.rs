@@ -1,4 +1,4 @@
-//! Pushes to object storage, and redirects to it.
+//! Stores pushed blobs in object storage, and redirects downloads there.
 
 use futures::future::OptionFuture;
 use metadata::ids::NodeId;
@@ -20,7 +20,8 @@ impl Registry {
             .is_some())
     }
 
-    /// Holds the client to the bucket's pace, or it would wait in silence after its last byte.
+    /// Streams an upload to the bucket, and slows the client down to the bucket's speed. Otherwise the client would
+    /// wait a long time for a response after sending its last byte.
     pub(crate) async fn stream_to_bucket(&self, session: &Session, receiving: &mut Receiving) {
         let Some(objects) = self.replication.objects() else {
             return;
@@ -37,7 +38,8 @@ impl Registry {
         }
     }
 
-    /// Commits the received bytes on this node, from where they are uploaded and where they stay cached.
+    /// Commits the received blob to this node's disk. The local copy is the source of the upload to the bucket, and
+    /// remains as a cached copy afterwards.
     pub(crate) async fn store_for_bucket(
         &self,
         session: &Session,
@@ -110,10 +112,11 @@ impl Registry {
         })
     }
 
-    /// Where the client should fetch a blob instead. What is cached here is served from here, also while the bucket is down.
+    /// Returns a presigned bucket URL to redirect a download to. Returns `None` if the blob is cached on this node,
+    /// which can then serve it even while the bucket is down.
     ///
     /// # Errors
-    /// Those of [`Registry::open_blob`].
+    /// Returns the same errors as [`Registry::open_blob`].
     pub async fn blob_redirect(
         &self,
         caller: &Caller,
@@ -123,7 +126,8 @@ impl Registry {
         let Some(objects) = self.replication.objects() else {
             return Ok(None);
         };
-        // First: under workload identity each signature is a call to the provider.
+        // Check the local cache before signing a URL. With workload identity, each signature costs a request to the
+        // cloud provider.
         if matches!(self.blobs.stat(digest).await, Ok(Some(_))) {
             return Ok(None);
         }

@@ -36,7 +36,10 @@ pub enum Segment {
 }
 
 /// Where the bytes of an open blob come from.
-#[allow(clippy::large_enum_variant, reason = "one per request, moved once")]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "each request creates only one value and moves it once"
+)]
 pub enum BlobSource {
     /// This node holds it.
     Local(BlobReader),
@@ -67,7 +70,9 @@ impl Piece {
     pub fn into_bytes(self) -> Result<Bytes> {
         match self {
             Piece::Bytes(bytes) => Ok(bytes),
-            Piece::File { .. } => Err(RegistryError::Internal("unexpected file piece".into())),
+            Piece::File { .. } => Err(RegistryError::Internal(
+                "expected blob data in memory, but got a range of a file".into(),
+            )),
         }
     }
 
@@ -264,7 +269,10 @@ impl OpenBlob {
             bytes = Bytes::copy_from_slice(&bytes);
         }
         if bytes.is_empty() {
-            let text = format!("{} ends at {offset}", self.info.digest);
+            let text = format!(
+                "blob {} ends unexpectedly at offset {offset}",
+                self.info.digest
+            );
             return Err(RegistryError::Internal(text));
         }
         Ok(allowance.attach(bytes))

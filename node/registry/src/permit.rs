@@ -1,4 +1,5 @@
-//! Authorizes a write where it commits, instead of after a barrier for each request (decision 26).
+//! Checks that a write is still authorized at the moment it commits. This avoids a read barrier before every write
+//! request (decision 26).
 
 use std::sync::Arc;
 
@@ -14,7 +15,8 @@ use tokio::sync::oneshot;
 
 use crate::{BodyError, Caller, Chunk, Registry, RegistryError, Result};
 
-/// Then a barrier decides, so that a stream of unrelated changes fails no write.
+/// The number of optimistic attempts to commit a write. After that, permissions are checked after a read barrier, so
+/// that frequent unrelated changes of settings cannot make the write fail.
 const ATTEMPTS: usize = 2;
 
 /// Checks a caller's permissions against the state that this node has applied.
@@ -22,7 +24,8 @@ const ATTEMPTS: usize = 2;
 pub struct Permit(Arc<dyn Fn() -> Result<()> + Send + Sync>);
 
 impl Permit {
-    /// The decision of `check` may depend on no part of the state but the resources.
+    /// Wraps a permission check. `check` may read only the resources in the state (users, grants and so on), because
+    /// only changes to resources are detected at commit time.
     pub fn new(check: impl Fn() -> Result<()> + Send + Sync + 'static) -> Permit {
         Permit(Arc::new(check))
     }
@@ -48,7 +51,8 @@ impl Registry {
                 .value
         {
             for _ in 0..ATTEMPTS {
-                // Read first: a change during the check must reject the entry.
+                // Read the revision before checking permissions, so that the entry is rejected if they change during
+                // the check.
                 let revision = self.look(resource::revision)?.value;
                 check()?;
                 let outcome =
@@ -68,8 +72,9 @@ impl Registry {
         propose(command).await
     }
 
-    /// For an upload that its owner commits, which knows nothing of the caller's permissions: the body breaks off at its end
-    /// unless they still hold. The channel tells why.
+    /// Makes a forwarded upload's body fail at its end if the caller is no longer authorized. This is needed because
+    /// the node that commits the upload does not know the caller's permissions. The returned channel receives the
+    /// reason for the failure.
     pub(crate) fn permit_at_end(
         &self,
         caller: &Caller,

@@ -1,4 +1,5 @@
-//! Where an image's blobs are, and whether a push could be stored, by the checks of real requests.
+//! Diagnostics that report where an image's blobs are stored and whether a push would succeed. They use the same checks
+//! as real requests.
 
 use std::collections::BTreeMap;
 
@@ -15,24 +16,25 @@ use crate::{Registry, Result};
 const BLOBS_MAX: usize = 4096;
 const CHECKS_AT_ONCE: usize = 32;
 
-/// The blobs of an image, or of the platforms of an index.
+/// A summary of the copies of an image's blobs. For an index, it covers the blobs of all platforms.
 #[derive(Debug, Default)]
 pub struct Copies {
-    /// Up to 4,096 are looked at.
+    /// The number of blobs examined, which is at most 4,096.
     pub blobs: u64,
-    /// Of the blob with the fewest copies that can be read now.
+    /// The lowest number of currently readable copies that any of the blobs has.
     pub fewest: u32,
-    /// One that no node can serve.
+    /// A blob that no node can serve, if there is one.
     pub unreadable: Option<Digest>,
-    /// Each holder with the number of these blobs that it has, and whether it can be used now.
+    /// For each node that stores any of the blobs, the number of blobs that it stores and whether it is currently
+    /// available.
     pub holders: BTreeMap<NodeId, (u64, bool)>,
 }
 
 impl Registry {
-    /// As this node sees them.
+    /// Returns a summary of the copies of an image's blobs, as seen from this node.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub async fn copies_of_image(
         &self,
         repository: &RepositoryName,
@@ -46,7 +48,8 @@ impl Registry {
                 let blob = query::linked_blob(view, repository, &digest)?;
                 let holders = blob.map(|blob| blob.holders).unwrap_or_default();
                 let mut present = self.present_holders(view, &holders)?;
-                // Without a quorum a pull tries them all, but gets only these.
+                // Count only the holders that this node can reach. Without a quorum a pull tries every holder, but only
+                // these would respond.
                 present.retain(|node| *node == NodeId::BUCKET || self.reaches(*node));
                 for node in holders {
                     let held = copies.holders.entry(node).or_default();
@@ -74,10 +77,10 @@ impl Registry {
         Ok(copies)
     }
 
-    /// Fails as a push of a new layer through this node would, whoever makes it.
+    /// Checks whether a push of a new layer through this node would succeed, ignoring permissions.
     ///
     /// # Errors
-    /// `ReadOnly`, `Unavailable`, `NoSpace`, `NodesDown`.
+    /// Returns the error that the push would get: `ReadOnly`, `Unavailable`, `NoSpace` or `NodesDown`.
     pub async fn check_pushable(&self, repository: &RepositoryName) -> Result<()> {
         self.require_writable()?;
         if !self.log.has_quorum() {
@@ -90,7 +93,7 @@ impl Registry {
             .map_err(not_copied)
     }
 
-    /// How long an untagged manifest of the repository lasts; `None` if garbage collection leaves it.
+    /// Returns how long the repository keeps an untagged manifest, or `None` if garbage collection never deletes it.
     pub fn untagged_lifetime_ms(
         &self,
         repository: &RepositoryName,

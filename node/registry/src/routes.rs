@@ -1,4 +1,5 @@
-//! Routes: the node to which a client's blob download is redirected. See decision 58.
+//! Redirects blob downloads to a node near the client. A *route* maps a client network to the region that should serve
+//! it. See decision 58.
 
 mod report;
 mod targets;
@@ -25,16 +26,17 @@ use self::targets::{Obstacle, Routed, Verdict};
 use crate::download::{Client, Connection, count};
 use crate::{Caller, Registry, Result};
 
-/// A redirect would cost such a blob more than it saves.
+/// Blobs up to this size are never redirected, because the extra request would take more time than it saves.
 const SMALL_BYTES: u64 = 64 << 10;
 
 metadata::plain_kind! {
-    /// Routes, by their network.
+    /// The stored download routes, keyed by client network.
     pub Routes(Route) = "route",
     const FEATURE_LEVEL: u32 = SITES_LEVEL;
     fn validate(_name: &str, route: &Route) -> std::result::Result<(), Invalid> {
         if !(1..=MAX_PLACE_BYTES).contains(&route.region.len()) || route.region.contains(char::is_control) {
-            return Err(Invalid(format!("a region has a name of 1 to {MAX_PLACE_BYTES} bytes")));
+            return Err(Invalid(format!("the region's name is empty, is longer than {MAX_PLACE_BYTES} bytes, or contains \
+                 a control character")));
         }
         Ok(())
     }
@@ -43,34 +45,35 @@ metadata::plain_kind! {
     }
 }
 
-/// The name of the route for a network or a single address.
+/// Parses a network or a single IP address, and returns the canonical CIDR form that names its route.
 ///
 /// # Errors
-/// It is neither, or has bits set beyond its prefix.
+/// Fails if `text` is not a network or an address, is IPv4-mapped, or has bits set beyond its prefix.
 pub fn network_name(text: &str) -> std::result::Result<String, Invalid> {
     let parsed = text
         .parse::<IpNet>()
         .or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
     match parsed {
-        Ok(network) if network.addr().to_canonical() != network.addr() => {
-            Err(Invalid(format!("write {text} as an IPv4 network")))
-        }
+        Ok(network) if network.addr().to_canonical() != network.addr() => Err(Invalid(format!(
+            "{text} is an IPv4-mapped IPv6 address; write it as an IPv4 network, such as \
+             10.4.0.0/16"
+        ))),
         Ok(network) if network == network.trunc() => Ok(network.to_string()),
         Ok(network) => Err(Invalid(format!(
             "{text} has bits set beyond its prefix; you may mean {}",
             network.trunc()
         ))),
         Err(_) => Err(Invalid(format!(
-            "{text:.80?} is no network; write one such as 10.4.0.0/16"
+            "{text:.80?} is not a network or an IP address; write one such as 10.4.0.0/16"
         ))),
     }
 }
 
-/// The routes at one revision of the resources.
+/// A cached copy of the routes, with the revision at which they were read.
 #[derive(Default)]
 pub(crate) struct Table {
     revision: Option<LogIndex>,
-    /// The narrowest first.
+    /// The routes, sorted so that the longest network prefix comes first.
     routes: Vec<(IpNet, Route)>,
 }
 
@@ -102,7 +105,8 @@ fn is_draining(topology: &Topology, node: NodeId) -> bool {
         .is_some_and(|node| node.state.is_draining)
 }
 
-/// A witness would relay every download across the link.
+/// Returns the nodes in `region` that can serve downloads. Witnesses are excluded, because they store no blobs and
+/// would have to relay every download.
 fn nodes_in<'t>(topology: &'t Topology, region: &'t str) -> impl Iterator<Item = NodeId> + 't {
     let nodes = topology.nodes.iter().filter(move |(_, node)| {
         node.profile.region == region && node.profile.blobs != BlobDuty::None
@@ -110,7 +114,8 @@ fn nodes_in<'t>(topology: &'t Topology, region: &'t str) -> impl Iterator<Item =
     nodes.map(|(id, _)| *id)
 }
 
-/// An entry by which the repository had the blob: that of a manifest with it, or else the last one.
+/// Returns a log index at which the repository is known to contain the blob. This is the index of a manifest that
+/// references the blob, or else the last applied index.
 fn linked_by(
     view: &dyn MetadataView,
     repository: &RepositoryName,
@@ -141,9 +146,10 @@ impl Registry {
         Ok(table?.value)
     }
 
-    /// Tells the other nodes whether and where this one takes redirected downloads.
+    /// Tells the other nodes whether this node accepts redirected downloads, and at which URL.
     pub fn offer_downloads(&self, downloads: Downloads) {
-        // One that is cut off is ready for pulls, but only of what it has.
+        // A node without a quorum may be ready for pulls, but can only serve the blobs that it already has. It must not
+        // receive redirects.
         let is_ready = downloads.is_ready && self.log.has_quorum();
         self.replication.offer_downloads(Downloads {
             is_ready,
@@ -166,7 +172,8 @@ impl Registry {
         Ok(nodes.into_iter().map(|known| known.node).collect())
     }
 
-    /// Keeps the routes' targets pinged, unless this node is an edge, which asks the leader about them.
+    /// Keeps pinging the nodes that routes redirect to. An edge skips this, because it gets their status from the
+    /// leader.
     pub(crate) fn watch_route_targets(&self) -> Result<()> {
         let own = self.look(|view| query::node(view, self.log.node_id()))?;
         if own
@@ -180,10 +187,11 @@ impl Registry {
         Ok(())
     }
 
-    /// Call it before explaining the routes, or new ones to `regions`: this node may not have heard from their targets lately.
+    /// Refreshes the status of the nodes that routes redirect to, and of the nodes in `regions`. Call this before
+    /// explaining or adding a route, because this node may not have pinged them recently.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub async fn refresh_route_targets(&self, regions: &[String]) -> Result<()> {
         self.peers
             .refresh_offers(&self.targets_with(regions)?)
@@ -198,10 +206,11 @@ impl Registry {
             .0
     }
 
-    /// The URL, up to `/v2/`, of the node from which an unknown client should get a blob; `None`: this one.
+    /// Returns the base URL (the part before `/v2/`) of the node from which the client at this IP address should
+    /// download the blob. Returns `None` if this node should serve it.
     ///
     /// # Errors
-    /// Those of [`Registry::open_blob`].
+    /// Returns the same errors as [`Registry::open_blob`].
     pub async fn nearer_node(
         &self,
         caller: &Caller,
@@ -246,10 +255,10 @@ impl Registry {
         else {
             return Ok(None);
         };
-        // Each blob has one node of the region, so that the caches there add up.
+        // Always send requests for the same blob to the same node, so that the region's caches do not store duplicates.
         let mut nodes =
             replication::placement::order(&digest.to_key(), &Topology::default(), &nodes);
-        // The blob learns of a new rule later than its repository.
+        // Check the repository's placement rule too, because a new rule takes some time to be recorded on each blob.
         let rules = [blob.rule_ids(), vec![topology.rule_of(repository)]];
         nodes.retain(|node| rules.iter().all(|rules| topology.may_store(rules, *node)));
         nodes.sort_by_key(|node| !blob.holders.contains(node));
@@ -266,7 +275,7 @@ impl Registry {
             let offer = self.replication.downloads(node);
             let verdict = routed.judge(offer.as_ref(), is_draining(&topology, node));
             let offer = offer.unwrap_or_default().0;
-            // The log may bring a new blob slowly, or not at all.
+            // Skip a node that has not applied the blob's log entry yet, since its replication may be slow or stalled.
             let lacks_blob = offer.state.is_some_and(|state| state.applied < linked_by.0);
             let obstacle = match verdict {
                 Verdict::Blocked(obstacle) => obstacle,

@@ -1,4 +1,4 @@
-//! What an import needs of the registry: blobs that are stored but not visible, and manifests ready to be published.
+//! Support for imports: stores blobs without making them visible, and prepares manifests to be published later.
 
 use std::sync::Arc;
 
@@ -13,14 +13,15 @@ use crate::{BlobInfo, Caller, Chunk, Registry, RegistryError, Result, Seen, fact
 
 /// A parsed manifest.
 pub struct Prepared {
-    /// Without tags, and without the foreign layers.
+    /// The command that stores the manifest. It does not include tags or foreign layers yet.
     pub put: PutManifest,
-    /// Layers that need not be here. Whoever has one adds it to the manifest's blobs, so that it is kept.
+    /// The manifest's foreign layers, which the registry need not store. If the import contains such a layer, call
+    /// [`Prepared::keep`] to protect it from garbage collection.
     pub foreign: Vec<Digest>,
 }
 
 impl Prepared {
-    /// Makes the manifest keep a foreign layer.
+    /// Adds a foreign layer to the manifest's references, so that garbage collection keeps the layer.
     pub fn keep(&mut self, digest: Digest, size_bytes: u64) {
         self.put
             .facts
@@ -30,10 +31,10 @@ impl Prepared {
 }
 
 impl Registry {
-    /// Refuses what a client would be refused.
+    /// Checks that the registry accepts writes and, if `deletes` is true, deletions.
     ///
     /// # Errors
-    /// `ReadOnly`; `DeletesDisabled` with `deletes`.
+    /// Returns `ReadOnly` or `DeletesDisabled`, as for a client's request.
     pub fn require_changes(&self, deletes: bool) -> Result<()> {
         if deletes {
             self.require_deletes()
@@ -42,16 +43,17 @@ impl Registry {
         }
     }
 
-    /// The node that takes [`Registry::stage_blob`] for a repository: this one where the placement rules allow it.
+    /// Returns the node on which to call [`Registry::stage_blob`] for `repository`. That is this node, if the placement
+    /// rules allow it.
     ///
     /// # Errors
-    /// `OwnerUnreachable`.
+    /// Returns `OwnerUnreachable` if no suitable node is reachable.
     pub fn staging_node(&self, repository: &RepositoryName) -> Result<NodeId> {
         self.owner_of_new(repository)
     }
 
-    /// By how many bytes this node's share of `bytes` of new blobs exceeds its free space. An estimate that assumes
-    /// equal shares: the uploads themselves decide.
+    /// Estimates how many bytes of disk space this node would lack if the cluster stored `bytes` of new blobs. It
+    /// assumes that the copies are spread evenly, so the uploads may still fail or succeed regardless.
     pub async fn space_lacking(&self, bytes: u64) -> u64 {
         let (Ok(usage), Ok(topology)) = (self.blobs.usage().await, self.look(Topology::load))
         else {
@@ -77,11 +79,12 @@ impl Registry {
         usage.is_none_or(|usage| bytes <= usage.free_bytes.saturating_sub(usage.min_free_bytes))
     }
 
-    /// Stores a blob with the copies that a push into `repository` would make, but in no repository. Only a hold keeps
-    /// it from being collected.
+    /// Stores and replicates a blob as a push to `repository` would, but does not add it to the repository. The caller
+    /// must have a garbage collection hold open, or the blob may be deleted.
     ///
     /// # Errors
-    /// Those of [`Registry::push_blob`]; `OwnerUnreachable` on another node than [`Registry::staging_node`].
+    /// Returns the same errors as [`Registry::push_blob`], and `OwnerUnreachable` if this node is not the
+    /// [`Registry::staging_node`].
     pub async fn stage_blob(
         self: &Arc<Self>,
         caller: &Caller,
@@ -99,10 +102,11 @@ impl Registry {
         self.push_whole(goal, chunk).await.map(drop)
     }
 
-    /// [`Registry::push_blob`] for what the cluster fetches by itself, which a read-only node stores too.
+    /// Stores a blob that the cluster itself fetched from another registry. Unlike [`Registry::push_blob`], this also
+    /// works on a read-only node.
     ///
     /// # Errors
-    /// Those of [`Registry::push_blob`].
+    /// Returns the same errors as [`Registry::push_blob`], except `ReadOnly`.
     pub async fn fill_blob(
         self: &Arc<Self>,
         caller: &Caller,

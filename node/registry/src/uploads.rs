@@ -271,7 +271,7 @@ impl Registry {
                     .push_at(owner, &goal, &opened.value.id, chunk)
                     .await
             };
-            return self.run("push a blob elsewhere", task).await;
+            return self.run("forward a blob push to another node", task).await;
         }
         let session = self.sessions.enter(upload, repository)?;
         let task = async move {

@@ -1,7 +1,8 @@
-//! Streams a tag list or the catalog that is longer than a page, for clients that do not follow `Link`.
+//! Streams a complete tag list or catalog that is longer than one page, for clients that do not follow the `Link`
+//! header.
 //!
-//! Each batch is read from the state of that moment, so no snapshot is held for a slow client. As with paging, a name
-//! that exists throughout is listed exactly once.
+//! Each batch is read from the current state, so a slow client does not keep a database snapshot open. As with
+//! pagination, a name that exists during the whole request is listed exactly once.
 
 use std::sync::Arc;
 
@@ -13,25 +14,25 @@ use oci::RepositoryName;
 
 use crate::{Caller, ListPage, Registry, Result, SMALL_BODY_BYTES};
 
-/// How the JSON of every page ends.
+/// The closing bytes of the JSON document of a tag list or catalog.
 const END: &[u8] = b"]}";
-/// The longest name, with quotes and comma.
+/// The size of the longest possible name in a JSON list, including its quotes and comma.
 const ENTRY_MAX_BYTES: usize = 258;
 
-/// Which list.
+/// The list to stream.
 #[derive(Clone, Debug)]
 pub enum Listed {
     /// The tags of a repository.
     Tags(RepositoryName),
-    /// The repositories that match any of the patterns; `None`: all.
+    /// The repositories that match any of the patterns, or all repositories if this is `None`.
     Catalog(Option<Vec<RepositoryPattern>>),
 }
 
 impl Registry {
-    /// The JSON of `first`, continued to the end of its list.
+    /// Returns a JSON stream with the names on the page `first`, followed by all remaining names of the list.
     ///
     /// # Errors
-    /// `Overloaded`; in the stream `Internal`, when the state cannot be read.
+    /// Returns `Overloaded` if no memory is available. The stream yields `Internal` if the state cannot be read.
     pub async fn whole_list(
         self: &Arc<Self>,
         caller: &Caller,

@@ -1,4 +1,6 @@
-//! The blobs that pushes through this node may rely on. A HEAD leaves no trace in the log, so only its node knows of it.
+//! Tracks the blobs that pushes through this node may rely on, so that `gc run --now` keeps them. A HEAD, mount or
+//! upload *claims* a blob. A HEAD request is usually not written to the log, so only the node that served it knows
+//! about the claim.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
@@ -15,24 +17,25 @@ use super::GcError;
 use crate::Registry;
 use crate::sessions::Session;
 
-/// A push that has been silent for longer counts as abandoned.
+/// A push that has been idle for longer than this counts as abandoned.
 pub(super) const PUSH_TIME: Duration = Duration::from_secs(3600);
-/// For so long after a report every HEAD is written to the log. Far longer than a proposal may take.
+/// After this node has reported its blobs in use to the garbage collector, it writes every HEAD request to the log for
+/// this long. This is far longer than the collector's proposals may take.
 const TOUCH_TIME: Duration = Duration::from_secs(120);
-/// About 5 MiB.
+/// The maximum number of blobs tracked individually, which takes about 5 MiB of memory.
 const CLAIMS_MAX: usize = 100_000;
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What one node, or all of them, have seen of a blob in a repository.
+/// The recent use of a blob in a repository by pushes, as seen by one node or merged from all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BlobUse {
     /// Time since the last HEAD, mount or upload.
     pub claim_age: Option<Duration>,
-    /// The state in which that happened.
+    /// The applied log index at the time of the last HEAD, mount or upload.
     pub claimed_at: LogIndex,
-    /// The last push of a manifest that names the blob.
+    /// The log index of the last push of a manifest that references the blob.
     pub settled_at: LogIndex,
-    /// Of the repository's oldest open upload.
+    /// The age of the repository's oldest open upload.
     pub upload_age: Option<Duration>,
 }
 
@@ -46,8 +49,9 @@ impl BlobUse {
         }
     }
 
-    /// For how much longer a push may rely on a link that was last written `link_age` ago. A later manifest ends a claim, and
-    /// an upload in progress extends it.
+    /// Returns how much longer an unfinished push may still need the blob, whose link to the repository was last
+    /// written `link_age` ago. An upload in progress extends the time. Returns `None` if the time is over, or if the
+    /// push has since stored its manifest.
     pub(super) fn time_left(self, link_age: Duration) -> Option<Duration> {
         let window = PUSH_TIME + self.upload_age.unwrap_or_default();
         let age = self.claim_age.map_or(link_age, |age| age.min(link_age));
@@ -57,7 +61,8 @@ impl BlobUse {
     }
 }
 
-/// For how much longer a silent upload counts as in progress. Clients do not resume one that was refused for lack of space.
+/// Returns how much longer an idle upload counts as in progress. Returns `None` for an upload that was refused for lack
+/// of space, because clients do not resume those.
 pub(super) fn time_left(session: &Session) -> Option<Duration> {
     PUSH_TIME
         .checked_sub(session.silence())
@@ -73,9 +78,9 @@ struct Claim {
 
 #[derive(Default)]
 struct State {
-    /// By a keyed hash of repository and digest.
+    /// The most recent use of each blob, indexed by a randomly seeded hash of repository and digest.
     claims: HashMap<u64, Claim>,
-    /// The last claim that found no room stands for every blob.
+    /// The most recent use that did not fit into `claims`. To be safe, it is treated as a use of every blob.
     overflow: Option<Claim>,
     pruned: Option<Instant>,
     reported: Option<Instant>,
@@ -119,7 +124,8 @@ impl Claims {
         self.0.lock()
     }
 
-    /// True if a collection may have missed this claim, which must then go through the log.
+    /// Records that a push relies on the blob. Returns true if a running garbage collection may have missed this, in
+    /// which case the caller must also record the use in the Raft log.
     pub(crate) fn claim(&self, repository: &RepositoryName, digest: &Digest, at: LogIndex) -> bool {
         let mut state = self.lock();
         let claim = state.entry(repository, digest);
@@ -141,7 +147,8 @@ impl Claims {
 }
 
 impl Registry {
-    /// Call it before the proposal, so that no collection sees the link without the claim.
+    /// Marks the blob that `command` commits or mounts as in use by a push. Call this before proposing the command, so
+    /// that garbage collection never sees the new link without the mark.
     pub(crate) fn claim_for(&self, command: &Command) {
         let (repository, digest) = match command {
             Command::CommitBlob(commit) => (&commit.repository, &commit.digest),
@@ -154,7 +161,8 @@ impl Registry {
         self.gc.claims.claim(repository, digest, applied);
     }
 
-    /// This node's part of [`Registry::collect_now`].
+    /// Returns how pushes through this node have recently used each of `links`. [`Registry::collect_now`] calls this on
+    /// every node.
     pub async fn blob_uses(
         &self,
         links: &[(RepositoryName, Digest)],

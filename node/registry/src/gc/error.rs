@@ -10,7 +10,8 @@ use storage::error::BlobError;
 pub enum GcError {
     /// A round without waiting periods must know the pushes of every node.
     #[error(
-        "node {0} does not respond, and may have pushes in progress; retry once it is back, down or removed"
+        "node {0} does not respond, and may have pushes in progress; retry once the node is \
+         reachable again, is marked down, or has been removed"
     )]
     NodeUnreachable(metadata::ids::NodeId),
     /// Another node responded to such a round with an error.
@@ -44,7 +45,10 @@ pub enum GcError {
     #[error("failed to fetch the blob: {0}")]
     Interrupted(String),
     /// A blob was sent to a witness or an edge.
-    #[error("this node holds no blobs (`node.blobs`); use a node that does")]
+    #[error(
+        "this node holds no blobs, because node.blobs makes it a witness or an edge; use a node \
+         that stores blobs"
+    )]
     NotAHolder,
     /// This node stops.
     #[error("shutting down")]

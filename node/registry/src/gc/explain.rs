@@ -135,7 +135,7 @@ impl Words<'_> {
         if let Some(deleted) = &manifest.deleted {
             let Deletion { at, index, reason } = deleted;
             return format!(
-                "{place}: deleted {}{}; can be restored; purged {}",
+                "{place}: deleted {}{}; can be restored; will be purged {}",
                 self.deletion(*at, index.0, reason),
                 tagged(&manifest.tags, 0),
                 self.when(*at, self.options.undelete_ms)
@@ -175,7 +175,7 @@ impl Words<'_> {
         let rules = &self.options.untagged;
         match UntaggedRule::soonest(rules, &manifest.repository, manifest.lost_subject) {
             Some(rule) => format!(
-                "{place}: {why}; deleted {}",
+                "{place}: {why}; will be deleted {}",
                 self.when(since, rule.min_age_ms)
             ),
             None => format!(
@@ -189,9 +189,9 @@ impl Words<'_> {
         let subject = match (&purged.subject, &purged.reason) {
             // Otherwise it would have been needed.
             (Some(subject), DeleteReason::Unneeded { .. }) => {
-                format!(", referred to {subject}, which was gone")
+                format!(", was a referrer of {subject}, which no longer existed")
             }
-            (Some(subject), DeleteReason::Asked { .. }) => format!(", referred to {subject}"),
+            (Some(subject), DeleteReason::Asked { .. }) => format!(", was a referrer of {subject}"),
             (None, _) => String::new(),
         };
         format!(
@@ -240,17 +240,20 @@ impl Words<'_> {
 
     fn blob(&self, blob: &BlobRecord, links: usize) -> String {
         let (size_bytes, holders) = (blob.size_bytes, join(&blob.holders));
-        let on = format!("counted copies on the nodes {holders}");
+        let on = format!("copies are stored on the nodes {holders}");
         if let Some(since) = blob.condemned_since {
             let when = self.when(since, self.options.quarantine_ms);
             return format!(
-                "blob of {size_bytes} bytes: condemned, because no repository links it; deleted {when}, unless it is pushed before; {on}"
+                "blob of {size_bytes} bytes: condemned (scheduled for deletion), because no \
+                 repository links it; will be deleted {when}, unless it is pushed again first; \
+                 {on}"
             );
         }
         if let Some(since) = blob.unlinked_since {
             let when = self.when(since, self.options.condemn_delay_ms);
             return format!(
-                "blob of {size_bytes} bytes: no repository links it; condemned {when}; {on}"
+                "blob of {size_bytes} bytes: no repository links it; will be condemned (scheduled \
+                 for deletion) {when}; {on}"
             );
         }
         let repositories = match links {
@@ -285,7 +288,7 @@ impl Words<'_> {
     fn when(&self, since: LogTime, wait_ms: u64) -> String {
         let due = since.plus_ms(wait_ms);
         if due <= self.now {
-            "by the next round".to_owned()
+            "by the next round of garbage collection".to_owned()
         } else {
             format!("in {}", time(due.0 - self.now.0))
         }

@@ -1,4 +1,4 @@
-//! Forgets tags that were deleted long ago.
+//! Removes the history of tags that were deleted long ago.
 
 use std::time::{Duration, Instant};
 
@@ -12,11 +12,12 @@ use runtime::Age as _;
 use super::GcError;
 use crate::Registry;
 
-/// Changes that are read at once. A round that the clock started reads no more: the next one goes on there.
+/// The number of tag history records to read at once. A scheduled garbage collection round reads only one page, and the
+/// next round continues from there.
 const PAGE: usize = 2 * MAX_FORGOTTEN_PER_COMMAND;
 const PASS_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How far the pass over all histories is.
+/// The progress of the scan over all tag histories.
 #[derive(Default)]
 pub(super) struct Pass {
     cursor: Option<Vec<u8>>,

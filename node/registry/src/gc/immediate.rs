@@ -1,4 +1,5 @@
-//! A round without waiting periods. It frees the blobs of deleted images, and spares the others that a push may need.
+//! Implements `gc run --now`, which collects garbage without the usual waiting periods. It frees the blobs of deleted
+//! images, but keeps other unreferenced blobs that a push in progress may need.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,12 +23,13 @@ pub type AskNodes<'a> = dyn Fn(Vec<(RepositoryName, Digest)>) -> BoxFuture<'a, R
     + Sync
     + 'a;
 
-/// The bytes that stay for unfinished pushes, by repository, and the time after which a round frees the last of them.
+/// For each repository, the number of bytes kept for unfinished pushes, and the time until all of those bytes can be
+/// collected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unfinished(pub BTreeMap<RepositoryName, (u64, Duration)>);
 
 impl Unfinished {
-    /// Adds one blob or upload.
+    /// Adds the size of one kept blob or upload to the repository's total.
     pub fn add(&mut self, repository: &RepositoryName, bytes: u64, time_left: Duration) {
         if bytes > 0 {
             let entry = self.0.entry(repository.clone()).or_default();
@@ -36,27 +38,29 @@ impl Unfinished {
     }
 }
 
-/// The outcome of a round without waiting periods.
+/// The result of a garbage collection round that skipped the waiting periods.
 #[derive(Debug, Default)]
 pub struct ImmediateRound {
-    /// What it freed.
+    /// The counts of manifests, links and blobs that the round removed.
     pub round: GcRound,
-    /// Links that it kept for pushes.
+    /// The number of unreferenced blob links that were kept because a push in progress may need them.
     pub kept_links: u64,
-    /// Those of their blobs that no image needs.
+    /// The sizes of the blobs that were kept only for unfinished pushes.
     pub unfinished: Unfinished,
 }
 
 type Page = Vec<(RepositoryName, UnreferencedLink)>;
 
 impl Registry {
-    /// [`Registry::collect_now`] that abandons no push. Also returns how many links it kept for pushes.
+    /// Runs [`Registry::collect_now`] while keeping the blobs of pushes in progress. Returns the round's result and the
+    /// number of blob links kept for those pushes.
     pub async fn gc_run_now(&self, ask: &AskNodes<'_>) -> Result<(GcRound, u64), GcError> {
         let done = self.collect_now(ask, false).await?;
         Ok((done.round, done.kept_links))
     }
 
-    /// Purges deleted manifests and deletes their blobs. A push that relied on one is refused its manifest.
+    /// Purges deleted manifests and deletes their blobs at once. If a push in progress relied on one of those blobs,
+    /// its manifest will be rejected.
     pub async fn collect_now(
         &self,
         ask: &AskNodes<'_>,
@@ -66,7 +70,7 @@ impl Registry {
             .require_level(GUARDS_LEVEL, runtime::now() + PROPOSAL_TIMEOUT)
             .await
             .map_err(GcError::Unavailable)?;
-        // Before anything is purged.
+        // Check that every node is reachable before purging anything.
         ask(Vec::new()).await?;
         let gc = self.gc_look(query::gc)?;
         if let Some(reason) = gc.paused {
@@ -92,7 +96,8 @@ impl Registry {
         while let Some(page) = self.links_before(purged, &mut after)? {
             let mut unused = Vec::new();
             for (_, link) in page.into_iter().filter(|(_, link)| !spared.contains(link)) {
-                // The links of referrers have lost their manifest only during this round.
+                // Also remove links that became unreferenced during this round, when the referrers that used them were
+                // purged.
                 if link.since < started || self.gc_look(|view| query::was_named(view, &link))? {
                     unused.push(link);
                 }
@@ -106,7 +111,8 @@ impl Registry {
         Ok(done)
     }
 
-    /// A referrer loses its subject only by the purge, and may have referrers itself.
+    /// Purges deleted manifests and their referrers. This takes a loop, because a referrer can only be collected after
+    /// its subject is purged, and it may have referrers of its own.
     async fn purge_with_referrers(
         &self,
         options: &GcOptions,
@@ -127,7 +133,8 @@ impl Registry {
         }
     }
 
-    /// Of the links that no manifest names before the purge, returns those that a push may need, and removes the others.
+    /// Goes through the blob links that no manifest references. Returns the links that a push in progress may need, and
+    /// removes the others.
     async fn spare_for_pushes(
         &self,
         ask: &AskNodes<'_>,
@@ -163,7 +170,8 @@ impl Registry {
         Ok(spared)
     }
 
-    /// The next page of the links that have been unreferenced since before `started`.
+    /// Returns the next page of blob links that have been unreferenced since before `started`, or `None` after the last
+    /// page.
     fn links_before(
         &self,
         started: LogTime,
@@ -193,7 +201,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Cancels this node's abandoned uploads, or all of them, and returns the rest. The tickets close first, which keeps I3.
+    /// Cancels this node's abandoned uploads, or every upload if `all` is true, and returns the sizes of the remaining
+    /// uploads. Each upload's ticket is closed before its data is deleted, as invariant I3 requires.
     pub async fn cancel_uploads(&self, all: bool) -> Result<Unfinished, GcError> {
         let (mut tickets, mut rest) = (BTreeSet::new(), Unfinished::default());
         for session in self.sessions.all() {
@@ -203,7 +212,7 @@ impl Registry {
             }
         }
         if all {
-            // Those from before a restart have no session.
+            // Uploads from before a restart have no session in memory, so find them by their files.
             let staged = self.blobs.staged_names().await?;
             tickets.extend(staged.iter().filter_map(|name| ticket_of_name(name)));
         }
@@ -219,7 +228,8 @@ impl Registry {
         Ok(rest)
     }
 
-    /// By a millisecond, so that a link that is used from now on has another time than any before.
+    /// Advances the replicated clock by a millisecond, so that links used from now on have a later timestamp than all
+    /// links used before.
     async fn advance_log_time(&self) -> Result<LogTime, GcError> {
         let (before, _) = self.gc_look(query::time)?;
         loop {

@@ -269,7 +269,8 @@ impl Registry {
 
     /// A manifest needs what the indexes call unneeded: nothing is deleted until a person has looked.
     async fn raise_alarm(&self, reason: String, round: &mut GcRound) -> Result<(), GcError> {
-        tracing::error!(%reason, "garbage collection is paused: the manifests contradict the indexes");
+        tracing::error!(%reason, "garbage collection is paused: a stored manifest may need a blob that the reference \
+             indexes list as unused");
         let pause = Command::PauseGc(PauseGc {
             reason: format!("the verifier disagrees: {reason}"),
         });

@@ -82,7 +82,7 @@ impl Registry {
             if !matches!(verdict, Verified::Absent)
                 && let Err(error) = self.unlink_uncounted(digest).await
             {
-                tracing::warn!(%digest, %error, "failed to remove a damaged uncounted copy");
+                tracing::warn!(%digest, %error, "failed to remove a damaged copy that is not a recorded replica");
             }
             return Ok(true);
         }

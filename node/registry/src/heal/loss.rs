@@ -1,4 +1,4 @@
-//! Lists the blobs that repair cannot bring back, for operators and for the tools that supply them.
+//! Lists the blobs that repair cannot restore, so that operators and tools can supply them from elsewhere.
 
 use std::collections::BTreeSet;
 
@@ -13,24 +13,26 @@ use crate::error::{RegistryError, unreadable};
 use crate::{Registry, Result};
 
 const PAGE_BLOBS: usize = 256;
-/// A page ends once it names this many images, and one blob names no more.
+/// The number of listed images after which a page ends. It is also the maximum number of images listed for a single
+/// blob.
 const PAGE_IMAGES: usize = 2_000;
-/// How many pages are joined in search of images. The result must fit a gRPC message.
+/// The maximum number of pages of lost blobs that are merged while searching for affected images. The result must fit
+/// in one gRPC message.
 const SEARCH_PAGES: usize = 40;
 
-/// Why a blob cannot be read.
+/// The reason why a blob cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LossKind {
     /// No node holds a copy.
     Lost,
-    /// Only nodes that are down, or in a lost region, hold one.
+    /// All copies are on nodes that are down or in a lost region.
     Unavailable,
-    /// Its last copy is on this node, and corrupt.
+    /// The only remaining copy is on this node, and it is corrupt.
     Damaged,
 }
 
 impl LossKind {
-    /// As `clusterctl` and `/metrics` name it.
+    /// Returns the name used in the output of `clusterctl` and in `/metrics`.
     pub fn name(self) -> &'static str {
         match self {
             LossKind::Lost => "lost",
@@ -43,34 +45,35 @@ impl LossKind {
 /// A blob without a readable copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostBlob {
-    /// Which.
+    /// The blob's digest.
     pub digest: Digest,
-    /// Its length.
+    /// The blob's size in bytes.
     pub size_bytes: u64,
-    /// Why.
+    /// The reason why the blob cannot be read.
     pub kind: LossKind,
-    /// The images that need it, if they were asked for.
+    /// The images that reference the blob. This is empty unless the caller asked for images.
     pub images: Vec<ImageName>,
 }
 
-/// A page of lost blobs, by digest.
+/// A page of lost blobs, sorted by digest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LossPage {
-    /// The blobs.
+    /// The lost blobs on this page.
     pub blobs: Vec<LostBlob>,
-    /// Where the next page starts; `None` after the last.
+    /// The cursor for the next page, or `None` if this is the last page.
     pub next: Option<Digest>,
-    /// Some blob may be in more images than are named.
+    /// True if the list of images of at least one blob may be truncated.
     pub omits_images: bool,
 }
 
 impl Registry {
-    /// The lost blobs after `after`, from this node's own state, so that it works without a quorum.
+    /// Returns the page of lost blobs that follows the digest `after`. It reads only this node's state, so it works
+    /// without a quorum.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub async fn lost_blobs(&self, after: Option<Digest>, with_images: bool) -> Result<LossPage> {
-        // A failing blob directory must not hide what the state knows.
+        // If the blob directory is failing, still list the losses that the replicated state records.
         let damaged = self.blobs.damaged().await.unwrap_or_default();
         let log = self.log.clone();
         let look = move |view: &dyn MetadataView| match with_images {
@@ -83,7 +86,8 @@ impl Registry {
             .map_err(unreadable)
     }
 
-    /// Whether this node knows, without asking another, that the blob's last copy is damaged.
+    /// Returns true if this node's own records show that the blob's last copy is damaged. It does not contact other
+    /// nodes.
     pub async fn knows_damage(&self, digest: &Digest) -> bool {
         self.is_damaged(digest).await
             || self
@@ -91,16 +95,17 @@ impl Registry {
                 .is_ok_and(|seen| seen.value)
     }
 
-    /// How many blobs have no counted copy on any of `nodes`.
+    /// Returns the number of blobs that have no recorded copy on any of `nodes`.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn blobs_outside(&self, nodes: &[NodeId]) -> Result<u64> {
         Ok(self.look(|view| query::blobs_outside(view, nodes))?.value)
     }
 }
 
-/// The blobs of deleted images stay lost until they are collected. They must neither hide a broken image, nor suggest one.
+/// Merges pages of lost blobs until enough affected images are found. Blobs of deleted images are listed as lost until
+/// they are garbage collected, so a single page may not show whether any existing image is broken.
 fn page_of_images(
     view: &dyn MetadataView,
     after: Option<Digest>,

@@ -1,5 +1,6 @@
-//! A node that rejoins under a new ID offers the blobs that it has kept, so that they do not cross a long link again.
-//! Its sweeper, repair and rebalancing wait meanwhile.
+//! After a node rejoins under a new ID, it *offers* the blobs still on its disk: it verifies them and registers them as
+//! copies, so that they need not be transferred again. The node's blob cleanup, repair and rebalancing wait until this
+//! is done.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,40 +17,46 @@ use crate::error::{no_answer, not_stored};
 use crate::{Registry, Result};
 
 const PAGE: usize = 256;
-/// Their entries share a sync of the log, and a round trip to the leader.
+/// The number of blobs registered concurrently, so that their log entries share one fsync and one round trip to the
+/// leader.
 const AT_ONCE: usize = 16;
 const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(4));
 
 pub(super) fn start(registry: &Arc<Registry>) {
     let (work, registry) = (registry.shutdown.clone(), registry.clone());
-    work.background("offer kept blobs", async move {
-        if !registry.awaits_offer().await {
-            return;
-        }
-        // Catching up may take long, and `/readyz` reports it.
-        while !registry.is_registered() {
-            tokio::time::sleep(RETRY.0).await;
-        }
-        let job = Job::new(
-            &registry.shutdown,
-            "offer",
-            "offer the blobs that this node has kept",
-            Duration::ZERO,
-        );
-        let (mut job, mut after) = (job.retrying(RETRY.0, RETRY.1), None);
-        while !matches!(
-            job.run(registry.offer_page(&mut after)).await,
-            Some(Ok(false))
-        ) {}
-        tracing::info!(
-            adopted = registry.heal.memory().counts.adopted,
-            "offered the blobs that this node has kept"
-        );
-    });
+    work.background(
+        "register the blobs kept from before rejoining",
+        async move {
+            if !registry.awaits_offer().await {
+                return;
+            }
+            // Wait until the node has caught up before starting the job. That may take a long time, and `/readyz`
+            // already reports the wait.
+            while !registry.is_registered() {
+                tokio::time::sleep(RETRY.0).await;
+            }
+            let job = Job::new(
+                &registry.shutdown,
+                "offer",
+                "register the blobs that this node kept from before it rejoined",
+                Duration::ZERO,
+            );
+            let (mut job, mut after) = (job.retrying(RETRY.0, RETRY.1), None);
+            while !matches!(
+                job.run(registry.offer_page(&mut after)).await,
+                Some(Ok(false))
+            ) {}
+            tracing::info!(
+                adopted = registry.heal.memory().counts.adopted,
+                "registered the blobs that this node kept from before it rejoined"
+            );
+        },
+    );
 }
 
 impl Registry {
-    /// Whether this node has rejoined, and has not verified and offered all its blobs yet.
+    /// Returns true if this node has rejoined the cluster and has not yet verified and registered all the blobs on its
+    /// disk.
     pub async fn awaits_offer(&self) -> bool {
         if self.heal.has_offered.load(Ordering::Relaxed) {
             return false;
@@ -61,7 +68,8 @@ impl Registry {
         !has_offered
     }
 
-    /// Whether a node of this region is still offering its blobs, which repair would fetch from far away meanwhile.
+    /// Returns true if a rejoined node in this region is still registering the blobs on its disk. Repair waits for
+    /// that, instead of fetching the same blobs from another region.
     pub(super) fn neighbour_awaits_offer(&self, topology: &Topology) -> bool {
         let own = topology
             .nodes
@@ -82,7 +90,7 @@ impl Registry {
             .is_ok_and(|seen| seen.value.is_some())
     }
 
-    /// False after the last page.
+    /// Registers the next page of local blobs as copies. Returns false when no blobs are left.
     async fn offer_page(&self, after: &mut Option<Digest>) -> Result<bool> {
         self.barrier(runtime::now() + replication::COMMIT_TIMEOUT)
             .await?;
@@ -115,7 +123,9 @@ impl Registry {
         Ok(true)
     }
 
-    /// What is deleted or excluded here is left to the sweeper. A refusal means that it has just become so, and passes on the retry.
+    /// Registers a local blob as a copy. Blobs that are deleted or not allowed on this node are skipped, and the
+    /// sweeper removes them later. If a blob changes in that way during this call, the call fails and the retry skips
+    /// the blob.
     async fn offer(&self, topology: &Topology, digest: Digest) -> Result<()> {
         let me = self.log.node_id();
         let is_wanted = self

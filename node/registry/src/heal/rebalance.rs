@@ -1,8 +1,8 @@
-//! Moves copies onto a node that holds less than its share, typically a new one.
+//! Moves copies onto a node that holds less than its share, typically a new node.
 //!
-//! The node only adds copies, of blobs for which rendezvous order prefers it. Each then has one copy too many, and trimming
-//! drops that from another holder. So no blob ever has fewer copies than before. A blob's only copy stays where it is: the new node
-//! is the least proven one.
+//! The node only adds copies, choosing the blobs for which rendezvous hashing prefers it. Each such blob then has one
+//! copy too many, which the trim job drops from another node. A blob therefore never has fewer copies than before. A
+//! blob that is stored only once is not moved, because the new node has not yet proved reliable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,45 +18,45 @@ use replication::placement;
 use crate::error::{RegistryError, not_copied, not_stored};
 use crate::{Registry, Result};
 
-/// The note that lets a pass continue after a restart.
+/// The name of the local record that marks rebalancing as running, so that it resumes after a restart.
 const NOTE: &str = "rebalance";
 const RUNNING: &[u8] = b"running";
-/// Blobs considered at once.
+/// The number of blobs examined in one batch.
 const PAGE: usize = 256;
-/// A node that lacks less than this part of its share has nothing to do.
+/// A node does not rebalance if it lacks less than `1 / TOLERANCE` (5%) of its share of the bytes.
 const TOLERANCE: u64 = 20;
 
-/// What this process did in the current or last pass.
+/// The counters of the current or most recent rebalancing pass. They are reset by a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RebalanceCounts {
-    /// Copies made.
+    /// The number of blobs copied to this node.
     pub moved_blobs: u64,
-    /// Their size.
+    /// The total size of the blobs copied to this node.
     pub moved_bytes: u64,
-    /// Copies that failed; another pass tries them again.
+    /// The number of blobs that could not be copied. The next pass retries them.
     pub failed: u64,
 }
 
-/// Rebalancing as one node sees it.
+/// The status of rebalancing on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RebalanceStatus {
-    /// Whether a pass is under way.
+    /// True if a rebalancing pass is in progress.
     pub is_running: bool,
-    /// Size of the copies counted on this node.
+    /// The total size of the copies recorded for this node.
     pub held_bytes: u64,
-    /// What it should hold, by the rules and its capacity.
+    /// The number of bytes that this node should hold, given the placement rules and its capacity.
     pub share_bytes: u64,
-    /// Copies in the cluster that wait to be trimmed.
+    /// The number of surplus copies in the whole cluster that have not been dropped yet.
     pub surplus_copies: u64,
-    /// Progress.
+    /// The progress of the current or most recent pass.
     pub counts: RebalanceCounts,
 }
 
 impl Registry {
-    /// Starts a pass on this node unless one runs, or stops it.
+    /// Starts or stops rebalancing on this node. Starting has no effect if a pass is already running.
     ///
     /// # Errors
-    /// The blob directory takes no writes.
+    /// Fails if the blob directory is not writable.
     pub async fn set_rebalancing(&self, is_running: bool) -> Result<()> {
         if is_running && !self.is_rebalancing().await? {
             self.heal.memory().rebalance = RebalanceCounts::default();
@@ -67,10 +67,10 @@ impl Registry {
         saved.map_err(not_stored)
     }
 
-    /// Where rebalancing stands.
+    /// Returns the status of rebalancing on this node.
     ///
     /// # Errors
-    /// The state or the blob directory cannot be read.
+    /// Fails if the state or the blob directory cannot be read.
     pub async fn rebalance_status(&self) -> Result<RebalanceStatus> {
         let is_running = self.is_rebalancing().await?;
         let (me, counts) = (self.log.node_id(), self.heal.memory().rebalance);
@@ -96,7 +96,7 @@ impl Registry {
         Ok(note.as_deref() == Some(RUNNING))
     }
 
-    /// Returns the pause before the next look.
+    /// Runs a rebalancing pass if one was requested, and returns the delay until the job should run again.
     pub(super) async fn rebalance_if_wanted(self: &Arc<Self>) -> Result<Option<Duration>> {
         if self.is_rebalancing().await? {
             if self.awaits_offer().await {
@@ -143,7 +143,8 @@ impl Registry {
         self.set_rebalancing(false).await
     }
 
-    /// Makes one copy. Fails only if further ones would fail too.
+    /// Copies one blob to this node. Returns an error only if further copies would fail too, for example because the
+    /// disk is full.
     async fn take(&self, digest: Digest, blob: BlobRecord) -> Result<()> {
         if !self.is_rebalancing().await? {
             return Ok(());
@@ -173,7 +174,8 @@ impl Registry {
     }
 }
 
-/// The bytes of a group that fall to `node` when its copies are spread by capacity.
+/// Returns how many bytes of `group` belong on `node` when the copies are distributed in proportion to the nodes'
+/// capacities.
 fn share(topology: &Topology, group: &BlobGroup, node: NodeId) -> u64 {
     let nodes = topology.lasting(&group.rules, &topology.up());
     if !nodes.contains(&node) {
@@ -185,7 +187,7 @@ fn share(topology: &Topology, group: &BlobGroup, node: NodeId) -> u64 {
         let known = topology.nodes.get(node);
         u128::from(known.map_or(0, |known| known.profile.capacity_bytes))
     };
-    // As in `placement::order`: without every capacity, all nodes are alike.
+    // If any node's capacity is unknown, all nodes get the same weight, as in `placement::order`.
     let is_weighted = nodes.iter().all(|node| capacity(node) > 0);
     let weight = |node: &NodeId| if is_weighted { capacity(node) } else { 1 };
     let copies = topology.choose(&group.rules, &[], &nodes).len() as u128;
@@ -200,8 +202,8 @@ fn has_one_copy(topology: &Topology, group: &BlobGroup) -> bool {
 
 type Candidates = (Vec<(Digest, BlobRecord)>, Option<Digest>);
 
-/// The blobs of one page that belong on `me` and are not there, and where the next page starts. Those that lack copies are
-/// left to repair.
+/// Returns one page of the blobs that should be copied to the node `me`, and the cursor for the next page.
+/// Under-replicated blobs are skipped, because repair handles them.
 fn candidates(
     view: &dyn MetadataView,
     me: NodeId,
@@ -223,7 +225,7 @@ fn candidates(
         };
         let order = placement::order(&digest.to_key(), &topology, &up);
         let (rules, holders) = (blob.rule_ids(), [&blob.holders[..], &[me]].concat());
-        // Otherwise trimming would drop the new copy again.
+        // Skip the blob if the new copy would itself be the surplus one, because the trim job would drop it again.
         let stays = !topology.surplus(&rules, &holders, &order).contains(&me);
         if stays && topology.choose(&rules, &[], &order).contains(&me) {
             blobs.push((digest, blob));

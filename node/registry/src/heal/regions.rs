@@ -1,4 +1,5 @@
-//! The leader records a region as lost when it reaches none of its holders, so that pushes go on without it.
+//! The leader marks a region as lost when it cannot reach any of the region's storage nodes, so that pushes no longer
+//! wait for a copy there.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,18 +11,21 @@ use crate::error::RegistryError;
 use crate::{Registry, Result};
 
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
-/// Longer than a restart or a failover, and shorter than a push waits for its copies.
+/// How long a region must be unreachable before it is marked as lost. This is longer than a restart or a failover, and
+/// shorter than the time that a push waits for its copies.
 const LOST_AFTER: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Heard {
     Steadily,
-    /// Or this process has not listened for long enough.
+    /// The node has responded recently but not continuously, or this process has not observed it for long enough to
+    /// tell.
     Lately,
     Not,
 }
 
-/// A region is lost when all its holders are silent, and until one responds steadily.
+/// Returns the regions that are lost. A region becomes lost when all its storage nodes are unreachable, and stays lost
+/// until one of them responds continuously again.
 fn lost(topology: &Topology, before: &[String], heard: impl Fn(NodeId) -> Heard) -> Vec<String> {
     let holders = || {
         topology
@@ -52,13 +56,14 @@ impl Registry {
         Ok(())
     }
 
-    /// It takes two looks that agree: a leader that was paused has heard nobody at the first.
+    /// Updates the list of lost regions once two consecutive checks agree. One check is not enough, because a leader
+    /// whose process was paused sees every node as unreachable at first.
     async fn record_lost_regions(&self, last: Option<Vec<String>>) -> Result<()> {
         let seen = self.look(|view| Ok((Topology::load(view)?, placement::lost_regions(view)?)));
         let (topology, before) = seen?.value;
         let now = lost(&topology, &before, |node| self.heard(node));
         if now != before && last.as_ref() == Some(&now) {
-            tracing::warn!(lost = ?now, ?before, "changing the lost regions");
+            tracing::warn!(lost = ?now, ?before, "updating the list of lost (unreachable) regions");
             let command = placement::set_lost_regions(now);
             self.upkeep(command.map_err(|error| RegistryError::Internal(error.to_string()))?)
                 .await?;
@@ -68,7 +73,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Pings have gone on since before this node led. Raft has connections of its own, which a full link delays less.
+    /// Returns how reachable `node` is, based on both pings and Raft messages. Pings also cover the time before this
+    /// node became the leader. Raft has its own connections, which suffer less from a saturated link.
     fn heard(&self, node: NodeId) -> Heard {
         let is_raft_silent = self
             .log
@@ -77,7 +83,8 @@ impl Registry {
         let me = self.log.node_id();
         match self.peers.contact(node) {
             _ if node == me => Heard::Steadily,
-            // A holder that cannot reach the leader cannot have its copies counted.
+            // A node that cannot reach the leader counts as unreachable, because it cannot record the copies that it
+            // stores.
             Some(contact) if contact.is_steady() => match contact.reaches(me) {
                 Some(true) => Heard::Steadily,
                 Some(false) => Heard::Not,

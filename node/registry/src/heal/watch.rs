@@ -115,7 +115,7 @@ impl Registry {
         };
         let mut outcome = Ok(());
         for (node, is_down) in changes {
-            tracing::warn!(peer = %node, is_down, "changing node state");
+            tracing::warn!(peer = %node, is_down, "marking a node as down or as up again");
             let change = SetNodeState::down(node, is_down);
             let changed = match hit("node_state_before_propose") {
                 Ok(()) => self.upkeep(Command::SetNodeState(change)).await,

@@ -1,4 +1,5 @@
-//! Verified chunks of the blobs that several clients pull at once, so that a rollout reads and checks each only once.
+//! Caches verified chunks of blobs that several clients are pulling at once. During a rollout, each chunk is then read
+//! and verified only once.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -11,12 +12,12 @@ use tokio::sync::{OnceCell, OwnedSemaphorePermit};
 
 use super::Pool;
 
-/// The part of the transfers' memory that chunks may take.
+/// The cache may use at most `1 / SHARE` of the memory pool for transfers.
 const SHARE: usize = 3;
 
 type Key = (Digest, u64);
 
-/// First in, first out: clients follow each other through a blob.
+/// The cache of blob chunks. It evicts the oldest chunk first, because all clients read a blob from start to end.
 #[derive(Clone)]
 pub(super) struct Chunks {
     pool: Pool,
@@ -30,7 +31,7 @@ struct State {
     order: VecDeque<(Key, OwnedSemaphorePermit)>,
 }
 
-/// One response that reads a blob. The blob's chunks go with the last.
+/// A handle to the cache for one response. When a blob's last reader is dropped, the blob's chunks are evicted.
 pub(crate) struct Reader {
     cache: Chunks,
     digest: Digest,
@@ -52,7 +53,7 @@ impl Chunks {
         }
     }
 
-    /// Gives one chunk's memory back. False if there is none.
+    /// Evicts the oldest chunk to free its memory. Returns false if the cache is empty.
     pub(super) fn evict(&self) -> bool {
         self.state().evict().is_some()
     }
@@ -71,8 +72,10 @@ impl State {
 }
 
 impl Reader {
-    /// The place of a chunk, filled or not. `None` if there is no memory, or nobody will read it again: neither another
-    /// reader, nor this one, which takes it `in_pieces`.
+    /// Returns the cache slot for a chunk, which may still be empty. `in_pieces` is true if this reader will access the
+    /// chunk several times.
+    ///
+    /// Returns `None` if no memory is available, or if the chunk would be read only once.
     pub(crate) fn chunk(&self, number: u64, in_pieces: bool) -> Option<Arc<OnceCell<Bytes>>> {
         let (key, pool, mut state) = ((self.digest, number), &self.cache.pool, self.cache.state());
         if let Some(chunk) = state.chunks.get(&key) {

@@ -1,4 +1,5 @@
-//! Prefetches the tags that exist at a start, an import or a change of placement rules: the newest first, and only into free space.
+//! Prefetches existing tags after a startup, an import or a change of placement rules. It fetches the newest tags
+//! first, and never evicts anything to make space.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ pub(super) fn start(registry: &Arc<Registry>) {
     registry
         .shutdown
         .background("prefetch existing tags", async move {
-            // Once new tags are followed, so that none falls in between.
+            // Wait until the prefetching of new tags has started, so that no tag is missed by both jobs.
             while !edge.replication.cache().is_open().await
                 || !matches!(edge.noted_index().await, Ok(Some(_)))
             {
@@ -45,7 +46,8 @@ pub(super) fn start(registry: &Arc<Registry>) {
 
 impl Registry {
     async fn backfill(self: &Arc<Self>) -> Result<()> {
-        // Until then blobs are judged by the rules before.
+        // Wait until changed placement rules have been applied to all blobs. Until then, some blobs still carry the old
+        // rules.
         while self.look(Topology::load)?.value.rules.recount.is_some() {
             tokio::time::sleep(ROUND).await;
         }
@@ -65,14 +67,16 @@ impl Registry {
             self.fetch_or_postpone(image.clone()).await;
             fetched.push(image);
         }
-        // They came newest first, which must not be the order of eviction.
+        // The images were fetched newest first. Touch them in reverse order, so that the cache evicts the oldest image
+        // first.
         for image in fetched.iter().rev() {
             self.raise_cached(&self.survey(image).await?, Rank::Prefetched);
         }
         Ok(())
     }
 
-    /// Of the chosen tags that were set after `since`, oldest first.
+    /// Returns the images of the newest `TAGS_MAX` tags that were set after `since` in the repositories configured for
+    /// prefetching. The oldest comes first.
     pub(super) async fn newest_images(
         &self,
         since: LogIndex,

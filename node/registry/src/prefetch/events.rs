@@ -1,4 +1,5 @@
-//! Changes to a prefetched image that set no tag: a late signature, another platform, a lifted placement rule.
+//! Prefetches content that becomes available without a tag being set: a signature or platform that is pushed later, or
+//! an image that a placement rule no longer excludes.
 
 use std::sync::Arc;
 
@@ -12,7 +13,8 @@ use super::image::EdgeImage;
 use crate::{Registry, Result};
 
 impl Registry {
-    /// True if an entry after `since` and up to `through` extended a chosen image.
+    /// Prefetches the referrers and platforms that were added to prefetched images after the log index `since`, up to
+    /// `through`. Returns true if there were any.
     pub(super) async fn follow_events(
         self: &Arc<Self>,
         since: LogIndex,
@@ -33,7 +35,8 @@ impl Registry {
                 .value;
             for event in &page.events {
                 match event.action.as_str() {
-                    // An import has no event for each referrer.
+                    // Rescan all tags, because these events do not name each affected manifest. An import, for example,
+                    // has no event for each referrer.
                     "placement.set" | "content.publish" => self.warming.rescan.notify_one(),
                     "manifest.push" | "manifest.restore" => {
                         if let Some(image) = self.extension(event)? {
@@ -54,7 +57,8 @@ impl Registry {
         Ok(is_any)
     }
 
-    /// The event's manifest, if it is a referrer or fills a gap in an index.
+    /// Returns the image to prefetch for an untagged manifest: the manifest itself if it is a referrer, or else an
+    /// index that lists it.
     fn extension(&self, event: &Event) -> Result<Option<EdgeImage>> {
         let name =
             event::repository(event).filter(|name| event.tags.is_empty() && self.is_chosen(name));

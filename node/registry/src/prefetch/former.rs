@@ -1,4 +1,5 @@
-//! The earlier image of a set's tag, which an edge keeps and serves until the new one is whole.
+//! When a tag in an image set moves, an edge keeps the tag's previous image until it has all blobs of the new one. It
+//! can serve the previous image if it is disconnected in the meantime.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -14,11 +15,12 @@ use crate::{Caller, Lag, ReadLevel, Registry, Result, Seen};
 
 type Read<T> = std::result::Result<T, ViewError>;
 
-/// How often a tag may move before any of its images arrives.
+/// The maximum number of entries of a tag's history that are searched for a fully cached image.
 const MOVES_MAX: usize = 64;
 const MANIFESTS_MAX: usize = 10_000;
 
-/// The tags of the sets that this edge holds, each with the platforms of its oldest set.
+/// The tags of the image sets that this edge keeps, each with the platforms to keep. If a tag is in several sets, the
+/// first set that is read decides.
 pub(super) type HeldTags = HashMap<(RepositoryName, Tag), Platforms>;
 
 fn is_whole(
@@ -42,7 +44,8 @@ fn is_whole(
     Ok(has_all(blobs.collect()) && imageset::lacking(view, name, digest, platforms)?.is_empty())
 }
 
-/// The last image of a tag that is whole here, with the change that replaced it. `None` if that is its current one.
+/// Returns the tag's most recent image that is fully stored on this node, and the tag change that replaced that image.
+/// Returns `None` if the current image is fully stored, or if no image is.
 pub(super) fn former(
     view: &dyn MetadataView,
     has_all: &mut dyn FnMut(Vec<Digest>) -> bool,
@@ -51,7 +54,7 @@ pub(super) fn former(
 ) -> Read<Option<(Digest, TagChange)>> {
     let mut successor = None;
     for change in query::tag_history(view, name, tag, MOVES_MAX)? {
-        // Whoever deletes a tag takes its images back.
+        // Stop at a deletion of the tag. Images from before the deletion were withdrawn and must not be served.
         let Some(digest) = change.digest else { break };
         if is_whole(view, has_all, (name, digest), platforms)? {
             return Ok(successor.map(|successor| (digest, successor)));
@@ -62,7 +65,8 @@ pub(super) fn former(
 }
 
 impl Registry {
-    /// False on nearly every request, which then need not ask for [`Registry::former_image`].
+    /// Returns true if this node has no contact with a quorum. Only then do callers need to try
+    /// [`Registry::former_image`].
     pub fn is_cut_off(&self) -> bool {
         !self.log.has_quorum()
     }
@@ -72,7 +76,7 @@ impl Registry {
         held.get(&(name.clone(), tag.clone())).cloned()
     }
 
-    /// Those of a tag's images, current and earlier, that are on this node's disk.
+    /// Returns the blobs of the tag's current and previous images that are on this node's disk.
     async fn stored_blobs(
         &self,
         tag: (&RepositoryName, &Tag),
@@ -90,11 +94,14 @@ impl Registry {
         Ok(stored)
     }
 
-    /// The image to serve in place of `current`, whose blobs this edge lacks and cannot fetch. Only for a tag of a set that it
-    /// holds, and where the caller accepts a state as old as the tag's move.
+    /// Returns a previous image of the tag to serve instead of `current`, if this edge is disconnected and lacks blobs
+    /// of `current`.
+    ///
+    /// The tag must belong to an image set that this edge keeps, and the caller's read level must accept data from
+    /// before the tag moved.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub async fn former_image(
         &self,
         caller: &Caller,
@@ -112,7 +119,8 @@ impl Registry {
             return Ok(None);
         };
         let cache = self.replication.cache();
-        // The cache lists its blobs only once it has reached the cluster after a start.
+        // After a restart, the cache does not know its contents until the node has reached the cluster. Check the disk
+        // directly in that case.
         let on_disk = match cache.status() {
             Some(_) => BTreeSet::new(),
             None => self.stored_blobs((name, tag), &platforms).await?,

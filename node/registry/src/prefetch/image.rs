@@ -18,9 +18,10 @@ use crate::{Caller, Registry, RegistryError, Result};
 
 const MANIFESTS_MAX: usize = 10_000;
 const PENDING_MAX: usize = 256;
-/// Each fetches `edge.prefetch_parallel` blobs.
+/// The maximum number of images fetched concurrently. Each image fetches up to `edge.prefetch_parallel` blobs at a
+/// time.
 const WARMED_AT_ONCE: usize = 4;
-/// Longer verifications continue in the background.
+/// How long a request waits for cached blobs to be verified. After that, verification continues in the background.
 const VERIFY_WAIT: Duration = Duration::from_secs(2);
 
 /// An image that an edge fetches.
@@ -60,7 +61,7 @@ impl EdgeImage {
         )
     }
 
-    /// With these platforms instead of the configured ones, if any are chosen.
+    /// Replaces the configured platforms with `platforms`. Does nothing if `platforms` selects all platforms.
     #[must_use]
     pub fn only(self, platforms: Platforms) -> EdgeImage {
         if platforms.is_all() {
@@ -71,37 +72,38 @@ impl EdgeImage {
     }
 }
 
-/// Where an edge stands with an image.
+/// The state of an image in an edge's cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WarmState {
-    /// Every blob is here.
+    /// All blobs of the image are cached.
     Ready,
-    /// Some are on their way, or being verified.
+    /// Some blobs are still being fetched or verified.
     Fetching,
-    /// A placement rule keeps it out of this region.
+    /// A placement rule forbids storing the image in this edge's region.
     Excluded,
-    /// It is larger than the cache, or than its disk.
+    /// The image does not fit in the cache, or on the cache's disk.
     TooLarge,
-    /// The cluster has lost one of its blobs, or it is gone or too complex to be listed.
+    /// The image cannot be fetched completely: a blob is lost, the image was deleted, or it has too many manifests.
     Incomplete,
 }
 
-/// An image on one edge.
+/// The progress of fetching an image into an edge's cache.
 #[derive(Clone, Debug)]
 pub struct WarmProgress {
-    /// Only `Fetching` changes by itself.
+    /// The image's state. Callers only need to keep polling while it is `Fetching`.
     pub state: WarmState,
-    /// Of all its blobs.
+    /// The total size of the image's blobs.
     pub size_bytes: u64,
-    /// Includes transfers under way.
+    /// The number of bytes on this edge, including those of unfinished transfers.
     pub received_bytes: u64,
-    /// Listed by an index, but not in the repository.
+    /// The number of manifests that an index lists but the repository does not have.
     pub absent_manifests: usize,
-    /// Of the last attempt, which is repeated.
+    /// The error of the last attempt to fetch the image. The edge keeps retrying.
     pub error: Option<String>,
 }
 
-/// The images that are fetched until that succeeds, each with its last error.
+/// The shared state of prefetching. `pending` holds the images that are retried until they are cached, each with its
+/// last error.
 pub(crate) struct Warming {
     pending: Mutex<BTreeMap<EdgeImage, Option<String>>>,
     turns: tokio::sync::Semaphore,
@@ -144,7 +146,7 @@ pub(super) struct Survey {
 }
 
 impl Registry {
-    /// With the platforms of `edge.prefetch_platforms`.
+    /// Returns an [`EdgeImage`] limited to the platforms in `edge.prefetch_platforms`.
     pub fn edge_image(&self, name: RepositoryName, digest: Digest) -> EdgeImage {
         EdgeImage {
             name,
@@ -153,10 +155,12 @@ impl Registry {
         }
     }
 
-    /// Has this edge fetch what it lacks of an image, and returns at once. May be repeated to watch the progress.
+    /// Starts fetching an image's missing blobs into this edge's cache, and returns without waiting. Call it again to
+    /// poll the progress.
     ///
     /// # Errors
-    /// `Unavailable` until this node has the caller's revision; `Overloaded` with too many images pending.
+    /// Returns `Unavailable` if this node has not applied the caller's revision, and `Overloaded` if too many images
+    /// are pending.
     pub async fn warm(
         self: &Arc<Self>,
         caller: &Caller,
@@ -172,10 +176,11 @@ impl Registry {
         Ok(progress)
     }
 
-    /// Starts to verify the cached blobs of an image. [`Registry::warm`] waits for that, and replaces corrupt ones.
+    /// Starts verifying the cached blobs of an image. A later [`Registry::warm`] waits for the result and fetches
+    /// corrupt blobs again.
     ///
     /// # Errors
-    /// `Unavailable` until this node has the caller's revision.
+    /// Returns `Unavailable` if this node has not applied the caller's revision.
     pub async fn verify_cached(self: &Arc<Self>, caller: &Caller, image: &EdgeImage) -> Result<()> {
         self.catch_up(caller).await?;
         let cached = self.survey(image).await?.cached;
@@ -196,7 +201,8 @@ impl Registry {
         }
     }
 
-    /// As a job, so that a lasting failure shows in the cluster's health. Returns its last error.
+    /// Starts a background job that retries fetching the image, so that a persistent failure appears in `clusterctl
+    /// health`. If that job is already running, returns its last error.
     fn keep_fetching(self: &Arc<Self>, image: EdgeImage, rank: Rank) -> Result<Option<String>> {
         let mut pending = self.warming.pending();
         if let Some(error) = pending.get(&image) {
@@ -244,7 +250,8 @@ impl Registry {
         if !matches!(progress.state, WarmState::Fetching | WarmState::Incomplete) {
             return Ok(());
         }
-        // Or its new layers could evict its old ones.
+        // Protect all the image's blobs from eviction, so that fetching the missing layers cannot evict the cached
+        // ones.
         let cache = self.replication.cache();
         let _hold = cache.hold(
             survey
@@ -255,7 +262,7 @@ impl Registry {
                 .collect(),
         );
         let copies = stream::iter(survey.missing).map(|(digest, blob)| async move {
-            // A client may have brought it since.
+            // A client's pull may have cached the blob in the meantime.
             if blob.holders.is_empty() || self.is_cached(digest, blob.size_bytes).await {
                 return Ok(());
             }
@@ -263,7 +270,7 @@ impl Registry {
                 .cache_here(&digest, blob.size_bytes, blob.holders, rank)
                 .await
         });
-        // One failing blob must not keep the others away.
+        // Let all fetches finish before checking for errors, so that one failing blob does not cancel the others.
         let outcomes: Vec<_> = copies
             .buffer_unordered(self.options.prefetch.parallel)
             .collect()
@@ -273,7 +280,8 @@ impl Registry {
             .collect::<std::result::Result<(), _>>()?)
     }
 
-    /// Also drops the record of a file that is gone or truncated, so that it can be fetched again.
+    /// Returns true if the blob is on disk with the right size. If its file is missing or truncated, drops the blob's
+    /// local record so that it can be fetched again.
     async fn is_cached(self: &Arc<Self>, digest: Digest, size_bytes: u64) -> bool {
         if matches!(self.blobs.open(&digest).await, Ok(Some(reader)) if reader.size_bytes() == size_bytes)
         {
@@ -309,7 +317,8 @@ impl Registry {
         let (mut cached, mut missing, mut size_bytes, mut received_bytes) =
             (Vec::new(), Vec::new(), 0, 0);
         let (cache, mut staged_bytes) = (self.replication.cache(), 0);
-        // First: a verification that ends meanwhile may have dropped a blob.
+        // Check for running verifications before checking the blobs. Otherwise a verification could finish in between
+        // and drop a blob that we counted as cached.
         let is_verifying = digests.iter().any(|blob| self.is_inspected(blob));
         for digest in digests {
             let Some(blob) = self.look(|view| query::blob(view, &digest))?.value else {

@@ -1,4 +1,4 @@
-//! An edge holds the image sets of its region whole, and reports how far it is.
+//! Keeps the image sets assigned to an edge's region fully cached on that edge, and reports the edge's progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,22 +28,23 @@ type Read<T> = std::result::Result<T, ViewError>;
 type Version = (String, Vec<(String, String)>);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Finds late signatures and lost files. Large sets are checked for at most one part in `DUTY` of the time.
+/// The minimum interval between two checks of the image sets for new signatures and lost files. For large sets the
+/// interval grows, so that reading them takes at most `1 / DUTY` of the time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const DUTY: u32 = 100;
 const IMAGES_AT_ONCE: usize = 4;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
-/// An edge that has not responded for this long is not counted.
+/// An edge that has not responded for this long counts as unreachable.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 
-/// A set as this edge is to hold it.
+/// An image set that this edge must keep, resolved to its images and blobs.
 struct Wanted {
     name: String,
     fingerprint: String,
     images: Vec<EdgeImage>,
     blobs: BTreeMap<Digest, u64>,
     fits: bool,
-    /// The blobs of each tag's earlier image, while its current one is not whole here.
+    /// The blobs of each tag's previous image, which are kept until the tag's current image is fully cached.
     former: Vec<BTreeMap<Digest, u64>>,
 }
 
@@ -70,7 +71,7 @@ fn former_blobs(
     image.map(|image| blobs_of(view, &[image])).transpose()
 }
 
-/// The size of `held` with `blobs`, if the cache has room for that.
+/// Returns the combined size of `held` and `blobs`, or `None` if they do not fit in the cache together.
 async fn fits(
     cache: &Cache,
     held: &BTreeMap<Digest, u64>,
@@ -83,7 +84,8 @@ async fn fits(
         .then_some(size_bytes)
 }
 
-/// Changes whenever the wanted sets may have.
+/// Returns a value that changes whenever the image sets for this edge may have changed. Returns `None` if this node is
+/// not an edge or there are no sets.
 fn version(view: &dyn MetadataView, me: NodeId) -> Read<Option<Version>> {
     let Some(own) = query::node(view, me)?.filter(|own| own.profile.blobs == BlobDuty::Cache)
     else {
@@ -95,7 +97,7 @@ fn version(view: &dyn MetadataView, me: NodeId) -> Read<Option<Version>> {
     Ok(Some((own.profile.region, sets)).filter(|(_, sets)| !sets.is_empty()))
 }
 
-/// The oldest set first.
+/// Returns the image sets that this edge must keep, oldest first.
 fn wanted(
     view: &dyn MetadataView,
     cache: &Cache,
@@ -131,7 +133,8 @@ fn wanted(
                     Standing::Missing(_)
                 )
             {
-                // Pulls by the tag must work in an outage too.
+                // If the tag has moved, also keep the image that it points to now, so that pulls by tag work during an
+                // outage.
                 let digests = imageset::moved_to(view, &member.body)?
                     .into_iter()
                     .chain([digest]);
@@ -160,74 +163,79 @@ fn wanted(
 pub(super) fn start(registry: &Arc<Registry>) {
     let (owner, replication) = (Arc::downgrade(registry), registry.replication.clone());
     let work = registry.shutdown.clone();
-    registry.shutdown.background("hold image sets", async move {
-        let cache = replication.cache();
-        let (mut pause, mut hold, mut job) = (Some(cache.pause().await), None, None);
-        // An edge that starts cut off cannot open its cache. The job below reports a failure.
-        if let Some(edge) = owner.upgrade().filter(|edge| edge.sets_version().is_some()) {
-            drop(edge.read_sets().await);
-        }
-        while owner.strong_count() > 0 && !cache.is_open().await {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        let mut holding = Job::new(
-            &work,
-            "hold-imagesets",
-            "read the image sets",
-            Duration::ZERO,
-        )
-        .steady();
-        while let Some(edge) = owner.upgrade() {
-            let (seen, started) = (edge.sets_version(), runtime::now());
-            let held = holding.run(edge.hold_sets(cache, &mut hold)).await;
-            drop(pause.take());
-            let work = async {
-                let interval = CHECK_INTERVAL.max(started.age() * DUTY);
-                match held {
-                    Some(Ok(sets)) if sets.is_empty() => job = None,
-                    Some(Ok(sets)) => {
-                        let job = job.get_or_insert_with(|| {
-                            Job::new(
-                                &edge.shutdown,
-                                "imagesets",
-                                "fetch an image set",
-                                Duration::ZERO,
-                            )
-                        });
-                        let progress = job.progress();
-                        while let Some(Err(_)) = job.run(edge.bring_sets(&sets, &progress)).await {}
-                    }
-                    Some(Err(_)) | None => {}
-                }
-                drop(edge);
-                tokio::time::sleep(interval).await;
-            };
-            let changed = async {
-                let mut checked = None;
-                let mut is_same = |edge: Arc<Registry>| {
-                    let activity = log::read(&*edge.log, log::activity).ok();
-                    let is_idle = activity.is_some() && checked == activity;
-                    checked = activity;
-                    is_idle || edge.sets_version() == seen
-                };
-                while owner.upgrade().is_some_and(&mut is_same) {
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
-            };
-            // Transfers go on when this stops waiting for them.
-            tokio::select! {
-                () = work => {}
-                () = changed => {}
+    registry
+        .shutdown
+        .background("keep image sets cached", async move {
+            let cache = replication.cache();
+            let (mut pause, mut hold, mut job) = (Some(cache.pause().await), None, None);
+            // Read the sets now: a disconnected edge cannot open its cache. The job below reports any error.
+            if let Some(edge) = owner.upgrade().filter(|edge| edge.sets_version().is_some()) {
+                drop(edge.read_sets().await);
             }
-        }
-    });
+            while owner.strong_count() > 0 && !cache.is_open().await {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            let mut holding = Job::new(
+                &work,
+                "hold-imagesets",
+                "read the image sets",
+                Duration::ZERO,
+            )
+            .steady();
+            while let Some(edge) = owner.upgrade() {
+                let (seen, started) = (edge.sets_version(), runtime::now());
+                let held = holding.run(edge.hold_sets(cache, &mut hold)).await;
+                drop(pause.take());
+                let work = async {
+                    let interval = CHECK_INTERVAL.max(started.age() * DUTY);
+                    match held {
+                        Some(Ok(sets)) if sets.is_empty() => job = None,
+                        Some(Ok(sets)) => {
+                            let job = job.get_or_insert_with(|| {
+                                Job::new(
+                                    &edge.shutdown,
+                                    "imagesets",
+                                    "fetch an image set",
+                                    Duration::ZERO,
+                                )
+                            });
+                            let progress = job.progress();
+                            while let Some(Err(_)) =
+                                job.run(edge.bring_sets(&sets, &progress)).await
+                            {
+                            }
+                        }
+                        Some(Err(_)) | None => {}
+                    }
+                    drop(edge);
+                    tokio::time::sleep(interval).await;
+                };
+                let changed = async {
+                    let mut checked = None;
+                    let mut is_same = |edge: Arc<Registry>| {
+                        let activity = log::read(&*edge.log, log::activity).ok();
+                        let is_idle = activity.is_some() && checked == activity;
+                        checked = activity;
+                        is_idle || edge.sets_version() == seen
+                    };
+                    while owner.upgrade().is_some_and(&mut is_same) {
+                        tokio::time::sleep(POLL_INTERVAL).await;
+                    }
+                };
+                // Cancelling `work` does not cancel the blob transfers that it has started.
+                tokio::select! {
+                    () = work => {}
+                    () = changed => {}
+                }
+            }
+        });
 }
 
 impl Registry {
-    /// An image set that names this tag or manifest.
+    /// Returns the name of an image set that contains this tag or manifest, if there is one.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn keeper(
         &self,
         repository: &RepositoryName,
@@ -240,7 +248,8 @@ impl Registry {
         Ok(keeper?.value)
     }
 
-    /// False if this node pings another, which has not responded lately. See also [`metadata::edges::silent`].
+    /// Returns false if `node` has not responded to recent pings. Returns true for a node that this node does not ping;
+    /// [`metadata::edges::silent`] covers those.
     pub fn has_contact(&self, node: NodeId) -> bool {
         node == self.log.node_id()
             || !self.peers.is_pinged(node)
@@ -256,7 +265,7 @@ impl Registry {
             .value
     }
 
-    /// Also notes their tags, for [`Registry::former_image`].
+    /// Reads the image sets that this edge must keep, and records their tags for [`Registry::former_image`].
     async fn read_sets(self: &Arc<Self>) -> Result<Vec<Wanted>> {
         let registry = self.clone();
         let read = runtime::blocking(move || {
@@ -270,7 +279,8 @@ impl Registry {
             .map_err(|error| RegistryError::Internal(error.to_string()))?
     }
 
-    /// A set that does not fit beside the older ones keeps what it has here, and gets no more.
+    /// Protects the blobs of the image sets from eviction, oldest set first. If a set does not fit in the remaining
+    /// space, its cached blobs stay protected but no more are fetched.
     async fn hold_sets<'r>(
         self: &Arc<Self>,
         cache: &'r Cache,
@@ -292,7 +302,7 @@ impl Registry {
                     .filter(|(blob, _)| set.fits || cache.contains(blob)),
             );
         }
-        // An earlier image must not take the room that its successor needs.
+        // Add the tags' previous images last, so that they only use space that the current images do not need.
         let mut held_bytes = held.values().sum();
         for blobs in sets.iter().flat_map(|set| &set.former) {
             if let Some(size_bytes) = fits(cache, &held, held_bytes, blobs).await {
@@ -304,7 +314,7 @@ impl Registry {
         Ok(sets)
     }
 
-    /// One failing set does not keep the others away.
+    /// Fetches each image set and reports its state. If one set fails, the others are still fetched.
     async fn bring_sets(
         self: &Arc<Self>,
         sets: &[Wanted],
@@ -328,7 +338,8 @@ impl Registry {
             let reported = self.report_set(set, state, detail).await;
             outcome = outcome.and(reported.map_err(FetchError::from));
         }
-        // On a link that keeps breaking, the pause must not grow while bytes arrive.
+        // Reset the retry backoff whenever some bytes arrived, so that an unreliable link does not cause ever longer
+        // delays.
         if fetched() > before {
             job.advanced();
         }
@@ -342,7 +353,7 @@ impl Registry {
         let bring = async |image: EdgeImage| {
             let mut state = self.survey(&image).await?.progress.state;
             if state == WarmState::Fetching {
-                // An earlier report may say that the set is whole.
+                // Report the fetch first, because the previous report may still say that the set is ready.
                 drop(self.report_set(set, State::Fetching, String::new()).await);
                 self.fetch_image(&image, Rank::Used).await?;
                 state = self.survey(&image).await?.progress.state;
@@ -385,7 +396,7 @@ impl Registry {
             size_bytes: set.blobs.values().sum(),
             detail,
         };
-        // Without a quorum, the next check reports it.
+        // Skip the report if there is no quorum. The next periodic check sends it.
         if self.log.has_quorum()
             && self
                 .look(|view| resource::get::<Reports>(view, &name))?

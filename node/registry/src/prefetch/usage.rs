@@ -1,6 +1,7 @@
-//! Tells an edge's cache which images are in use, and which are superseded.
+//! Tells an edge's cache which images are in use, and which have been replaced by newer ones.
 //!
-//! Blob reads do not show that: a client that has an image checks only its tag, and signatures are verified once.
+//! Blob reads alone do not show that an image is in use. A client that already has the image only checks its tag, and
+//! fetches its signatures only once.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -23,9 +24,9 @@ type Read<T> = std::result::Result<T, ViewError>;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 const PULLS_MAX: usize = 1024;
-/// Of one image.
+/// The maximum number of manifests examined for one image.
 const MANIFESTS_MAX: usize = 256;
-/// What so many manifests name is taken to be needed.
+/// A blob that this many manifests reference is assumed to be needed, without checking them all.
 const USERS_MAX: usize = 16;
 
 /// The images whose manifests were pulled since the last round.
@@ -43,14 +44,18 @@ impl Pulls {
 
 pub(super) fn start(registry: &Arc<Registry>) {
     let cursor = Arc::new(tokio::sync::Mutex::new(None));
-    let job = registry.job("cache-rank", "rank cached images", INTERVAL);
+    let job = registry.job(
+        "cache-rank",
+        "update the eviction order of cached images",
+        INTERVAL,
+    );
     registry.repeat(job, move |registry| {
         let cursor = cursor.clone();
         async move { registry.rank_images(&mut *cursor.lock().await).await }
     });
 }
 
-/// Whether a tag or a subject needs a manifest that names `digest`.
+/// Returns true if a tagged manifest or a referrer references `digest`, directly or through an index.
 fn is_needed(view: &dyn MetadataView, name: &RepositoryName, digest: Digest) -> Read<bool> {
     let mut users = query::referencing(view, name, &digest, USERS_MAX)?;
     let mut next = 0;
@@ -67,7 +72,8 @@ fn is_needed(view: &dyn MetadataView, name: &RepositoryName, digest: Digest) -> 
     Ok(false)
 }
 
-/// The blobs that only the former images of an event's tags need, among the `cached` ones.
+/// Returns the cached blobs that `event` made obsolete: those used only by an image that the event deleted or moved a
+/// tag away from.
 fn superseded(
     view: &dyn MetadataView,
     event: &Event,
@@ -105,7 +111,8 @@ fn superseded(
 }
 
 impl Registry {
-    /// A client has got this manifest, so an edge keeps its image and its signatures longer.
+    /// Records that a client pulled this manifest, so that an edge keeps the image and its signatures cached for
+    /// longer.
     pub fn note_pull(&self, repository: &RepositoryName, digest: Digest) {
         let pulls = &self.warming.pulls;
         if pulls.is_edge.load(Ordering::Relaxed) {
@@ -116,7 +123,8 @@ impl Registry {
         }
     }
 
-    /// `cursor` is the last event that was looked at.
+    /// Updates the cache's eviction order from recent tag changes and pulls. `cursor` is the sequence number of the
+    /// last event processed.
     async fn rank_images(&self, cursor: &mut Option<u64>) -> Result<()> {
         let (cache, pulls) = (self.replication.cache(), &self.warming.pulls);
         let own = self

@@ -1,4 +1,5 @@
-//! What the routes do for the clients that this node expects, for `route explain`, `route add` and `health`.
+//! Describes where the routes would redirect this node's typical clients, for `route explain`, `route add` and
+//! `health`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,16 +18,18 @@ use super::{is_draining, nodes_in};
 use crate::download::{Client, Connection, has_private_address};
 use crate::{Registry, Result};
 
-/// A proxy that has sent nothing for this long is taken to be gone.
+/// After this long without a request through a TLS-terminating proxy, the node assumes that there is no such proxy any
+/// more.
 const PROXY_REMEMBERED: Duration = Duration::from_secs(86_400);
 
-/// When this node last had reason to expect clients through a proxy that terminates TLS.
+/// The last time that a request or the configuration showed that clients connect through a TLS-terminating proxy.
 #[derive(Default)]
 pub(crate) struct Proxied(Mutex<Option<Instant>>);
 
 type Target = (NodeId, String, Verdict);
 
-/// The lasting problems of routes to one region. `routes` is their name in a sentence.
+/// Returns warnings about problems with the routes to `region` that an operator must fix. `routes` is the phrase that
+/// names those routes in the warnings.
 fn warnings(routes: &str, region: &str, targets: &[Target]) -> Vec<String> {
     if targets.is_empty() {
         return vec![format!(
@@ -44,15 +47,25 @@ fn warnings(routes: &str, region: &str, targets: &[Target]) -> Vec<String> {
     for target @ (node, url, verdict) in targets {
         match (obstacle(target), verdict) {
             (Some(obstacle), _) if is_idle => {
-                let proxied = if obstacle == Obstacle::BehindProxy { " who comes through the proxy" } else { "" };
-                return vec![format!("{routes} redirects nobody{proxied}, because of node {node} at {url}: {obstacle}")];
+                let proxied = if obstacle == Obstacle::BehindProxy {
+                    " who comes through the proxy"
+                } else {
+                    ""
+                };
+                return vec![format!(
+                    "{routes} redirects nobody{proxied}, because of node {node} at {url}: {obstacle}"
+                )];
             }
             (Some(Obstacle::Drained), _) | (None, Verdict::Takes | Verdict::Blocked(_)) => {}
             (Some(obstacle), _) => {
-                warnings.push(format!("node {node} gets no routed downloads at {url}: {obstacle}"));
+                warnings.push(format!(
+                    "node {node} gets no routed downloads at {url}: {obstacle}"
+                ));
             }
             (None, Verdict::Doubtful(doubt)) => warnings.push(format!(
-                "{routes} redirects to node {node} as in version 0.4.0, which may break pulls: {doubt}; otherwise remove the route"
+                "{routes} redirects to node {node} as in version 0.4.0, without checking that \
+                 clients trust the node's certificate, which may break pulls: {doubt}; otherwise \
+                 remove the route"
             )),
         }
     }
@@ -60,7 +73,8 @@ fn warnings(routes: &str, region: &str, targets: &[Target]) -> Vec<String> {
 }
 
 impl Registry {
-    /// A proxy in `http.trusted_proxies` has terminated a client's TLS, or the configuration says that one will.
+    /// Records that clients connect through a TLS-terminating proxy. This is known from a request by one of
+    /// `http.trusted_proxies`, or from the configuration.
     pub fn note_tls_proxy(&self) {
         *self.proxied.0.lock() = Some(runtime::now());
     }
@@ -92,10 +106,10 @@ impl Registry {
         nodes_in(topology, &route.region).map(target).collect()
     }
 
-    /// Where this node sends a client.
+    /// Returns the route that matches the address `client`, and the nodes that it would redirect to.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn explain_route(&self, client: IpAddr) -> Result<RouteExplanation> {
         let Some((network, route)) = self.route_table()?.find(client).cloned() else {
             return Ok(RouteExplanation::default());
@@ -103,10 +117,10 @@ impl Registry {
         Ok(self.explanation(&self.look(Topology::load)?.value, network, route))
     }
 
-    /// [`Registry::explain_route`] for every route.
+    /// Returns the result of [`Registry::explain_route`] for every route.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn explain_routes(&self) -> Result<Vec<RouteExplanation>> {
         let (mut routes, topology) = (
             self.route_table()?.routes.clone(),
@@ -126,7 +140,10 @@ impl Registry {
                 Verdict::Doubtful(doubt) => (String::new(), doubt.to_string()),
                 Verdict::Takes if has_private_address(&url) => (
                     String::new(),
-                    "crane and its like refuse a private IP address, and are not sent there; to include them, set http.advertise to a DNS name".to_owned(),
+                    "crane and other clients built on go-containerregistry refuse a private IP \
+                     address, so they are not redirected to this node; to include them, set \
+                     http.advertise to a DNS name"
+                        .to_owned(),
                 ),
                 Verdict::Takes => (String::new(), String::new()),
             };
@@ -144,10 +161,11 @@ impl Registry {
         }
     }
 
-    /// What `health` would say of a route once it is added, unless its region has no node.
+    /// Returns the warnings that `health` would show if this route were added. Returns no warnings if the route's
+    /// region has no nodes.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn warnings_of_route(&self, network: &str, route: &Route) -> Result<Vec<String>> {
         let targets = self.route_targets(&self.look(Topology::load)?.value, route);
         if targets.is_empty() {
@@ -160,10 +178,10 @@ impl Registry {
         ))
     }
 
-    /// The routes and nodes that get no downloads because of how they are set up.
+    /// Returns warnings about routes and nodes whose configuration prevents redirected downloads.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn route_warnings(&self) -> Result<Vec<String>> {
         let (table, topology) = (self.route_table()?, self.look(Topology::load)?.value);
         let mut alike = BTreeMap::<_, Vec<_>>::new();
@@ -176,13 +194,16 @@ impl Registry {
         let mut all = Vec::new();
         for routes in alike.values() {
             let (network, route) = routes[0];
-            // A node of the region serves these clients itself.
+            // Skip routes to this node's own region, because this node serves those clients without a redirect.
             if nodes_in(&topology, &route.region).any(|node| node == self.log.node_id()) {
                 continue;
             }
             let name = match routes.len() - 1 {
                 0 => format!("the route {network}"),
-                more => format!("the route {network}, like {more} more to {},", route.region),
+                more => format!(
+                    "the route {network}, like {more} more to the region {},",
+                    route.region
+                ),
             };
             all.extend(warnings(
                 &name,

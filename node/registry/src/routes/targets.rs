@@ -1,4 +1,5 @@
-//! Whether a node can take a routed client's download. Redirects, `route explain`, `route add` and `health` all ask here.
+//! Decides whether a client's download can be redirected to a given node. Real redirects, `route explain`, `route add`
+//! and `health` all use this check.
 
 use std::time::Duration;
 
@@ -6,12 +7,14 @@ use proto::blob::Downloads;
 
 use crate::download::{Client, Connection};
 
-/// Pings are a second apart, and wait two for a peer that is down.
+/// A node that has not answered a ping for this long gets no redirects. Pings are sent every second, but a peer that is
+/// down can delay a round of pings by two seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
-/// A signed URL lasts five minutes, and a client may need some of them to retry.
+/// The maximum time by which a target node's clock may be ahead. A signed URL is valid for five minutes, and a client
+/// may need part of that time for retries.
 const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(120);
 
-/// Why a node gets no downloads.
+/// The reason why downloads are not redirected to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Obstacle {
     #[error("it is unreachable")]
@@ -28,7 +31,10 @@ pub(super) enum Obstacle {
     Certificate,
     #[error("its certificate has expired, or is not valid yet; replace it")]
     Expired,
-    #[error("it serves plain HTTP, and clients of HTTPS are not sent there; enable TLS on it")]
+    #[error(
+        "it serves plain HTTP, and HTTPS clients are not redirected to plain HTTP; enable TLS on \
+         that node"
+    )]
     PlainHttp,
     #[error("clients behind a proxy that terminates TLS may not trust its CA; {VOUCH}")]
     BehindProxy,
@@ -38,10 +44,10 @@ pub(super) enum Obstacle {
     PrivateAddress,
 }
 
-const VOUCH: &str = "if they do, add the route again with --clients-trust-ca";
+const VOUCH: &str = "if the clients do trust that CA, add the route again with --clients-trust-ca";
 
 impl Obstacle {
-    /// For metrics.
+    /// Returns the value of the `outcome` label in the redirect metric.
     pub(super) fn label(self) -> &'static str {
         match self {
             Obstacle::Unreachable => "unreachable",
@@ -54,7 +60,8 @@ impl Obstacle {
         }
     }
 
-    /// Whether it lasts until an operator acts. `health` reports the others as the node's own state.
+    /// Returns true if the problem persists until an operator fixes it. `health` reports the temporary problems as part
+    /// of the node's status instead.
     pub(super) fn needs_operator(self) -> bool {
         !matches!(
             self,
@@ -63,27 +70,30 @@ impl Obstacle {
     }
 }
 
-/// The decision about one node.
+/// Whether a download may be redirected to a particular node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Takes,
-    /// Version 0.4.0 runs the node or has stored the route, and redirected in spite of this.
+    /// The client may not trust the node's certificate, but is redirected anyway. This keeps the behaviour of version
+    /// 0.4.0 for nodes that run that version and for routes that it created.
     Doubtful(Obstacle),
     Blocked(Obstacle),
 }
 
-/// A client on its route, as the node that it has asked sees it.
+/// A client that matches a route, with the information needed to decide where it can be redirected.
 pub(super) struct Routed<'a> {
     pub(super) client: &'a Client<'a>,
-    /// See `Route::clients_trust_ca`.
+    /// Whether the operator has declared that the route's clients trust the target nodes' CA. See
+    /// `Route::clients_trust_ca`.
     pub(super) trusts_ca: Option<bool>,
-    /// Of this node's certificate.
+    /// The issuer of this node's certificate.
     pub(super) own_issuer: &'a str,
     pub(super) now_ms: u64,
 }
 
 impl Routed<'_> {
-    /// `offer` is the node's last response to a ping, with its age.
+    /// Decides whether the client can be redirected to a node. `offer` is the download status from that node's last
+    /// ping response, with the age of the response.
     pub(super) fn judge(&self, offer: Option<&(Downloads, Duration)>, is_drained: bool) -> Verdict {
         let Some((offer, silence)) = offer.filter(|(_, silence)| *silence < SILENCE_MAX) else {
             return Verdict::Blocked(Obstacle::Unreachable);
@@ -101,7 +111,7 @@ impl Routed<'_> {
         }
     }
 
-    /// Why the download is sure to fail.
+    /// Returns the reason why a download from the node would certainly fail, if there is one.
     fn failure(&self, offer: &Downloads, silence: Duration) -> Option<Obstacle> {
         let state = offer.state.as_ref();
         let ahead = state.map(|state| {
@@ -127,7 +137,7 @@ impl Routed<'_> {
             .map(|(_, obstacle)| obstacle)
     }
 
-    /// Why the client cannot be expected to trust the node's certificate.
+    /// Returns the reason why the client may not trust the node's certificate, if there is one.
     fn distrust(&self, offer: &Downloads) -> Option<Obstacle> {
         let certificate = offer.certificate.as_ref();
         if !is_https(offer)
