@@ -1,4 +1,4 @@
-//! One task for each webhook, while this node leads.
+//! Runs one delivery task for each webhook while this node is the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,12 @@ use crate::envelope::{Format, Message, Source};
 use crate::hosts::AllowedHosts;
 use crate::kinds::{self, Progress, Webhooks};
 
-/// A cursor is committed after this many events or this long. At most so much is sent again by the next leader.
+/// The delivery cursor is committed after `BATCH_EVENTS` events or after `BATCH_TIME`. This limits how many events a
+/// new leader delivers twice.
 const BATCH_EVENTS: usize = 100;
 const BATCH_TIME: Duration = Duration::from_secs(2);
-/// Lets events gather, so that a busy registry does not commit a cursor for each.
+/// The pause between batches. It lets events accumulate, so that a busy registry does not commit the cursor after every
+/// event.
 const PAUSE: Duration = Duration::from_millis(100);
 const IDLE_WAIT: Duration = Duration::from_secs(10);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,22 +41,22 @@ enum StepError {
     Invalid(#[from] Invalid),
 }
 
-/// Sends the events of the cluster.
+/// Delivers the cluster's events to the webhooks.
 #[derive(Clone)]
 pub struct Dispatcher {
-    /// The state and the event table.
+    /// The replicated log, which gives access to the webhook definitions and the events.
     pub log: Arc<dyn MetadataLog>,
-    /// Holds URLs, headers and signing keys.
+    /// The encrypted store for the webhooks' URLs, headers and signing keys.
     pub vault: Vault,
     /// Scheme and host of the registry, for the URLs in events.
     pub origin: String,
 }
 
 impl Dispatcher {
-    /// Runs until `work` closes.
+    /// Starts the delivery tasks, which run until `work` shuts down.
     pub fn start(self, work: &Shutdown) {
         let log = self.log.clone();
-        // A changed webhook starts again, without its back-off.
+        // When a webhook changes, its worker is restarted, which resets its retry backoff.
         let wanted = move || resource::while_leading::<Webhooks>(&*log);
         let tasks = work.clone();
         let run = move |webhook| {
@@ -77,13 +79,13 @@ struct Worker {
     clock: Clock,
 }
 
-/// What one step sends.
+/// The messages to deliver in one step of a worker.
 struct Batch {
     stored: Stored<WebhookProgress>,
-    /// With the events that no longer fit the backlog dropped.
+    /// The stored progress, advanced past the events that were dropped from the backlog.
     progress: WebhookProgress,
     messages: Vec<Message>,
-    /// The cursor once all are delivered.
+    /// The cursor's value once all messages have been delivered.
     end: u64,
 }
 
@@ -130,14 +132,15 @@ impl Worker {
         if let Err(error) = &outcome {
             (progress.failures, progress.last_error) = (progress.failures + 1, error.to_string());
         }
-        // A rejection means that another leader was faster; the next step reads what it wrote.
+        // If the write is rejected, another leader has updated the progress first. The next step reads that progress.
         let put = resource::put::<Progress>(&stored.name, progress, Some(stored.revision))?;
         log.propose(put, "", runtime::now() + COMMIT_TIMEOUT)
             .await?;
         Ok(outcome?)
     }
 
-    /// `None` once the webhook is replaced or removed: its worker is stopped only a moment later.
+    /// Returns the next batch to deliver. Returns `None` if the webhook was replaced or removed, because this worker is
+    /// not stopped immediately.
     fn batch(&self, view: &dyn MetadataView, format: Format) -> Result<Option<Batch>, ViewError> {
         let current = resource::get::<Webhooks>(view, &self.webhook.name)?;
         if current.is_none_or(|current| current.revision != self.webhook.revision) {

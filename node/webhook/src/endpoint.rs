@@ -1,4 +1,4 @@
-//! Posts to one URL, signed as the Standard Webhooks specification says.
+//! Sends POST requests to a webhook's URL, signed according to the Standard Webhooks specification.
 
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ const RESERVED_HEADERS: [&str; 5] = [
     "connection",
 ];
 
-/// Why an attempt failed. The text is stored and shown, so it never has the whole URL or the response.
+/// The error of a failed delivery. Its text is stored and displayed, so it must not contain the full URL or the
+/// response body.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DeliveryError {
     #[error("the endpoint responded with {0}")]
@@ -59,7 +60,7 @@ fn parse_url(text: &str) -> Result<Url, Invalid> {
     })
 }
 
-/// Only the origin: many services put a secret in the path.
+/// Returns the URL's origin for display. The path is omitted, because many services put a secret in it.
 pub(crate) fn displayed(text: &str) -> Result<String, Invalid> {
     Ok(parse_url(text)?.origin().ascii_serialization())
 }
@@ -81,10 +82,11 @@ fn parse_headers(lines: &[String]) -> Result<HeaderMap, Invalid> {
         Some((name, HeaderValue::try_from(value.trim()).ok()?))
             .filter(|_| !is_ours && lines.len() <= HEADERS_MAX)
     };
-    // Without the line: it may hold a token.
+    // The error does not quote the invalid header, because the header may contain a token.
     let message = || {
         Invalid(format!(
-            "give at most {HEADERS_MAX} headers as \"Name: value\", none of webhook-*, {}",
+            "invalid webhook headers: give at most {HEADERS_MAX} headers, each as \"Name: \
+             value\". These names are reserved: webhook-*, {}",
             RESERVED_HEADERS.join(", ")
         ))
     };
@@ -95,7 +97,7 @@ fn parse_headers(lines: &[String]) -> Result<HeaderMap, Invalid> {
         .ok_or_else(message)
 }
 
-/// Validates the secret parts of a webhook, and gives them a new signing key.
+/// Validates a webhook's URL and headers, and returns them as a secret together with a new random signing key.
 pub fn new_secret(url: &str, headers: &[String]) -> Result<WebhookSecret, Invalid> {
     parse_headers(headers)?;
     Ok(WebhookSecret {
@@ -105,7 +107,7 @@ pub fn new_secret(url: &str, headers: &[String]) -> Result<WebhookSecret, Invali
     })
 }
 
-/// The key as receivers' libraries take it.
+/// Formats the signing key as `whsec_...`, the form that Standard Webhooks libraries expect.
 pub fn signing_secret(secret: &WebhookSecret) -> String {
     format!("whsec_{}", STANDARD.encode(&secret.key))
 }

@@ -1,4 +1,4 @@
-//! Events as request bodies: the envelope of Docker's registry, or CloudEvents 1.0 in structured mode.
+//! Formats events as request bodies, either as Docker registry notifications or as CloudEvents 1.0 in structured mode.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -9,7 +9,7 @@ use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, MediaType, RepositoryName};
 use serde_json::{Value, json};
 
-/// The end of the year 9999, beyond which there is no RFC 3339.
+/// The end of the year 9999, which is the latest time that RFC 3339 can represent.
 const LATEST_MS: u64 = 253_402_300_799_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,17 +18,17 @@ pub(crate) enum Format {
     CloudEvents,
 }
 
-/// One request.
+/// One webhook request, ready to be signed and sent.
 pub(crate) struct Message {
-    /// The same in every attempt.
+    /// The message ID. It stays the same across retries, so that receivers can detect duplicates.
     pub(crate) id: String,
     pub(crate) content_type: &'static str,
     pub(crate) body: String,
-    /// The event that it carries.
+    /// The sequence number of the event in this message.
     pub(crate) sequence: u64,
 }
 
-/// Who sends.
+/// The identity of the cluster that sends the events.
 pub(crate) struct Source<'s> {
     pub(crate) cluster_id: &'s str,
     /// Scheme and host of the registry.
@@ -53,12 +53,14 @@ impl Format {
         }
     }
 
-    /// Docker's envelope has no form for administration.
+    /// Returns true if this format can represent the event. Docker's format only supports repository events, not
+    /// administrative ones.
     pub(crate) fn can_express(self, event: &Event) -> bool {
         self == Format::CloudEvents || event::repository(event).is_some()
     }
 
-    /// One event a request, as Docker's registry sends them: many receivers read only the first of an envelope.
+    /// Builds the request for one event. Like Docker's registry, it does not batch events, because many receivers only
+    /// read the first event of a request.
     pub(crate) fn message(
         self,
         view: &dyn MetadataView,
@@ -101,7 +103,7 @@ fn cloud_event(source: &Source<'_>, event: &Event, id: &str, time: &str) -> Valu
         "datacontenttype": "application/json",
         "data": event,
     });
-    // The attribute must not be empty.
+    // CloudEvents does not allow an empty `subject`.
     if !event.target.is_empty() {
         body["subject"] = event.target.as_str().into();
     }
@@ -116,7 +118,7 @@ fn docker_action(event: &Event) -> &'static str {
     }
 }
 
-/// One entry for each tag.
+/// Builds a Docker notification envelope, with one entry for each tag of the event.
 fn docker(source: &Source<'_>, event: &Event, id: &str, time: &str, target: &Value) -> Value {
     let host = source
         .origin
@@ -126,7 +128,8 @@ fn docker(source: &Source<'_>, event: &Event, id: &str, time: &str, target: &Val
         .principal
         .strip_prefix("user:")
         .unwrap_or(&event.principal);
-    // Receivers tell a deleted manifest from a deleted tag by the absence of `tag`.
+    // Omit the tags of a deleted manifest. Receivers treat a delete event with a `tag` field as the deletion of only
+    // that tag.
     let tags = if event.action == "manifest.delete" {
         &[]
     } else {
@@ -150,7 +153,8 @@ fn docker(source: &Source<'_>, event: &Event, id: &str, time: &str, target: &Val
     json!({ "events": Vec::from_iter((0..tags.len().max(1)).map(entry)) })
 }
 
-/// Type and size come from the state, and are absent if the content was collected before the event is sent.
+/// Builds the `target` object of a Docker notification. The media type and size are read from the current state, and
+/// are omitted if the content has already been garbage collected.
 fn target(
     view: &dyn MetadataView,
     source: &Source<'_>,

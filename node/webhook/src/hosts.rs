@@ -1,4 +1,4 @@
-//! The hosts that owners may make the cluster contact.
+//! The allowlist of hosts that teams' webhooks may send requests to.
 
 use metadata::feature_level::GUARDS_LEVEL;
 use metadata::resource::{self, Invalid};
@@ -7,7 +7,8 @@ use proto::resource::AllowedHost;
 use reqwest::Url;
 
 metadata::plain_kind! {
-    /// By `HOST` or `HOST:PORT`, where `*.` stands for any subdomain.
+    /// The resource kind for an allowed host. Its name is `HOST` or `HOST:PORT`, and a leading `*.` matches any
+    /// subdomain.
     pub AllowedHosts(AllowedHost) = "allowed-host",
     const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
     fn validate(name: &str, _: &AllowedHost) -> Result<(), Invalid> {
@@ -19,7 +20,8 @@ metadata::plain_kind! {
     }
 }
 
-/// Without a port, only the default one of the URL's scheme.
+/// Returns true if the allowlist entry matches the URL. An entry without a port only matches the default port of the
+/// URL's scheme.
 fn allows(entry: &str, url: &str) -> bool {
     let Ok(url) = Url::parse(url) else {
         return false;
@@ -32,7 +34,7 @@ fn allows(entry: &str, url: &str) -> bool {
 }
 
 impl AllowedHosts {
-    /// Whether an administrator has allowed the host of `url`.
+    /// Returns true if an administrator has allowed the host of `url`.
     pub fn allow(view: &dyn MetadataView, url: &str) -> Result<bool, ViewError> {
         let entries = resource::list::<AllowedHosts>(view, "", None, usize::MAX)?;
         Ok(entries.iter().any(|entry| allows(&entry.name, url)))

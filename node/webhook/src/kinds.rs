@@ -1,4 +1,4 @@
-//! The resources of a webhook.
+//! The resource kinds that store webhooks and their delivery progress.
 
 use access::Name;
 use metadata::event::{self, Event};
@@ -14,18 +14,19 @@ use crate::endpoint;
 use crate::envelope::Format;
 
 const DEFAULT_ACTIONS: [&str; 2] = ["manifest.*", "tag.*"];
-/// The actions of the events that have a repository.
+/// The action names of all events that concern a repository, separated by spaces.
 const CONTENT_ACTIONS: &str = "blob.push blob.mount blob.delete manifest.push manifest.delete manifest.restore manifest.collect \
     tag.set tag.delete tag.restore";
-/// What comes before the dot in the other actions, apart from the kinds of resources.
+/// The prefixes of cluster-wide action names, such as `gc` in `gc.run`. The names of resource kinds are also valid
+/// prefixes, but are not listed here.
 const OBJECTS: &str =
     "backup certs cluster content gc leader member node placement rebalance replication scrub";
 const DEFAULT_BACKLOG: u64 = 100_000;
 const PATTERNS_MAX: usize = 64;
 
-/// Webhooks, by name.
+/// The resource kind for webhook definitions.
 pub struct Webhooks;
-/// Their cursors, by the same name.
+/// The resource kind for a webhook's delivery progress, stored under the webhook's name.
 pub struct Progress;
 
 impl Kind for Webhooks {
@@ -51,7 +52,8 @@ impl Kind for Webhooks {
         }
         if body.actions.len().max(body.repositories.len()) > PATTERNS_MAX {
             return Err(Invalid(format!(
-                "a webhook has at most {PATTERNS_MAX} patterns of each kind"
+                "too many patterns: a webhook has at most {PATTERNS_MAX} patterns for actions and \
+                 {PATTERNS_MAX} for repositories"
             )));
         }
         endpoint::authorities(body).map(drop)
@@ -80,7 +82,7 @@ impl Kind for Progress {
     }
 }
 
-/// The part of a request that is not secret, with defaults filled in.
+/// Builds the webhook definition from the non-secret fields of a request, with defaults filled in.
 pub fn definition(request: &AddWebhookRequest) -> Result<Webhook, Invalid> {
     let mut actions: Vec<String> = request
         .actions
@@ -103,12 +105,12 @@ pub fn definition(request: &AddWebhookRequest) -> Result<Webhook, Invalid> {
     })
 }
 
-/// The name of a webhook's secret in the vault.
+/// Returns the name under which a webhook's secret is stored in the vault.
 pub fn secret_name(name: &str) -> String {
     format!("webhook/{name}")
 }
 
-/// The first of its action patterns that no event for it can match.
+/// Returns the first of the webhook's action patterns that cannot match any event that the webhook may receive.
 pub fn unknown_action(webhook: &Webhook) -> Option<&str> {
     let any = |known: &str, pattern: &str| known.split(' ').any(|one| glob_matches(pattern, one));
     webhook.actions.iter().map(String::as_str).find(|pattern| {
@@ -134,8 +136,10 @@ pub(crate) fn wants(webhook: &Webhook, event: &Event) -> bool {
                 .is_some_and(|name| any(&webhook.repositories, name.as_str())))
 }
 
-/// The events up to `last` that are still to be passed. Only a failing webhook loses any to `max_backlog`: a burst of
-/// events that it does not even want must not cost a healthy one anything.
+/// Returns the number of events up to `last` that the webhook has not processed yet.
+///
+/// The `max_backlog` limit only applies while deliveries fail. Otherwise a burst of unrelated events could make a
+/// healthy webhook lose events.
 pub(crate) fn backlog(webhook: &Webhook, progress: &WebhookProgress, last: u64) -> u64 {
     let limit = if progress.failures > 0 {
         webhook.max_backlog
@@ -145,7 +149,7 @@ pub(crate) fn backlog(webhook: &Webhook, progress: &WebhookProgress, last: u64) 
     last.saturating_sub(progress.cursor).min(limit)
 }
 
-/// Every webhook with its progress.
+/// Returns all webhooks with their delivery progress.
 pub fn statuses(view: &dyn MetadataView) -> Result<Vec<WebhookStatus>, ViewError> {
     let last = event::chain(view)?.last;
     let all = resource::list::<Webhooks>(view, "", None, usize::MAX)?.into_iter();

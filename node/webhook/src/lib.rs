@@ -1,9 +1,9 @@
-//! Webhooks: the leader sends the event table to HTTP endpoints, in order and at least once.
+//! Webhooks: the leader delivers the cluster's events to HTTP endpoints, in order and at least once.
 //!
-//! The table is the queue, and each webhook's cursor is replicated, so the next leader continues where the last one stopped.
-//! A slow endpoint delays only itself.
+//! The replicated event table serves as the queue. Each webhook's cursor is replicated too, so a new leader continues
+//! where the previous one stopped. A slow endpoint does not delay other webhooks.
 //!
-//! This crate must not know HTTP servers, gRPC, Raft or the registry.
+//! This crate must not depend on HTTP servers, gRPC, Raft or the registry.
 
 mod dispatch;
 mod endpoint;
