@@ -1,16 +1,18 @@
-//! The memory of all stripes of a node.
+//! Limits the memory that a node uses for stripes, the additional connections of large transfers.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A stream's window, and buffers.
+/// The memory reserved for each receiving connection, in MiB: the HTTP/2 stream window plus buffers.
 const RECEIVING_MIB: u32 = 5;
 const SENDING_MIB: u32 = 2;
-/// One link leaves over a third of the budget to others.
+/// Each peer may use one additional connection per this many MiB of the budget. A single peer then leaves more than a
+/// third of the budget to the others.
 const MIB_PER_STRIPE_OF_A_LINK: usize = 8;
 
-/// Clones share it. A transfer that gets none of it stays on its own connection.
+/// The memory budget for additional connections, shared by all clones. When it is exhausted, a transfer uses only its
+/// original connection.
 #[derive(Clone, Debug)]
 pub struct Budget {
     mib: Arc<Semaphore>,
@@ -18,10 +20,10 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Twelve stripes for one link.
+    /// The default budget, which allows twelve additional connections to one peer.
     pub const DEFAULT_BYTES: u64 = 96 << 20;
 
-    /// 0 turns striping off.
+    /// Creates a budget of `bytes`. A budget of 0 disables striping.
     pub fn new(bytes: u64) -> Budget {
         let mib = usize::from(u16::try_from(bytes >> 20).unwrap_or(u16::MAX));
         Budget {

@@ -1,4 +1,4 @@
-//! The calling side, which decides on stripes and opens them.
+//! The client side, which decides when a transfer needs additional connections (stripes) and opens them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,14 +20,14 @@ use crate::merge::{Merger, merge};
 use crate::split::{Splitter, failing_with, split};
 use crate::{Direction, broken};
 
-/// A shorter body is over before a stripe is open.
+/// A body is only striped after this many bytes. A smaller body would finish before another connection could be opened.
 const LARGE_BYTES: u64 = 1 << 20;
-/// Below it, one window carries more than 1 Gbit/s.
+/// The minimum round-trip time for striping. On a faster link, a single connection already carries more than 1 Gbit/s.
 const LONG_ROUND_TRIP: Duration = Duration::from_millis(15);
-/// Samples without new stripes after the peer has refused one.
+/// The number of throughput samples to wait before opening another connection, after one was refused.
 const REFUSAL_PAUSE: u32 = 8;
 
-/// A channel whose calls use stripes where that helps.
+/// A gRPC channel that spreads large bodies over several connections when that increases throughput.
 #[derive(Clone)]
 pub struct Striped {
     channel: Channel,
@@ -36,7 +36,8 @@ pub struct Striped {
 }
 
 impl Striped {
-    /// `channel` and `link` lead to the same peer.
+    /// Wraps `channel` so that the bodies sent in `direction` can be striped. `channel` and `link` must connect to the
+    /// same peer.
     pub fn new(channel: Channel, link: Arc<Link>, direction: Direction) -> Striped {
         Striped {
             channel,
@@ -45,7 +46,7 @@ impl Striped {
         }
     }
 
-    /// Never uses stripes.
+    /// Wraps `channel` with striping disabled.
     pub fn never(channel: Channel) -> Striped {
         Striped {
             channel,
@@ -130,7 +131,8 @@ impl Striped {
         let failed = splitter.failed.clone();
         tokio::spawn(call.widen(End::Sending(splitter), moved));
         let response = self.channel.call(http::Request::from_parts(head, body));
-        // A stripe can also break after the request has ended.
+        // An additional connection can still fail after the request has been sent, so also propagate failures to the
+        // response.
         Box::pin(async move {
             let response = failed
                 .run_until_cancelled(response)
@@ -155,7 +157,7 @@ struct Call {
 }
 
 impl Call {
-    /// Also returns the bytes that have moved, in a channel that closes with the body.
+    /// Wraps `body` to count its bytes. The returned channel holds the count, and closes when the body is dropped.
     fn metered(&self, body: Body) -> (Body, watch::Receiver<u64>) {
         let ((count, moved), call) = (watch::channel(0), self.clone());
         let body = body.map_frame(move |frame| {
@@ -170,7 +172,7 @@ impl Call {
         (Body::new(body), moved)
     }
 
-    /// Adds stripes until the body is dropped.
+    /// Measures the transfer's throughput and opens additional connections as needed, until the body is dropped.
     async fn widen(self, end: End, mut moved: watch::Receiver<u64>) -> Option<()> {
         moved.wait_for(|bytes| *bytes > LARGE_BYTES).await.ok()?;
         let (traffic, most) = (
@@ -201,7 +203,7 @@ impl Call {
                     pause = REFUSAL_PAUSE;
                 }
             }
-            // Two samples, since the window of a slow link opens in bursts.
+            // Use the lower of the last two samples, because flow control on a slow link releases data in bursts.
             while pause == 0 && stripes.len() < stripes_wanted(earlier.min(latest), transfers, most)
             {
                 stripes.push(tokio::spawn(self.clone().stripe(end.clone())));
@@ -210,7 +212,8 @@ impl Call {
         }
     }
 
-    /// `None` if it was refused.
+    /// Transfers a part of the body over one additional connection. Returns `None` if either side refused the
+    /// connection.
     async fn stripe(self, end: End) -> Option<()> {
         let _memory = match end {
             End::Sending(_) => self.link.budget.for_sending()?,
@@ -243,7 +246,8 @@ impl Call {
     }
 
     async fn receive(&self, client: &mut StripesClient<Channel>, merger: &Merger) -> Option<()> {
-        // First: the body's own end may overtake the response.
+        // Register the stripe before opening it. Otherwise the original body could end before the stripe's response
+        // arrives, and the merged body would be truncated.
         let inlet = merger.add_stripe()?;
         let pieces = client.open(self.request(stream::empty())).await.ok()?;
         inlet.feed(pieces.into_inner()).await;

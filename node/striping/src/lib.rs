@@ -1,9 +1,11 @@
-//! Spreads one gRPC body over several connections, since Linux keeps only about 4 MiB in flight on a socket (decision 45).
+//! Spreads one gRPC body over several connections, since Linux keeps only about 4 MiB in flight on a socket (decision
+//! 45).
 //!
-//! A call starts on its own connection. If the link turns out long and fast, the client opens stripes, and the rest of the
-//! body moves to them. The services at both ends see the same bytes, or an error, or a body that ends early.
+//! A call starts on its usual connection. If the link has both high latency and high throughput, the client opens
+//! additional connections, called *stripes*, which carry the rest of the body. The receiving service sees exactly the
+//! bytes that were sent, or an error, or a body that ends early.
 //!
-//! This crate must not know what the bodies contain.
+//! This crate must not depend on what the bodies contain.
 
 mod budget;
 mod client;
@@ -19,12 +21,12 @@ pub use client::Striped;
 pub use link::Link;
 pub use server::StripeServer;
 
-/// The body of a call that may be striped.
+/// Selects which body of a call may be spread over several connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// From the client to the server.
+    /// The request body, sent from the client to the server.
     Request,
-    /// From the server to the client.
+    /// The response body, sent from the server to the client.
     Response,
 }
 

@@ -1,4 +1,4 @@
-//! The way to one peer: its spare connections, and the traffic that decides how many are used.
+//! The pool of additional connections to one peer, and the traffic counters that determine how many are used.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,14 +12,16 @@ use tonic::transport::Channel;
 
 use crate::{Budget, Direction};
 
-/// A kept connection saves the next layer two handshakes.
+/// How long an idle connection is kept. Reusing it saves the next transfer the TCP and TLS handshakes.
 const SPARE_TTL: Duration = Duration::from_secs(30);
-/// With less in flight, the window is not what limits a link.
+/// The minimum number of bytes per round trip for striping. Below this, throughput is not limited by the TCP window, so
+/// more connections would not help.
 const FAST_BYTES_PER_ROUND_TRIP: u64 = 1 << 20;
-/// Each stripe moves a piece in a round trip at least, so that none looks stalled.
+/// The minimum traffic per round trip for each additional connection, so that no connection is so slow that it appears
+/// stalled.
 const STRIPE_BYTES_PER_ROUND_TRIP: u64 = 256 << 10;
 
-/// Shared by all transfers with one peer.
+/// The connection pool and traffic counters for one peer, shared by all transfers with that peer.
 pub struct Link {
     connect: Box<dyn Fn() -> Channel + Send + Sync>,
     spare: Mutex<Vec<(Instant, StripesClient<Channel>)>>,
@@ -27,16 +29,18 @@ pub struct Link {
     pub(crate) budget: Budget,
 }
 
-/// Of one direction. Transfers that share a connection also share its window, so their sum counts.
+/// The traffic with a peer in one direction. It is summed over all transfers, because transfers on the same connection
+/// share its window.
 #[derive(Default)]
 pub(crate) struct Traffic {
     pub(crate) bytes: AtomicU64,
-    /// Each transfer holds a clone while it moves.
+    /// Counts the active transfers through its reference count. Each transfer holds a clone while it is making
+    /// progress.
     pub(crate) movers: Arc<()>,
 }
 
 impl Traffic {
-    /// The bytes that move while `period` runs.
+    /// Awaits `period`, and returns the number of bytes transferred in the meantime along with its output.
     pub(crate) async fn during<T>(&self, period: impl Future<Output = T>) -> (u64, T) {
         let before = self.bytes.load(Ordering::Relaxed);
         let outcome = period.await;
@@ -44,7 +48,8 @@ impl Traffic {
     }
 }
 
-/// For one of `transfers` that together move so much.
+/// Returns how many additional connections each transfer should use, if `transfers` transfers together move
+/// `bytes_per_round_trip`.
 pub(crate) fn stripes_wanted(bytes_per_round_trip: u64, transfers: usize, most: usize) -> usize {
     if bytes_per_round_trip < FAST_BYTES_PER_ROUND_TRIP {
         return 0;
@@ -55,7 +60,8 @@ pub(crate) fn stripes_wanted(bytes_per_round_trip: u64, transfers: usize, most: 
 }
 
 impl Link {
-    /// Each call of `connect` must give a connection of its own, with a stream window of at most 4 MiB.
+    /// Creates the pool for one peer. Each call of `connect` must open a separate connection, with a stream window of
+    /// at most 4 MiB.
     pub fn new(budget: Budget, connect: impl Fn() -> Channel + Send + Sync + 'static) -> Arc<Link> {
         Arc::new(Link {
             connect: Box::new(connect),
@@ -69,7 +75,8 @@ impl Link {
         &self.traffic[direction as usize]
     }
 
-    /// For one stripe at a time: two that shared a window could wait for each other.
+    /// Takes a connection from the pool, or opens a new one. Each stripe needs its own connection, because two stripes
+    /// that share a flow control window could deadlock.
     pub(crate) fn take(&self) -> StripesClient<Channel> {
         let spare = self.spare().pop();
         spare.map_or_else(
@@ -90,7 +97,8 @@ impl Link {
         });
     }
 
-    /// Includes the handshakes of a new connection. `None` if the peer cannot stripe.
+    /// Measures the round-trip time with a ping, including the handshakes if a new connection is needed. Returns `None`
+    /// if the ping fails, for example because the peer does not support striping.
     pub(crate) async fn round_trip(self: &Arc<Self>) -> Option<Duration> {
         let (mut client, started) = (self.take(), Instant::now());
         let reply = client.ping(Empty {}).await;

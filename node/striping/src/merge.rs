@@ -1,4 +1,5 @@
-//! The receiving end. Pieces that are early wait in the window of their stripe, which bounds them.
+//! Reassembles a body from the pieces received on several connections. Pieces that arrive early wait in their
+//! connection's flow control window, which limits memory use.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
@@ -16,7 +17,7 @@ use crate::broken;
 #[derive(Clone)]
 pub(crate) struct Merger(mpsc::UnboundedSender<Stripe>);
 
-/// The merged body does not end while one of these exists.
+/// Feeds the pieces from one connection into the merged body. The body does not end until every `Inlet` is dropped.
 pub(crate) struct Inlet(mpsc::Sender<Result<Piece, Status>>);
 
 struct Stripe {
@@ -25,7 +26,7 @@ struct Stripe {
 }
 
 struct Merged {
-    /// `None` after its end.
+    /// The body on the call's original connection, or `None` once it has ended.
     own: Option<Body>,
     trailers: Option<Frame<Bytes>>,
     added: mpsc::UnboundedReceiver<Stripe>,
@@ -58,7 +59,7 @@ impl Merger {
 }
 
 impl Inlet {
-    /// Returns at the end of the pieces, or when the body is dropped.
+    /// Forwards `pieces` to the merged body, until the stream ends or the body is dropped.
     pub(crate) async fn feed(self, pieces: impl Stream<Item = Result<Piece, Status>>) {
         let mut pieces = pin!(pieces.take_until(self.0.closed()));
         while let Ok(slot) = self.0.reserve().await
@@ -70,7 +71,7 @@ impl Inlet {
 }
 
 impl Merged {
-    /// The next bytes, if a stripe has them.
+    /// Returns the piece at the current offset, if one of the additional connections has received it.
     fn poll_stripes(&mut self, context: &mut Context<'_>) -> Result<Option<Bytes>, Status> {
         while let Poll::Ready(Some(stripe)) = self.added.poll_recv(context) {
             self.stripes.push(stripe);

@@ -1,4 +1,4 @@
-//! The called side, which attaches stripes to the bodies of other calls.
+//! The server side, which attaches each additional connection (stripe) to the body of the call that it belongs to.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::{Budget, Direction};
 
 type Pieces = BoxStream<'static, Result<Piece, Status>>;
 
-/// Bodies by the ID that their caller gave them.
+/// The bodies that can currently be striped, indexed by the call ID that the client chose.
 #[derive(Clone)]
 struct Bodies<T>(Arc<Mutex<HashMap<u64, T>>>);
 
@@ -39,7 +39,7 @@ impl<T> Bodies<T> {
 }
 
 impl<T: Clone + Send + 'static> Bodies<T> {
-    /// Until the body is dropped.
+    /// Registers `end` under `id` until the returned body is dropped.
     fn register(&self, id: u64, (body, end): (Body, T)) -> Body {
         self.lock().insert(id, end);
         let registration = Registration(self.clone(), id);
@@ -54,7 +54,8 @@ impl<T: Clone + Send + 'static> Bodies<T> {
     }
 }
 
-/// One node's stripes. Mount its service, and pass all calls through [`StripeServer::wrap`].
+/// The server side of striping for one node. Add its service to the gRPC server, and pass all calls through
+/// [`StripeServer::wrap`].
 #[derive(Clone)]
 pub struct StripeServer {
     budget: Budget,
@@ -82,10 +83,12 @@ fn ended() -> Status {
 }
 
 fn exhausted() -> Status {
-    Status::resource_exhausted("no memory for another stripe")
+    Status::resource_exhausted(
+        "the memory budget does not allow another parallel connection for this transfer",
+    )
 }
 
-/// Ends a response with `last`.
+/// Returns a stream that yields no pieces, and ends once `last` has completed.
 fn finally(last: impl Future<Output = ()> + Send + 'static) -> Pieces {
     stream::once(last)
         .filter_map(|()| future::ready(None))
@@ -93,7 +96,7 @@ fn finally(last: impl Future<Output = ()> + Send + 'static) -> Pieces {
 }
 
 impl StripeServer {
-    /// Stripes are refused beyond `budget`.
+    /// Creates a server that refuses additional connections once `budget` is exhausted.
     pub fn new(budget: Budget) -> StripeServer {
         StripeServer {
             budget,
@@ -102,17 +105,19 @@ impl StripeServer {
         }
     }
 
-    /// Only for callers that may make the striped calls.
+    /// Returns the gRPC service that accepts additional connections. Expose it only to callers that are authorized for
+    /// the calls being striped.
     pub fn service(&self) -> StripesServer<StripeServer> {
         StripesServer::new(self.clone())
     }
 
-    /// Whether [`StripeServer::wrap`] has anything to do.
+    /// Returns true if `call` asks for striping, and so must go through [`StripeServer::wrap`].
     pub fn concerns<B>(call: &http::Request<B>) -> bool {
         named(call.headers()).is_some() && call.uri().path().split('/').nth(1) != Some(SERVICE_NAME)
     }
 
-    /// Has `serve` respond to a call that this server is [concerned](StripeServer::concerns) with.
+    /// Handles `call` with `serve`, and lets additional connections carry its request or response body. Use this for
+    /// calls for which [`StripeServer::concerns`] is true.
     pub async fn wrap<F: Future<Output = http::Response<Body>>>(
         &self,
         call: http::Request<Body>,
@@ -163,7 +168,9 @@ impl Stripes for StripeServer {
         let pieces = match named(request.metadata().as_ref()) {
             Some((Direction::Request, id)) => self.receive(id, request.into_inner()),
             Some((Direction::Response, id)) => self.send(id),
-            None => Err(Status::invalid_argument("a stripe must name its call")),
+            None => Err(Status::invalid_argument(
+                "the request lacks the header that identifies the transfer it belongs to",
+            )),
         };
         pieces.map(Response::new)
     }

@@ -1,4 +1,4 @@
-//! The sending end: each piece goes to the stripe that is ready first.
+//! Splits a body into pieces, and sends each piece on whichever connection is ready first.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,19 +16,22 @@ use tonic::body::Body;
 use crate::broken;
 
 const PIECE_MAX_BYTES: usize = 512 << 10;
-/// An upload may pause for as long as its client likes, and must not hold the budget meanwhile.
+/// An additional connection is released after being idle for this long. A client may pause an upload indefinitely, and
+/// must not tie up the memory budget meanwhile.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The body cannot return to its own connection, where bytes have no offsets. So it fails, and its caller resumes it.
+/// The idle timeout of the last additional connection, after which the transfer fails and the caller must resume it.
+/// The body cannot move back to its original connection, because data sent there carries no offsets.
 const LAST_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct Splitter {
     pieces: Mutex<mpsc::Receiver<Piece>>,
     is_striped: AtomicBool,
-    /// Cancelled when a stripe may have lost pieces.
+    /// Cancelled when one of the connections fails, since pieces of the body may then have been lost.
     pub(crate) failed: CancellationToken,
 }
 
-/// The returned body has the data up to the first stripe, and the trailers.
+/// Prepares `body` for striping. The returned body carries the data until the first stripe is added, and the trailers.
+/// The remaining data goes through the `Splitter`.
 pub(crate) fn split(body: Body) -> (Body, Arc<Splitter>) {
     let (queue, pieces) = mpsc::channel(1);
     let splitter = Arc::new(Splitter {
@@ -78,7 +81,8 @@ pub(crate) fn failing_with(failed: CancellationToken, body: Body) -> Body {
 }
 
 impl Splitter {
-    /// The receiver must know of the stripe already.
+    /// Returns the stream of pieces to send on a new connection. The receiver must already have registered that
+    /// connection.
     pub(crate) fn add_stripe(self: Arc<Self>) -> impl Stream<Item = Piece> + Send + use<> {
         let is_first = !self.is_striped.swap(true, Ordering::AcqRel);
         let idle = if is_first {
