@@ -24,7 +24,8 @@ impl Admin {
         self.put_user(principal, name, password, false).await
     }
 
-    /// Changes a password. Bearer tokens and logins from the old one end; personal tokens stay.
+    /// Changes a user's password. This revokes the bearer tokens and logins that were obtained with the old password.
+    /// Personal tokens stay valid.
     #[crate::boxed]
     pub async fn set_password(
         &self,
@@ -43,7 +44,8 @@ impl Admin {
         exists: bool,
     ) -> Result<Change> {
         let name = Name::account(name)?;
-        // Users change their own with the old password itself, not with a session that may have been left open.
+        // Users may change their own password only if they authenticate with the old one. A browser session is not
+        // enough, because it may have been left open.
         let is_own = principal
             .person()
             .is_some_and(|person| *person.name == name && person.oidc_groups.is_none());
@@ -61,7 +63,8 @@ impl Admin {
         self.change_unchecked(principal, |view| {
             let least = resource::get::<PasswordPolicy>(view, SINGLETON)?
                 .map_or(0, |policy| policy.body.min_length);
-            // The configured first password must not keep a node from serving.
+            // The initial admin password from the configuration is exempt. Rejecting it would keep the node from
+            // serving requests.
             if length < least as usize && !matches!(principal, Principal::Cluster) {
                 return Err(
                     Invalid(format!("a password needs at least {least} characters")).into(),
@@ -86,7 +89,8 @@ impl Admin {
         .await
     }
 
-    /// Creates local users from an htpasswd file. Existing users keep their passwords, and locked names stay out.
+    /// Creates local users from an htpasswd file. Existing users keep their passwords. Users that were removed and
+    /// locked out are not imported.
     #[crate::boxed]
     pub async fn import_users(&self, principal: &Principal, htpasswd: &[u8]) -> Result<Change> {
         let file = Htpasswd::parse(htpasswd)?;
@@ -117,7 +121,8 @@ impl Admin {
         .await
     }
 
-    /// Creates a robot. With `replace` an existing one is changed, and keeps its grants and tokens.
+    /// Creates a robot account. If `replace` is true and the robot exists, it is updated and keeps its grants and
+    /// tokens.
     #[crate::boxed]
     pub async fn add_robot(
         &self,
@@ -155,7 +160,8 @@ impl Admin {
         .await
     }
 
-    /// A page of the robots that the principal manages, after the name `after`, each with whether it is disabled.
+    /// Returns one page of the robots that the principal manages, starting after the name `after`. The flag beside each
+    /// robot is true if the robot is disabled.
     #[crate::boxed]
     pub async fn robots(
         &self,
@@ -184,7 +190,7 @@ pub(crate) fn robots_of(
         .collect()
 }
 
-/// Commands that delete the chosen resources among those under a prefix.
+/// Returns a delete command for each resource whose name starts with `prefix` and for which `is_chosen` is true.
 pub(crate) fn deletions<K: Kind>(
     view: &dyn MetadataView,
     prefix: &str,

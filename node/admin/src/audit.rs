@@ -1,4 +1,4 @@
-//! The audit log: listing, verifying, retention, and actions that no command records.
+//! Lists and verifies the audit log, sets its retention, and records actions that do not go through the Raft log.
 
 mod search;
 
@@ -12,21 +12,21 @@ use self::search::Search;
 use crate::{Admin, AdminError, Principal, Result, blocking};
 
 const PAGE_MAX: usize = 1000;
-/// Events that one page looks at, however few match.
+/// The maximum number of events that are scanned for one page, even if few of them match the filter.
 const SCANNED_MAX: u64 = 100_000;
 
-/// Which events to list. `*` matches any characters, and an empty pattern everything.
+/// Selects the events to list. In a pattern, `*` matches any characters. An empty pattern matches everything.
 #[derive(Clone, Debug, Default)]
 pub struct EventFilter {
-    /// Who did it.
+    /// A pattern for the principal that performed the action.
     pub principal: String,
-    /// What was done.
+    /// A pattern for the action, such as `tag.delete`.
     pub action: String,
-    /// To what.
+    /// A pattern for the object that the action affected.
     pub target: String,
-    /// Not before this time, in Unix milliseconds.
+    /// The time of the oldest events to include, in Unix milliseconds.
     pub since_unix_ms: u64,
-    /// Leave out the reports that the scanner stores.
+    /// If true, omits the events that the vulnerability scanner causes by storing its reports.
     pub hides_scanner: bool,
 }
 
@@ -37,7 +37,7 @@ impl EventFilter {
             && matches(&self.target, &event.target)
     }
 
-    /// Who and when.
+    /// Returns true if the event's principal and time match the filter.
     fn matches_origin(&self, event: &Event) -> bool {
         matches(&self.principal, &event.principal)
             && event.unix_ms >= self.since_unix_ms
@@ -49,7 +49,8 @@ fn matches(pattern: &str, text: &str) -> bool {
     pattern.is_empty() || glob_matches(pattern, text)
 }
 
-/// The repository or pattern whose owners may read an event; empty if only administrators may.
+/// Returns the repository or pattern whose owners may read the event. Returns an empty string if only administrators
+/// may read it.
 fn scope(event: &Event) -> &str {
     match event.action.split('.').next().unwrap_or_default() {
         "blob" | "manifest" | "tag" | "description" | "immutable" | "retention" | "scan"
@@ -59,26 +60,26 @@ fn scope(event: &Event) -> &str {
     }
 }
 
-/// Events, newest first.
+/// One page of audit events, newest first.
 #[derive(Clone, Debug, Default)]
 pub struct EventPage {
-    /// May be empty although more follow.
+    /// The matching events. The list can be empty even if more pages follow.
     pub events: Vec<Event>,
-    /// Where the next page starts.
+    /// The sequence number to pass as `before` for the next page, or `None` on the last page.
     pub next: Option<u64>,
 }
 
 /// The result of verifying one node's events.
 #[derive(Clone, Debug)]
 pub struct Verified {
-    /// Both ends of the chain.
+    /// The start and the end of the hash chain of events.
     pub chain: EventChain,
-    /// The first fault.
+    /// The first fault found in the hash chain, or `None` if the chain is intact.
     pub fault: Option<ChainFault>,
 }
 
 impl Admin {
-    /// Up to `limit` events before the sequence `before`.
+    /// Returns up to `limit` matching events whose sequence number is lower than `before`, newest first.
     #[crate::boxed]
     pub async fn events(
         &self,
@@ -115,8 +116,10 @@ impl Admin {
         blocking(move || admin.look(search)).await
     }
 
-    /// Recomputes this node's chain. `anchor` is the sequence and hash of an event as somebody noted them earlier: it
-    /// exposes a chain that was rewritten as a whole.
+    /// Verifies this node's audit log by recomputing its hash chain.
+    ///
+    /// `anchor` is the sequence number and hash of an event that the caller saved earlier. Comparing against it detects
+    /// a chain that was completely rewritten.
     #[crate::boxed]
     pub async fn verify_events(
         &self,
@@ -128,7 +131,7 @@ impl Admin {
         blocking(move || admin.look(|view| verify(view, anchor))).await
     }
 
-    /// Changes the given limits, and returns both.
+    /// Updates the audit log's retention limits and returns the result. A limit that is `None` stays unchanged.
     #[crate::boxed]
     pub async fn event_retention(
         &self,
@@ -148,7 +151,8 @@ impl Admin {
         Ok(wanted)
     }
 
-    /// Records an action that was done outside the log. It cannot be undone, so a failure is only logged.
+    /// Records an audit event for an action that did not go through the Raft log. The action has already happened and
+    /// cannot be undone, so a failure to record it is only logged.
     pub async fn record(
         &self,
         principal: &Principal,

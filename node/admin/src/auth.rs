@@ -1,4 +1,4 @@
-//! Turning authentication on and off, its keys, and explaining decisions.
+//! Enables and disables authentication, maintains its keys, and explains access decisions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,13 +17,14 @@ use crate::change::Proposal;
 use crate::{Admin, AdminError, Change, Principal, Result, deadline};
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// While a node with a login source serves nothing.
+/// The shorter maintenance interval used while a node refuses requests because it is waiting for authentication to be
+/// enabled.
 const PENDING_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Whether requests are checked.
+/// The status of authentication, as seen by this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthStatus {
-    /// For the whole cluster.
+    /// True if authentication is enabled. This setting applies to the whole cluster.
     pub is_enabled: bool,
     /// The login sources that this node is configured with.
     pub sources: Vec<&'static str>,
@@ -34,16 +35,16 @@ pub struct AuthStatus {
 pub struct Decision {
     /// Whether the action is allowed.
     pub is_allowed: bool,
-    /// The grant that allows it, or what is missing.
+    /// The reason for the decision, such as the grant that allows the action or the role that is missing.
     pub reason: String,
 }
 
 /// The login sources of all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterSources {
-    /// Each with the nodes that have it.
+    /// For each login source, the nodes that are configured with it.
     pub nodes: BTreeMap<LoginSource, Vec<NodeId>>,
-    /// They may have any source.
+    /// The nodes that could not be reached, and whose login sources are therefore unknown.
     pub unreachable: Vec<NodeId>,
 }
 
@@ -68,7 +69,7 @@ impl Admin {
         Ok(all)
     }
 
-    /// Whether authentication is on.
+    /// Returns whether authentication is enabled, and which login sources this node has.
     #[crate::boxed]
     pub async fn auth_status(&self, principal: &Principal) -> Result<AuthStatus> {
         Ok(AuthStatus {
@@ -81,13 +82,13 @@ impl Admin {
 
     pub(crate) async fn ensure_token_keys(&self) -> Result<()> {
         match self.access.maintain_token_keys().await {
-            // Another node has just made them.
+            // A conflict means that another node has just created the keys.
             Ok(()) | Err(VaultError::Conflict(_)) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Makes every node check every request. Refused while any node is too old to do so.
+    /// Enables authentication on every node. Fails if any node runs a version that does not support authentication.
     #[crate::boxed]
     pub async fn enable_auth(&self, principal: &Principal) -> Result<Change> {
         self.read(principal, |_| Ok(())).await?;
@@ -109,10 +110,10 @@ impl Admin {
         .await
     }
 
-    /// Opens the cluster to everybody. Accounts and grants stay.
+    /// Disables authentication for the whole cluster. Accounts and grants are kept.
     ///
-    /// A node with a login source would turn authentication on again, after a moment in which the others are open. So
-    /// every member must report that it has none.
+    /// Every member must first report that it has no login source configured. A node with a login source would enable
+    /// authentication again, and until then the other nodes would be unprotected.
     #[crate::boxed]
     pub async fn disable_auth(&self, principal: &Principal) -> Result<Change> {
         let own = self.auth_status(principal).await?;
@@ -125,7 +126,8 @@ impl Admin {
                 .next()
             {
                 return Err(AdminError::Precondition(format!(
-                    "a login source ({source}) of node {node} keeps authentication on; remove it from every node's configuration first"
+                    "cannot disable authentication: a login source ({source}) of node {node} \
+                     keeps authentication on; remove it from every node's configuration first"
                 )));
             } else if let Some(node) = all.unreachable.first() {
                 return Err(AdminError::Precondition(format!(
@@ -140,7 +142,7 @@ impl Admin {
             .await
     }
 
-    /// Replaces the key that signs bearer tokens. With `revoke`, all that were issued end.
+    /// Replaces the key that signs bearer tokens. If `revoke` is true, all bearer tokens issued so far become invalid.
     #[crate::boxed]
     pub async fn rotate_token_key(&self, principal: &Principal, revoke: bool) -> Result<Change> {
         self.read(principal, |_| Ok(())).await?;
@@ -157,20 +159,23 @@ impl Admin {
         .await
     }
 
-    /// Encrypts the stored secrets under all of this node's cluster secrets, before it drops one of them.
+    /// Re-encrypts the stored secrets with each of this node's cluster secrets, so that they stay readable after one
+    /// cluster secret is removed.
     #[crate::boxed]
     pub async fn reseal_secrets(&self) -> Result<()> {
         let until = deadline();
         loop {
             match self.access.vault().reseal().await {
-                // The leader does the same, and may be first for each secret.
+                // The leader also re-encrypts the secrets, so each secret can cause a conflict. Retry until the
+                // deadline.
                 Err(VaultError::Conflict(_)) if runtime::now() < until => {}
                 done => return Ok(done?),
             }
         }
     }
 
-    /// Whether a subject, who is also in `groups`, may do an action in a repository, and why.
+    /// Returns whether `subject`, as a member of `groups`, may perform `action` in `repository`, together with the
+    /// reason.
     #[crate::boxed]
     pub async fn can_i(
         &self,
@@ -193,7 +198,8 @@ impl Admin {
         .await
     }
 
-    /// By the grants that a request of this subject would be checked against.
+    /// Decides whether the subject has the role `needed` in the repository, using the same grants as for a real
+    /// request.
     pub(crate) fn decide(
         &self,
         view: &dyn MetadataView,
@@ -219,7 +225,12 @@ impl Admin {
                 return decide(false, format!("{subject} was removed, and is locked out"));
             }
             (Subject::User(name), None) if self.access.htpasswd_role(name) >= Some(needed) => {
-                return decide(true, "auth.htpasswd_role allows it".to_owned());
+                return decide(
+                    true,
+                    "the user is in the htpasswd file, and the role that auth.htpasswd_role gives \
+                     to those users allows this action"
+                        .to_owned(),
+                );
             }
             _ => {}
         }
@@ -239,11 +250,15 @@ impl Admin {
         if rule.role >= needed && (needed != Role::Owner || rule.owns()) {
             decide(true, held)
         } else {
-            decide(false, format!("{held}, but this needs {needed}"))
+            decide(
+                false,
+                format!("{held}, but this action needs the role {needed}"),
+            )
         }
     }
 
-    /// Turns authentication on for a configured login source. On the leader it also rotates keys and re-encrypts secrets.
+    /// Runs the background job that enables authentication if this node has a login source. On the leader, the job also
+    /// rotates token keys and re-encrypts stored secrets.
     pub(crate) async fn maintain(self) {
         let mut job = Job::new(
             &self.work,
@@ -274,13 +289,14 @@ impl Admin {
             Ok(())
         };
         match outcome {
-            // Elections and races pass by themselves.
+            // Elections and conflicting writes are temporary, so they do not count as failures of the job.
             Ok(()) | Err(AdminError::Unavailable(_) | AdminError::Conflict) => Ok(mode),
             Err(error) => Err(error),
         }
     }
 
-    /// The administrator comes first, so that an interrupted start never leaves a cluster that nobody can log in to.
+    /// Creates the initial administrator, if a password is configured, and then enables authentication. In this order,
+    /// an interruption cannot leave a cluster that nobody can log in to.
     async fn bootstrap(&self) -> Result<Change> {
         let cluster = &Principal::Cluster;
         // A node that is still catching up must not bring back a removed administrator.

@@ -1,4 +1,5 @@
-//! How a change is made: plan it on a fresh state, propose it, and wait for the other nodes.
+//! The common steps of an administrative change: plan it on up-to-date state, propose it to Raft, and wait for the
+//! other nodes to apply it.
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::command::{ChangeResources, Command};
@@ -10,23 +11,23 @@ use metadata::view::{MetadataView, Stopped};
 use crate::plan::{self, Planner};
 use crate::{Admin, AdminError, Principal, Result, deadline, documents};
 
-/// Proposals under way at once, so that they share commits.
+/// The maximum number of concurrent Raft proposals. Concurrent proposals can be committed in one batch.
 pub(crate) const PROPOSALS_AT_ONCE: usize = 64;
 const ATTEMPTS: usize = 5;
 const ARCHIVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
-const NOT_ARCHIVED: &str =
-    "the change holds, but the bucket does not have it yet: losing the disk now would undo it";
+const NOT_ARCHIVED: &str = "the change is in effect, but the bucket does not have it yet, so the change would be lost if \
+     the node's disk failed now";
 
-/// What a change did.
+/// The result of an administrative change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Change {
-    /// The log index from which it holds.
+    /// The log index at which the change took effect.
     pub revision: LogIndex,
-    /// Resources written or deleted.
+    /// The number of resources that were written or deleted.
     pub changed: usize,
-    /// Nodes that did not confirm it. They apply it when they catch up.
+    /// The nodes that did not confirm that they applied the change. They will apply it when they catch up.
     pub unconfirmed: Vec<NodeId>,
-    /// What the operator should know.
+    /// Warnings to show to the operator.
     pub warnings: Vec<String>,
 }
 
@@ -44,20 +45,21 @@ impl From<Change> for proto::admin::AccessChange {
 /// The commands of a change.
 #[derive(Default)]
 pub(crate) struct Proposal {
-    /// In any order.
+    /// The commands that can be committed in any order.
     pub(crate) commands: Vec<Command>,
-    /// After all others, so that an interrupted change can be repeated.
+    /// A command that is proposed after all others have been committed, so that an interrupted change can be retried.
     pub(crate) last: Option<Command>,
-    /// Besides those that the changed resources give.
+    /// Extra warnings, in addition to the ones derived from comparing the changed resources.
     pub(crate) warnings: Vec<String>,
-    /// What the plan's ID covers, although the plan does not show it.
+    /// Data that is hashed into the plan's ID but is not shown in the plan.
     pub(crate) hidden: String,
-    /// The command asks for a replacement by name and notes what that drops, so it draws no warning.
+    /// True if the caller explicitly asked to replace a resource and reports the dropped fields itself. This suppresses
+    /// the usual warning about dropped fields.
     pub(crate) notes_dropped_fields: bool,
 }
 
 impl Proposal {
-    /// Its changes of resources as one command; `None` if it has another command.
+    /// Merges all commands into one `ChangeResources`. Returns `None` if any command is not a resource change.
     pub(crate) fn merged(&self) -> Option<ChangeResources> {
         let mut all = ChangeResources::default();
         for command in self.commands.iter().chain(&self.last).cloned() {
@@ -75,7 +77,7 @@ impl Proposal {
     }
 }
 
-/// A proposal with its plan, which the review has yet to admit.
+/// A proposal and its plan, which have not been reviewed or committed yet.
 pub(crate) struct Prepared {
     proposal: Proposal,
     changed: usize,
@@ -93,7 +95,8 @@ impl From<Vec<Command>> for Proposal {
     }
 }
 
-/// Repeats `attempt`, which plans and proposes, while it returns `None` because a concurrent change has outdated its plan.
+/// Runs `attempt` up to `ATTEMPTS` times. An attempt plans and proposes a change, and returns `None` to be retried if a
+/// concurrent change made its plan stale.
 pub(crate) async fn replanning<T, F>(attempt: impl Fn() -> F) -> Result<T>
 where
     F: Future<Output = Result<Option<T>>>,
@@ -116,7 +119,7 @@ impl Admin {
         self.change_unchecked(principal, plan).await
     }
 
-    /// For operations that authorize by themselves.
+    /// Like `change`, but does not require an administrator. The caller must check authorization itself.
     pub(crate) async fn change_unchecked(
         &self,
         principal: &Principal,
@@ -126,7 +129,7 @@ impl Admin {
         self.commit(principal, prepared).await
     }
 
-    /// Works out the commands, and from them the plan, so that every door gets the same warnings.
+    /// Builds the commands of a change and derives the plan from them, so that all APIs report the same warnings.
     pub(crate) async fn prepare(
         &self,
         principal: &Principal,
@@ -174,7 +177,7 @@ impl Admin {
             .authority()
             .is_ok_and(|authority| !authority.is_admin())
         {
-            // Only writes count, so that a revocation always works.
+            // Deletes do not count towards an owner's rate limit, so that access can always be revoked.
             let writes = plan
                 .commands
                 .iter()
@@ -201,7 +204,8 @@ impl Admin {
             if let Some(last) = plan.last {
                 revision = admin.propose(last, &name).await?;
             }
-            // Only a warning: a revocation must work while the bucket is down.
+            // A failure to save the change to the bucket is only a warning, because revoking access must work while the
+            // bucket is down.
             if admin
                 .log
                 .await_archived(revision, runtime::now() + ARCHIVE_TIMEOUT)
@@ -220,19 +224,21 @@ impl Admin {
         .await
     }
 
-    /// Passes a plan through the review. Returns its warnings and notes, for replies that have no place for a plan.
+    /// Finishes the plan and checks with `Review::admit` that it may be applied. Returns the plan's warnings and notes,
+    /// for responses that cannot include the whole plan.
     pub(crate) fn admit(&self, planner: Planner, is_own_dry_run: bool) -> Result<Vec<String>> {
         let plan = planner.finish();
         let remarks = [&plan.warnings[..], &plan.notes].concat();
         self.review.admit(plan, is_own_dry_run).map(|()| remarks)
     }
 
-    /// A caller that goes away does not stop `task` halfway.
+    /// Runs `task` in the background and waits for it, so that the task completes even if the caller disconnects.
     pub(crate) async fn tracked<T: Send + 'static>(
         &self,
         task: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
-        // Its reads have been failing since, so its plan may be incomplete.
+        // Metadata reads fail once a request has been abandoned, so the plan may be incomplete and must not be
+        // committed.
         if runtime::offload::abandonment()() {
             return Err(AdminError::Unavailable(Stopped.to_string()));
         }
@@ -244,7 +250,7 @@ impl Admin {
         let is_delete = matches!(command, Command::DeleteResource(_));
         let outcome = self.log.propose(command, principal, deadline()).await?;
         match outcome.response {
-            // Somebody else deleted it first.
+            // The resource was already deleted by another request, which counts as success.
             Response::Rejected(Rejection::StaleResource {
                 current: resource::ABSENT,
             }) if is_delete => Ok(outcome.index),

@@ -1,4 +1,4 @@
-//! The cluster map: what every reachable node says of itself. It needs no quorum.
+//! The cluster map, which combines the status reports of all reachable nodes. It works without a quorum.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,113 +17,116 @@ use utoipa::ToSchema;
 use crate::health::{same_cluster, speaker, verdict};
 use crate::{Principal, Result};
 
-/// However many browsers watch, the nodes are asked at most this often.
+/// How long the cluster map is cached. This limits the status requests to the nodes, however many browsers show the
+/// map.
 const MAX_AGE: Duration = Duration::from_secs(1);
 
-/// Enough for a new connection over a satellite link.
+/// The timeout for the status requests of a health check. It is long enough to open a connection over a satellite link.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Calls to the nodes of the cluster.
 #[async_trait]
 pub trait Nodes: Send + Sync + 'static {
-    /// The status of this node, and of the others that respond in time.
+    /// Returns the status of this node, and the statuses of the other nodes that respond in time.
     async fn statuses(&self) -> Result<(StatusReply, Vec<StatusReply>)>;
 
-    /// [`Nodes::statuses`] with another timeout.
+    /// Like [`Nodes::statuses`], but with the given timeout.
     async fn statuses_within(&self, _timeout: Duration) -> Result<(StatusReply, Vec<StatusReply>)> {
         self.statuses().await
     }
 
-    /// Has the leader run a round of garbage collection.
+    /// Asks the leader to run one round of garbage collection.
     async fn collect_on_leader(&self) -> Result<GcRound>;
 
-    /// What each member has on its disk besides counted copies; `None` for one that does not respond.
+    /// Returns each member's disk usage, excluding the blob replicas recorded in the metadata. The value is `None` for
+    /// an unreachable member.
     async fn usages(&self) -> Vec<(NodeId, Option<LocalUsage>)> {
         Vec::new()
     }
 
-    /// Each member's recent requests; `None` for one that does not respond.
+    /// Returns each member's recent requests. The value is `None` for an unreachable member.
     async fn requests(&self, _wanted: &ListRequestsRequest) -> Vec<(NodeId, Option<RequestList>)> {
         Vec::new()
     }
 }
 
-/// The cluster as one node finds it.
+/// The state of the cluster, as seen from one node.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct ClusterMap {
     /// The node that made this map.
     pub node_id: u64,
-    /// Whether that node is in contact with a quorum. Without one, the totals may be out of date.
+    /// True if the responding node is in contact with a quorum. If false, the totals may be out of date.
     pub has_quorum: bool,
-    /// Absent without a quorum.
+    /// The leader's node ID. Absent if the responding node has no contact with a quorum.
     pub leader_id: Option<u64>,
-    /// Copies that each blob should have.
+    /// The number of copies that each blob should have.
     pub copies: u32,
-    /// Distinct blobs.
+    /// The number of distinct blobs.
     pub blobs: u64,
-    /// Their size before replication.
+    /// The total size of all blobs in bytes, counting each blob once.
     pub blob_bytes: u64,
-    /// Copies that repair has yet to make.
+    /// The number of blob copies that repair still has to create.
     pub missing_copies: u64,
-    /// Blobs without any copy.
+    /// The number of blobs that have no copy left.
     pub lost_blobs: u64,
-    /// Blobs with copies only on nodes that are down.
+    /// The number of blobs whose copies are all on nodes that are down.
     pub unavailable_blobs: u64,
-    /// By region, zone and ID.
+    /// The cluster's members, sorted by region, zone and ID.
     pub nodes: Vec<MappedNode>,
-    /// Its lists are for administrators only.
+    /// The cluster's health. Only administrators receive the lists of problems, warnings, jobs and risks.
     pub health: HealthVerdict,
 }
 
-/// A member.
+/// One member in the cluster map.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct MappedNode {
     /// The node ID.
     pub id: u64,
-    /// Empty if it has none.
+    /// The node's region, or empty if none is configured.
     pub region: String,
-    /// Empty if it has none.
+    /// The node's zone, or empty if none is configured.
     pub zone: String,
-    /// False for a learner.
+    /// True for a voter, false for a learner.
     pub is_voter: bool,
-    /// What it does with blobs: `hold`, `cache` or `none`.
+    /// How the node stores blobs: `hold`, `cache` or `none`.
     pub blobs: String,
-    /// `up`, `draining` or `down`, as the cluster has decided, and `unreachable` instead of `up`; empty until it has registered.
+    /// The node's recorded state: `up`, `draining` or `down`. A node that is recorded as up but does not respond is
+    /// shown as `unreachable`. Empty until the node has registered.
     pub state: String,
-    /// Blobs that must be copied elsewhere before it can be removed, while it drains.
+    /// For a draining node, the number of blobs that must still be copied elsewhere before the node can be removed.
     pub drain_blobs: u64,
-    /// Their size.
+    /// The total size of the blobs counted in `drain_blobs`, in bytes.
     pub drain_bytes: u64,
-    /// Absent if it is unreachable.
+    /// The status that the node reported. Absent if the node is unreachable.
     pub report: Option<NodeReport>,
 }
 
-/// What a reachable member says of itself.
+/// The status that a reachable member reports about itself.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct NodeReport {
-    /// As `/readyz` says.
+    /// True if the node's `/readyz` endpoint reports that it is ready.
     pub is_ready: bool,
-    /// Why it is not ready; for administrators only.
+    /// The reason why the node is not ready. Only administrators receive it.
     pub reason: String,
-    /// For administrators only.
+    /// The node's HTTP address. Only administrators receive it.
     pub http_address: String,
-    /// Of its binary.
+    /// The version of the node's binary.
     pub version: String,
-    /// Committed entries that it has not applied.
+    /// The number of committed log entries that the node has not applied yet.
     pub lag_entries: u64,
-    /// Of its blob file system.
+    /// The capacity of the file system that stores the node's blobs, in bytes.
     pub disk_total_bytes: u64,
-    /// The same.
+    /// The free space on the file system that stores the node's blobs, in bytes.
     pub disk_free_bytes: u64,
-    /// Copies that it holds.
+    /// The number of blob copies that the node holds.
     pub copies: u64,
-    /// Copies that it is making.
+    /// The number of blob repairs in progress on the node.
     pub repairs_running: u64,
-    /// Absent if it has none.
+    /// Statistics of the node's blob cache. Absent if the node has no cache.
     pub cache: Option<EdgeCache>,
 }
 
-/// One node's map service. Clones share everything.
+/// The service that builds and caches the cluster map. Clones share the same cache.
 #[derive(Clone)]
 pub struct Cluster {
     pub(crate) nodes: Arc<dyn Nodes>,
@@ -131,7 +134,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A service that asks `nodes`.
+    /// Creates the service, which gets the members' statuses from `nodes`.
     pub fn new(nodes: Arc<dyn Nodes>) -> Cluster {
         Cluster {
             nodes,
@@ -139,7 +142,8 @@ impl Cluster {
         }
     }
 
-    /// An administrator gets a fresh verdict, and anybody else the map's.
+    /// Returns the cluster's health. For an administrator, all nodes are queried again. Other callers get the result
+    /// from the cached cluster map.
     #[crate::boxed]
     pub async fn health(&self, principal: &Principal) -> Result<HealthVerdict> {
         if principal.authorize().is_err() {
@@ -149,7 +153,7 @@ impl Cluster {
         Ok(verdict(&own, &others))
     }
 
-    /// At most a second old.
+    /// Returns the cluster map, which is cached for up to one second.
     #[crate::boxed]
     pub async fn map(&self, principal: &Principal) -> Result<ClusterMap> {
         principal.require_map()?;
@@ -166,7 +170,7 @@ impl Cluster {
         };
         if principal.authorize().is_err() {
             (map.health.problems, map.health.warnings, map.health.jobs) = Default::default();
-            // They name placement rules.
+            // The risks mention placement rules, which only administrators may see.
             if let Some(survival) = &mut map.health.survival {
                 (survival.risks, survival.unexpected_risks) = Default::default();
             }

@@ -1,4 +1,4 @@
-//! Why an administrative operation failed. Adapters map the variants to their status codes.
+//! The errors of administrative operations. The gRPC and HTTP handlers map them to status codes.
 
 use access::AccessError;
 use access::vault::VaultError;
@@ -11,24 +11,25 @@ use oci::ParseError;
 use registry::RegistryError;
 use registry::gc::GcError;
 
-/// Why an administrative operation failed.
+/// An error from an administrative operation.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
-    /// The principal is no administrator.
+    /// The principal is not an administrator.
     #[error("{0} needs the role admin on *")]
     Denied(String),
     /// The principal lacks a role on a repository, or may not do this with these credentials.
     #[error("{0}")]
     Forbidden(String),
-    /// A rate limit.
+    /// The caller has exceeded a rate limit.
     #[error("{0}")]
     Throttled(AccessError),
     /// The caller has not logged in.
     #[error("authentication required")]
     LoginRequired,
-    /// Nobody administers a cluster over HTTP while its authentication is off.
+    /// Authentication is disabled, and administration over HTTP is only allowed when it is enabled.
     #[error(
-        "this needs a login, and authentication is off; use clusterctl, or turn it on with `clusterctl auth enable`"
+        "this operation needs a login, but authentication is off; use clusterctl instead, or turn \
+         authentication on with `clusterctl auth enable`"
     )]
     AuthOff,
     /// Retention has removed events that the caller has not seen.
@@ -36,27 +37,27 @@ pub enum AdminError {
         "retention has removed the events after {since}; read the current state again and continue with since={oldest}"
     )]
     EventsGone {
-        /// Where the caller was.
+        /// The sequence number after which the caller asked to read.
         since: u64,
-        /// The earliest position that is left.
+        /// The lowest value of `since` that can still be served.
         oldest: u64,
     },
     /// An argument is malformed.
     #[error(transparent)]
     Invalid(#[from] Invalid),
-    /// What the request names does not exist.
+    /// The object named in the request does not exist.
     #[error("{0} does not exist")]
     NotFound(String),
-    /// What the request would create exists.
+    /// The object that the request would create already exists.
     #[error("{0} already exists")]
     Exists(String),
-    /// It exists, and the request did not ask to replace it.
+    /// The object already exists, and the request did not ask to replace it.
     #[error("{0} already exists; to change it, repeat all its settings with --replace")]
     Replaceable(String),
-    /// The cluster's configuration does not allow it.
+    /// The cluster's current state or configuration does not allow the operation.
     #[error("{0}")]
     Precondition(String),
-    /// The caller's review stopped the change at its plan.
+    /// The change was planned but not applied, because of the caller's review options (for example, a dry run).
     #[error(transparent)]
     Held(crate::Held),
     /// Somebody else changed the same resource.
@@ -68,10 +69,10 @@ pub enum AdminError {
     /// The disks are too full.
     #[error("{0}")]
     NoSpace(String),
-    /// It may work later.
+    /// A temporary failure. The caller may retry later.
     #[error("{0}")]
     Unavailable(String),
-    /// A failure of this node.
+    /// An internal error on this node.
     #[error("{0}")]
     Internal(String),
 }

@@ -1,4 +1,4 @@
-//! The event feed: the event table from a position on, oldest first.
+//! The event feed, which returns the events after a given sequence number, oldest first.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,10 +13,11 @@ use proto::admin::{EventFeed, Predecessor};
 
 use crate::{Admin, AdminError, EventFilter, Principal, Result};
 
-/// Below the idle timeout of common proxies.
+/// The maximum time that a long-polling request waits. It is shorter than the idle timeout of common proxies.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const PAGE_MAX: usize = 1000;
-/// A follower that has missed more restarts of its source pauses.
+/// The maximum number of earlier cluster IDs that the feed reports. Another cluster that follows this feed pauses if
+/// the ID that it last saw is no longer in the list.
 const PREDECESSORS_MAX: usize = 32;
 
 fn predecessors(lineage: &Lineage) -> Vec<Predecessor> {
@@ -40,8 +41,10 @@ fn scope(patterns: &[RepositoryPattern]) -> String {
 }
 
 impl Admin {
-    /// Up to `limit` events after the sequence `since`; 0 starts at the oldest, and `None` now. Administrators see all of
-    /// them, and others those of the repositories that they may pull.
+    /// Returns up to `limit` events after the sequence number `since`. A `since` of 0 starts at the oldest event, and
+    /// `None` starts after the newest.
+    ///
+    /// Administrators see all events. Other callers see the events of the repositories that they may pull from.
     #[crate::boxed]
     pub async fn feed(
         &self,
@@ -57,7 +60,8 @@ impl Admin {
             .unwrap_or_default();
         let is_admin = principal.authorize().is_ok();
         let may_see = |event: &Event| {
-            // The layers of a deleted image can be pulled by whoever learns their digests.
+            // Blob events need a higher role, because they reveal digests with which the layers of a deleted image can
+            // still be pulled.
             let is_allowed = |name| {
                 if event.action.starts_with("blob.") {
                     principal.require_restore(&name)
@@ -93,7 +97,7 @@ impl Admin {
                 filter.matches(event) && may_see(event)
             })?;
             for event in selected.events.iter_mut().filter(|_| !is_admin) {
-                // The source of a mount may be a repository that they cannot see.
+                // The detail of a blob mount names the source repository, which the caller may not be allowed to see.
                 event.detail.clear();
                 if !principal.is_known() {
                     event.principal.clear();
@@ -113,7 +117,7 @@ impl Admin {
         .await
     }
 
-    /// Returns when there is an event after `since`, after `wait`, or when the node stops.
+    /// Waits until there is an event after `since`, until `wait` has elapsed, or until the node shuts down.
     #[crate::boxed]
     pub async fn wait_for_event(&self, since: u64, wait: Duration) {
         let wait = event::wait(&*self.log, since, runtime::now() + wait.min(WAIT_MAX));

@@ -1,4 +1,4 @@
-//! Documents, and the policies that act on images.
+//! Applies resource documents and manages image policies.
 
 mod scans;
 
@@ -25,7 +25,7 @@ use crate::{Admin, Change, Principal, Result, blocking, documents, plan, remotes
 
 static FORECASTS: Semaphore = Semaphore::const_new(2);
 
-/// The service. Clones share everything.
+/// The service for resource documents, policies, image sets and releases. Clones share the same state.
 #[derive(Clone)]
 pub struct Governance {
     pub(crate) admin: Admin,
@@ -37,7 +37,7 @@ pub struct Governance {
 crate::reviewed_by_admin!(Governance);
 
 impl Governance {
-    /// The service of the node that these belong to.
+    /// Creates the service from this node's components.
     pub fn new(
         admin: Admin,
         registry: Arc<Registry>,
@@ -52,7 +52,7 @@ impl Governance {
         }
     }
 
-    /// The resources of these kinds, or of all.
+    /// Returns the resources of the given kinds, or of all kinds if `kinds` is empty.
     #[crate::boxed]
     pub async fn get(
         &self,
@@ -62,7 +62,8 @@ impl Governance {
         self.select(principal, kinds, false).await
     }
 
-    /// [`Governance::get`]; with `is_mine`, only what the caller's side has made and can apply.
+    /// Like [`Governance::get`], with a filter. If `is_mine` is true, returns only resources that a document can apply,
+    /// and that were created by administrators (for an administrator) or by owners (for an owner).
     #[crate::boxed]
     pub async fn select(
         &self,
@@ -76,7 +77,8 @@ impl Governance {
             .await
     }
 
-    /// Makes the resources what the document says. A new quota has counted what exists when this returns.
+    /// Changes the resources to match the document. For a new quota, it also waits until the existing usage has been
+    /// counted.
     #[crate::boxed]
     pub async fn apply(&self, principal: &Principal, request: &ApplyRequest) -> Result<ApplyReply> {
         self.apply_with(principal, request, SetOptions::default())
@@ -108,9 +110,11 @@ impl Governance {
         if listed.iter().any(|one| one.kind == Quotas::NAME)
             && self.policies.count_quotas().await.is_err()
         {
-            change
-                .warnings
-                .push("a quota is still counting what exists; the leader continues".to_owned());
+            change.warnings.push(
+                "the usage of a quota is still being counted; the leader will finish counting in \
+                 the background"
+                    .to_owned(),
+            );
         }
         for set in listed.iter().filter(|one| one.kind == ImageSets::NAME) {
             change
@@ -138,7 +142,8 @@ impl Governance {
         let lists = parse::resources(&Vec::from_iter(
             files.chain([("", request.document.as_str())]),
         ))?;
-        // As `user disable` and the UI send it.
+        // A JSON document with a single entry is treated as a direct command, because `user disable` and the UI send
+        // that form.
         let is_command = parse::is_json(&request.document)
             && lists.len() == 1
             && lists.values().all(|entries| entries.len() == 1);
@@ -179,7 +184,7 @@ impl Governance {
         Ok((prepared, listed))
     }
 
-    /// Adds the effect of changed rules on the images that exist.
+    /// Adds to the plan how the changed rules would affect existing images.
     async fn note_rules(
         &self,
         principal: &Principal,
@@ -190,13 +195,13 @@ impl Governance {
             return Ok(prepared);
         }
         let is_preview = is_own_dry_run || self.admin.review.is_preview();
-        // A change that is held counts against no rate limit.
+        // A change that is only planned does not count towards the rate limit, so limit its concurrency instead.
         let slot = if is_preview || self.admin.review.may_hold() {
             principal.authority()?.long_call()?
         } else {
             None
         };
-        // A forecast holds all tags of a repository.
+        // Limit concurrent forecasts, because each one loads all tags of a repository into memory.
         let turn = FORECASTS.acquire().await.ok();
         let governance = self.clone();
         let noted = blocking(move || {
@@ -243,7 +248,7 @@ impl Governance {
         Ok(change)
     }
 
-    /// An image's findings and signatures, and whether it may be pulled.
+    /// Returns an image's vulnerability findings and signatures, and whether the image may be pulled.
     #[crate::boxed]
     pub async fn inspect(
         &self,

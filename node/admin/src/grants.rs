@@ -1,4 +1,4 @@
-//! Grants and local groups. Adding what exists changes nothing.
+//! Manages grants and local groups. Adding a grant or member that already exists has no effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,7 +89,7 @@ impl Admin {
         .await
     }
 
-    /// A page of the grants that the principal sees, after the name `after`.
+    /// Returns one page of the grants that the principal may see, starting after the name `after`.
     #[crate::boxed]
     pub async fn grants(
         &self,
@@ -101,7 +101,7 @@ impl Admin {
             .await
     }
 
-    /// Removes grants, each named as it was added.
+    /// Removes grants. The subject, role and pattern must be exactly those with which each grant was added.
     #[crate::boxed]
     pub async fn remove_grants(
         &self,
@@ -114,7 +114,7 @@ impl Admin {
             .await
     }
 
-    /// Adds users of any source, and robots, to a local group. A group exists while it has members.
+    /// Adds robots, or users from any login source, to a local group. A group exists as long as it has members.
     #[crate::boxed]
     pub async fn add_members(
         &self,
@@ -144,7 +144,7 @@ impl Admin {
         .await
     }
 
-    /// Removes members from a group. Without members it removes the whole group and its grants.
+    /// Removes members from a group. If `members` is empty, removes the whole group and its grants.
     #[crate::boxed]
     pub async fn remove_members(
         &self,
@@ -183,8 +183,8 @@ impl Admin {
         .await
     }
 
-    /// Warnings of typing errors in new grants and memberships. A user may come from a source that only knows
-    /// them at login.
+    /// Returns warnings about likely typos in new grants and memberships. An unknown user is not an error, because
+    /// users of external login sources are only known once they log in.
     pub(crate) fn unknown_subjects(
         &self,
         view: &dyn MetadataView,
@@ -224,7 +224,8 @@ impl Admin {
     }
 }
 
-/// Unlike a file, a command cannot create the robot later.
+/// Fails if the subject is a robot that does not exist. Documents skip this check, because they may create the robot
+/// later.
 fn require_robot(view: &dyn MetadataView, subject: &Subject) -> Result<()> {
     if matches!(subject, Subject::Robot(_)) && subject.created(view)?.is_none() {
         return Err(AdminError::NotFound(subject.to_string()));
@@ -242,7 +243,8 @@ pub(crate) fn left_behind(owner: &str) -> String {
     )
 }
 
-/// The warning for a pattern that names a namespace, but nothing in it. That nothing is pushed yet is no reason for one.
+/// Returns a warning if the pattern matches no repository and looks like a mistake, such as `team` instead of `team/*`.
+/// A pattern that is only unused so far gets no warning.
 pub(crate) fn lacks_star(
     view: &dyn MetadataView,
     pattern: &str,
@@ -266,7 +268,7 @@ pub(crate) fn lacks_star(
     Ok(is_mistaken.then(|| format!("covers no repository by {pattern}{}", plan::hint(pattern))))
 }
 
-/// What whoever adds the grant should know.
+/// Returns a warning if a new grant has a mistaken pattern or is redundant.
 pub(crate) fn warning(
     view: &dyn MetadataView,
     grant: &pb::Grant,
@@ -274,7 +276,8 @@ pub(crate) fn warning(
     Ok(lacks_star(view, &grant.repositories)?.or(outranked(view, grant)?))
 }
 
-/// Adding a lower role, or removing one, takes nothing away.
+/// Returns a warning if the subject has a higher role on the same pattern. Adding or removing this grant then has no
+/// effect.
 pub(crate) fn outranked(
     view: &dyn MetadataView,
     grant: &pb::Grant,
@@ -282,7 +285,8 @@ pub(crate) fn outranked(
     let Ok(rule) = Rule::of(grant) else {
         return Ok(None);
     };
-    // By name, because one group may have a grant for each team.
+    // Look up each higher role by name instead of listing the subject's grants, because a group may have a grant for
+    // every team.
     for role in [
         Role::Admin,
         Role::Create,
@@ -304,7 +308,7 @@ pub(crate) fn outranked(
     Ok(None)
 }
 
-/// Warnings for new teams whose robots and webhooks would share their prefix with another team's.
+/// Returns a warning for each new team whose robots and webhooks would get the same name prefix as another team's.
 pub(crate) fn shared_prefixes(
     view: &dyn MetadataView,
     change: &ChangeResources,

@@ -1,4 +1,5 @@
-//! Image sets: applying one, and where its images and edges stand. The leader does the fetching.
+//! Applies image sets and reports the status of their images and edge nodes. The images themselves are fetched by the
+//! leader.
 
 mod status;
 
@@ -30,19 +31,19 @@ use crate::teams::Authority;
 use crate::{AdminError, Governance, Principal, Result};
 
 const KEEP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Of one image, to find its platforms.
+/// The maximum number of manifests that are read to find the platforms of one image.
 const MANIFESTS_MAX: usize = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What `imageset apply` does beyond a document.
+/// The options that `imageset apply` has in addition to those of a plain `apply`.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct SetOptions {
-    /// Save an unchanged set too, so that its tags are resolved again.
+    /// If true, the image set is saved even if it is unchanged, so that its tags are resolved again.
     renews: bool,
     add_upstreams: bool,
 }
 
-/// The images of a set that cannot be had as things stand.
+/// The images of an image set that the cluster currently cannot provide, grouped by cause.
 #[derive(Default)]
 struct Gaps {
     hosts: BTreeSet<String>,
@@ -50,11 +51,13 @@ struct Gaps {
     /// Indexes that have none of the set's platforms.
     unmatched: Vec<String>,
     outside: Vec<String>,
-    /// Those of them whose repository is the team's, but under a host that the cluster does not know as its own.
+    /// The images in `outside` that name one of the team's repositories, but with a registry host that this cluster
+    /// does not recognize as its own.
     misnamed: Vec<String>,
 }
 
-/// Whether no index of an image, nested ones included, has one of the platforms.
+/// Returns true if the image is a multi-platform index that has none of the wanted platforms. Nested indexes are
+/// checked too.
 fn misses_platforms(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -125,7 +128,7 @@ fn gaps(view: &dyn MetadataView, cache: &Cache, name: &str, set: &ImageSet) -> R
     Ok(gaps)
 }
 
-/// Over HTTPS, under the registry's own name.
+/// Adds an upstream for each host to `changes`. Each upstream uses HTTPS and is named after its host.
 fn add_upstreams(
     view: &dyn MetadataView,
     cache: &Cache,
@@ -142,7 +145,8 @@ fn add_upstreams(
                 .is_empty()
         {
             return Err(AdminError::Precondition(format!(
-                "the name {name} is in use; add an upstream for {host} with `clusterctl upstream add`"
+                "cannot create an upstream automatically because the name {name} is in use; add \
+                 an upstream for {host} under another name with `clusterctl upstream add`"
             )));
         }
         entries.push(json!({ "name": name, "url": format!("https://{host}") }));
@@ -175,7 +179,8 @@ fn renew(view: &dyn MetadataView, changes: &mut Changes) -> Result<()> {
     Ok(())
 }
 
-/// Checks the sets of a document against the state, and says what they will lack.
+/// Checks a document's image sets against the current state, and adds warnings about images that the cluster cannot
+/// provide.
 pub(crate) fn complete(
     view: &dyn MetadataView,
     cache: &Cache,
@@ -231,7 +236,8 @@ pub(crate) fn complete(
     Ok(())
 }
 
-/// A team's pods also run other people's images, so leaving those out is only a note.
+/// Adds warnings about the images that the set cannot provide. Images outside the team's repositories normally get only
+/// a note, because a team's pods often run third-party images.
 fn note_images(name: &str, set: &ImageSet, gaps: &Gaps, changes: &mut Changes) {
     let Gaps {
         outside, misnamed, ..
@@ -265,7 +271,7 @@ fn note_images(name: &str, set: &ImageSet, gaps: &Gaps, changes: &mut Changes) {
 }
 
 impl Governance {
-    /// Saves a set, and has its tags resolved again.
+    /// Saves an image set, which makes the leader resolve its tags again.
     #[crate::boxed]
     pub async fn apply_image_set(
         &self,
@@ -291,7 +297,8 @@ impl Governance {
         .await
     }
 
-    /// Waits until the keeps follow the change at `revision`. Returns a warning if they do not.
+    /// Waits until the leader has updated which images the set protects from deletion, following the change at
+    /// `revision`. Returns a warning on timeout or shutdown.
     pub(crate) async fn await_kept(&self, name: &str, revision: LogIndex) -> Option<String> {
         let deadline = runtime::now() + KEEP_TIMEOUT;
         let is_kept = |view: &dyn MetadataView| {
@@ -312,7 +319,7 @@ impl Governance {
         None
     }
 
-    /// The registries that clients can reach through this cluster.
+    /// Returns the registries that clients can pull from through this cluster.
     #[crate::boxed]
     pub async fn mirrors(&self, principal: &Principal) -> Result<Mirrors> {
         self.admin

@@ -1,4 +1,5 @@
-//! Keeps an administrator of the UI and REST API from removing the last one. `clusterctl` needs no login, and is not bound.
+//! Prevents logged-in administrators from removing the last administrator. Requests with operator credentials need no
+//! account, and are not restricted.
 
 use std::collections::BTreeSet;
 
@@ -27,8 +28,10 @@ const RELEVANT: [&str; 6] = [
 ];
 
 impl Admin {
-    /// Refuses a plan that leaves no administrator. One that leaves fewer becomes a single entry, which conflicts with
-    /// any other such entry: two administrators must not remove each other.
+    /// Rejects a change that would leave the cluster without an administrator.
+    ///
+    /// A change that removes any administrator is merged into one log entry that also updates a guard resource. Two
+    /// such entries conflict, so two administrators cannot remove each other concurrently.
     pub(crate) fn keep_an_admin(
         &self,
         view: &dyn MetadataView,
@@ -58,7 +61,8 @@ impl Admin {
         Ok(())
     }
 
-    /// Who can log in as an administrator in the state `view`, which follows from `before`.
+    /// Returns the subjects that can log in as an administrator in the state `view`. `before` is the state before the
+    /// change being checked.
     fn admins(
         &self,
         before: &dyn MetadataView,
@@ -73,7 +77,8 @@ impl Admin {
                 .filter(|rule| rule.role == Role::Admin && rule.repositories.matches_all())
                 .map(|rule| rule.subject)
             {
-                // The members of a directory's group cannot be listed.
+                // The members of an LDAP or OIDC group cannot be listed, so the group itself counts as an
+                // administrator.
                 Some(Subject::Group(group))
                     if has_directory && members(before, &group)?.is_empty() =>
                 {
@@ -111,14 +116,15 @@ impl Admin {
     }
 }
 
-/// The plan as one command, if it can take a login or a role away.
+/// Merges the proposal into one command. Returns `None` if the proposal cannot remove anyone's login or role.
 fn merged(plan: &Proposal) -> Option<ChangeResources> {
     let all = plan.merged()?;
     let deletes = all
         .deletes
         .iter()
         .any(|delete| RELEVANT.contains(&delete.kind.as_str()));
-    // A new local user hides one of the htpasswd file, and a changed robot may lose its issuer.
+    // Writes can also remove access: a new local user shadows an htpasswd user of the same name, and an updated robot
+    // may lose its OIDC issuer.
     let hides = all.puts.iter().any(|put| {
         [Disabled::NAME, Locks::NAME, Users::NAME, Robots::NAME].contains(&put.kind.as_str())
     });

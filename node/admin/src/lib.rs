@@ -1,9 +1,10 @@
-//! Administration, independent of the protocol that asks for it.
+//! Administrative operations, independent of the API through which they are requested.
 //!
-//! Every operation takes a [`Principal`], authorizes it, and returns typed errors. Any node serves any operation: the
-//! log forwards proposals to the leader. A change of permissions returns once every reachable node has applied it.
+//! Every operation takes a [`Principal`], authorizes it, and returns typed errors. Any node can serve any operation,
+//! because the log forwards proposals to the leader. A change of permissions returns once every reachable node has
+//! applied it.
 //!
-//! This crate must not know gRPC, HTTP or Raft.
+//! This crate must not depend on gRPC, HTTP or Raft.
 
 mod accounts;
 mod audit;
@@ -51,7 +52,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use access::Access;
-// On each public `async fn`: its future is then compiled here, and not again by every adapter. See decision 70.
+// Put this attribute on each public `async fn`. It boxes the future, so that the code is compiled once here instead of
+// in every calling crate. See design decision 70.
 use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use metadata::ids::{LogIndex, NodeId};
@@ -79,22 +81,22 @@ pub use tokens::{CreatedToken, ListedToken};
 /// The outcome of an operation.
 pub type Result<T> = std::result::Result<T, AdminError>;
 
-/// How long one barrier or proposal may take.
+/// The timeout for one read barrier or Raft proposal.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Resources in one page: each has at most 256 KiB, and nearly all far less.
+/// The maximum number of resources in one page. A resource is at most 256 KiB, and usually much smaller.
 pub const PAGE: usize = 500;
 
-/// The other nodes.
+/// The requests that this service sends to the other nodes.
 #[async_trait]
 pub trait Peers: Send + Sync + 'static {
     /// Waits until every member has applied `revision`, and returns those that did not confirm it in time.
     async fn await_revision(&self, revision: LogIndex) -> Vec<NodeId>;
 
-    /// The login sources in each member's configuration; `None` for one that is unreachable.
+    /// Returns the login sources configured on each member. The value is `None` for an unreachable member.
     async fn login_sources(&self) -> Vec<(NodeId, Option<Vec<String>>)>;
 }
 
-/// One node's administration service. Clones share everything.
+/// The administration service of one node. Clones share the same state.
 #[derive(Clone)]
 pub struct Admin {
     log: Arc<dyn MetadataLog>,
@@ -113,7 +115,7 @@ impl Reviewed for Admin {
     }
 }
 
-/// For a service that makes its changes through its field `admin`.
+/// Implements `Reviewed` for a service that makes all its changes through its `admin` field.
 macro_rules! reviewed_by_admin {
     ($service:ty) => {
         impl crate::Reviewed for $service {
@@ -129,7 +131,7 @@ macro_rules! reviewed_by_admin {
 use reviewed_by_admin;
 
 impl Admin {
-    /// Starts the service, and its background task until `work` closes.
+    /// Creates the service and starts its background tasks, which run until `work` shuts down.
     pub fn start(
         log: Arc<dyn MetadataLog>,
         access: Arc<Access>,
@@ -152,7 +154,7 @@ impl Admin {
         admin
     }
 
-    /// A page of the resources of one kind, redacted, after the name `after`.
+    /// Returns one page of the resources of kind `K`, starting after the name `after`. Secrets are redacted.
     pub async fn list<K: Kind>(
         &self,
         principal: &Principal,
@@ -172,7 +174,7 @@ impl Admin {
         self.work.clock().unix_ms()
     }
 
-    /// A linearizable read.
+    /// Checks that the principal is an administrator, and runs `query` as a linearizable read.
     async fn read<T>(
         &self,
         principal: &Principal,
@@ -182,7 +184,7 @@ impl Admin {
         self.read_unchecked(query).await
     }
 
-    /// For operations that authorize by themselves.
+    /// Runs `query` as a linearizable read. The caller must check authorization itself.
     async fn read_unchecked<T>(
         &self,
         query: impl FnOnce(&dyn MetadataView) -> Result<T>,
@@ -191,7 +193,7 @@ impl Admin {
         self.look(query)
     }
 
-    /// A read of what this node has applied. It fails once the caller has gone.
+    /// Runs `query` on this node's local state, which may be stale. Reads fail once the request has been abandoned.
     fn look<T>(&self, query: impl FnOnce(&dyn MetadataView) -> Result<T>) -> Result<T> {
         let is_stopped = &offload::abandonment();
         log::read(&*self.log, |view| {
@@ -200,7 +202,7 @@ impl Admin {
     }
 }
 
-/// For reads of the whole state.
+/// Runs `work` on a blocking thread. Use this for reads that may scan the whole state.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {

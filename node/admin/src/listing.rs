@@ -1,4 +1,5 @@
-//! Accounts and permissions as stored messages, for `clusterctl`. Everybody gets what REST would list for them.
+//! Lists accounts and permissions as encoded protobuf messages, for `clusterctl`. Callers see the same resources as in
+//! the REST API.
 
 use access::kinds::{Disabled, Grants, Memberships, Robots, TokenUses, Tokens, Users};
 use metadata::resource::{self, Invalid, Kind, Stored};
@@ -10,11 +11,11 @@ use crate::snapshot::TrustedKeys;
 use crate::tokens::{self, Manager};
 use crate::{Admin, PAGE, Principal, Result};
 
-/// A page ends after this many bytes, well within a gRPC message.
+/// The size in bytes after which a page ends. It is well below gRPC's message size limit.
 const PAGE_BYTES: usize = 1 << 20;
 
 impl Admin {
-    /// A page of one kind after the name `after`; empty at the end.
+    /// Returns one page of the resources of `kind`, starting after the name `after`. An empty page marks the end.
     #[crate::boxed]
     pub async fn list_stored(
         &self,
@@ -62,7 +63,7 @@ impl Admin {
         })
     }
 
-    /// Those that belong to an account whose tokens the principal manages.
+    /// Returns one page of resources, limited to the accounts whose tokens the principal may manage.
     async fn of_accounts<K: Kind>(
         &self,
         principal: &Principal,

@@ -1,4 +1,4 @@
-//! `clusterctl login`: a token in place of a password.
+//! The server side of `clusterctl login`, which exchanges a password for a token.
 
 use access::SESSION_PREFIX;
 use access::kinds::Tokens;
@@ -11,7 +11,7 @@ use crate::{Admin, AdminError, Principal, Result, tokens};
 const LIFETIME_MS: u64 = 30 * 86_400_000;
 
 impl Principal {
-    /// Refuses those who would have to log in.
+    /// Returns the principal's name and administrative rights. Fails with `LoginRequired` for an anonymous session.
     pub fn describe(&self) -> Result<WhoAmIReply> {
         if self.session().is_some_and(access::Session::is_anonymous) {
             return Err(AdminError::LoginRequired);
@@ -25,7 +25,8 @@ impl Principal {
 }
 
 impl Admin {
-    /// A local user gets a token that `token list` shows, and users of other sources a session, as in the UI.
+    /// Issues a credential for later requests. A local user gets a stored token, which `token list` shows. A user from
+    /// another login source gets a session like those of the web UI.
     #[crate::boxed]
     pub async fn login(&self, principal: &Principal) -> Result<LoginReply> {
         let mut reply = LoginReply {
@@ -69,7 +70,8 @@ impl Admin {
         Ok(reply)
     }
 
-    /// Ends the caller's token or session, if [`Admin::login`] made it. Any other token may be in use elsewhere.
+    /// Revokes the caller's session, or their token if [`Admin::login`] issued it. Other tokens are not revoked,
+    /// because they may be in use elsewhere.
     #[crate::boxed]
     pub async fn end_login(&self, principal: &Principal) -> Result<LogoutReply> {
         principal.describe()?;

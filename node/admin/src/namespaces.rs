@@ -1,4 +1,4 @@
-//! Everything about one pattern, for its owners.
+//! The overview of a namespace (a repository pattern) for its owners: quotas, grants, robots, tokens and rules.
 
 use std::collections::BTreeMap;
 
@@ -18,32 +18,33 @@ use crate::{
 const RULES: [&str; 4] = ["immutable", "retention", "scan", "signature"];
 const NAMESPACES_MAX: usize = 1000;
 
-/// A quota with its use.
+/// A quota and its current usage.
 pub struct QuotaUse {
-    /// Its pattern.
+    /// The repository pattern that the quota applies to.
     pub repositories: String,
-    /// Each blob once.
+    /// The storage used, in bytes. Each distinct blob is counted once.
     pub used_bytes: u64,
-    /// Pushes beyond it are refused.
+    /// The limit in bytes. Pushes that would exceed it are refused.
     pub limit_bytes: u64,
 }
 
-/// The first 500 of each thing that belongs to a pattern or binds it.
+/// The resources that belong to a namespace or apply to it. Each list has at most 500 items.
 pub struct Namespace {
-    /// Those that overlap it.
+    /// The quotas whose pattern overlaps the namespace.
     pub quotas: Vec<QuotaUse>,
-    /// Those within it.
+    /// The grants whose pattern lies within the namespace.
     pub grants: Vec<Grant>,
-    /// Those of teams within it, each with whether it is disabled.
+    /// The robots of the teams within the namespace. The flag is true if the robot is disabled.
     pub robots: Vec<(Stored<Robot>, bool)>,
-    /// Of those robots.
+    /// The tokens of the namespace's robots.
     pub tokens: Vec<ListedToken>,
-    /// Those that overlap it; read-only if an administrator made them.
+    /// The policy rules that overlap the namespace. Rules created by an administrator are marked read-only.
     pub rules: Vec<DescribedResource>,
 }
 
 impl Admin {
-    /// The patterns that the principal manages, each with its owners. Administrators also get every top-level namespace.
+    /// Returns the repository patterns that the principal manages, each with its owners. For an administrator, the
+    /// result also includes every top-level namespace.
     #[crate::boxed]
     pub async fn namespaces(&self, principal: &Principal) -> Result<BTreeMap<String, Vec<String>>> {
         let (authority, admin) = (principal.authority()?, self.clone());
@@ -69,7 +70,7 @@ impl Admin {
                     after = name.to_string();
                     if let Some((top, _)) = name.as_str().split_once('/') {
                         found.entry(format!("{top}/*")).or_default();
-                        // Sorts after every name in it.
+                        // Skip the rest of this namespace: `~` sorts after every character of a repository name.
                         after = format!("{top}/~");
                     }
                 }
@@ -79,7 +80,7 @@ impl Admin {
         .await
     }
 
-    /// For its owners and for administrators.
+    /// Returns the overview of a namespace. The principal must own the namespace or be an administrator.
     #[crate::boxed]
     pub async fn namespace(&self, principal: &Principal, pattern: &str) -> Result<Namespace> {
         principal.authority()?.require(pattern)?;
@@ -119,7 +120,7 @@ impl Admin {
         .await
     }
 
-    /// Adds the robot that owns `token`, gives it `role` on the team's pattern, and issues the token.
+    /// Creates the robot named in `token.owner`, grants it `role` on the team's repositories, and issues its token.
     #[crate::boxed]
     pub async fn add_team_robot(
         &self,
@@ -131,7 +132,8 @@ impl Admin {
         principal
             .authority()?
             .require_delegated(role < Role::Owner)?;
-        // Three changes, of which a review could hold the second and leave half a robot.
+        // This takes three separate changes. Plan review is turned off, because stopping at the second change would
+        // leave a robot without its grant and token.
         let (admin, principal, team) = (
             self.reviewed(&Review::default()),
             principal.clone(),

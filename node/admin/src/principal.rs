@@ -1,4 +1,4 @@
-//! Who asks for an administrative operation.
+//! The identity of the caller of an administrative operation, and checks of its permissions.
 
 use access::{Person, Role, Session};
 use metadata::pattern::RepositoryPattern;
@@ -6,21 +6,21 @@ use oci::RepositoryName;
 
 use crate::{AdminError, Result};
 
-/// Who asks.
+/// The caller of an administrative operation.
 #[derive(Clone, Debug)]
 pub enum Principal {
     /// The holder of the cluster secret or of an operator certificate.
     Operator,
     /// Somebody who logged in on the HTTP port.
     Client(Session),
-    /// Somebody on the HTTP port while authentication is off. They may do what `/v2/` lets them.
+    /// An HTTP client while authentication is disabled. It may only do what the `/v2/` API allows.
     Anybody,
-    /// A node that acts on its configuration.
+    /// The node itself, when it applies settings from its configuration.
     Cluster,
 }
 
 impl Principal {
-    /// The name in the audit log.
+    /// Returns the name under which the audit log records this principal.
     pub fn name(&self) -> &str {
         match self {
             Principal::Operator => metadata::entry::OPERATOR,
@@ -29,7 +29,7 @@ impl Principal {
         }
     }
 
-    /// Refuses everybody but administrators.
+    /// Returns an error unless the principal is an administrator.
     pub fn authorize(&self) -> Result<()> {
         match self {
             Principal::Anybody => Err(AdminError::AuthOff),
@@ -41,7 +41,8 @@ impl Principal {
         }
     }
 
-    /// Those who have not logged in do not learn which names exist.
+    /// Returns a `NotFound` error. Anonymous callers get `LoginRequired` instead, so that they cannot find out which
+    /// names exist.
     pub(crate) fn not_found(&self, what: String) -> AdminError {
         match self {
             Principal::Client(session) if session.is_anonymous() => AdminError::LoginRequired,
@@ -49,14 +50,15 @@ impl Principal {
         }
     }
 
-    /// Refuses unless they have `role` on the repository.
+    /// Returns an error unless the principal has `role` on the repository.
     pub fn require(&self, repository: &RepositoryName, role: Role) -> Result<()> {
         Ok(self
             .session()
             .map_or(Ok(()), |session| session.require(repository, role))?)
     }
 
-    /// Refuses those who have `role` on no repository, before their request is parsed.
+    /// Returns an error unless the principal has `role` on at least one repository. Used as an early check, before a
+    /// request is parsed.
     pub fn require_somewhere(&self, role: Role) -> Result<()> {
         match self
             .session()
@@ -71,12 +73,14 @@ impl Principal {
         }
     }
 
-    /// Refuses those who may not list repositories. Returns the patterns that they may see; `None`: all.
+    /// Returns the patterns of the repositories that the principal may list, or `None` if it may list all. Fails if it
+    /// may not list repositories at all.
     pub(crate) fn require_catalog(&self) -> Result<Option<Vec<RepositoryPattern>>> {
         Ok(self.session().map_or(Ok(None), Session::catalog)?)
     }
 
-    /// Deleted images are out of reach under `/v2/`, and so stay out of reach without a login.
+    /// Checks that the principal may see and restore deleted images. This always fails while authentication is off,
+    /// because `/v2/` gives no access to deleted images either.
     pub fn require_restore(&self, repository: &RepositoryName) -> Result<()> {
         match self {
             Principal::Anybody => Err(AdminError::AuthOff),
@@ -84,7 +88,8 @@ impl Principal {
         }
     }
 
-    /// The cluster map. Without authentication everybody sees it, but no addresses.
+    /// Checks that the principal may see the cluster map. Administrators may. While authentication is off everybody
+    /// may, but node addresses are hidden.
     pub fn require_map(&self) -> Result<()> {
         match self {
             Principal::Anybody => Ok(()),
@@ -92,17 +97,17 @@ impl Principal {
         }
     }
 
-    /// Who did something is shown only to those who are known themselves.
+    /// Returns true if the principal is authenticated. Only authenticated callers are shown who performed an action.
     pub fn is_known(&self) -> bool {
         !matches!(self, Principal::Anybody) && !self.session().is_some_and(Session::is_anonymous)
     }
 
-    /// A user who may manage their own tokens.
+    /// Returns the logged-in user, if the principal is a user who may manage their own tokens.
     pub fn person(&self) -> Option<Person<'_>> {
         self.session()?.person()
     }
 
-    /// Their login, on a cluster with authentication.
+    /// Returns the client's session, or `None` if the principal is not a client of a cluster with authentication.
     pub fn session(&self) -> Option<&Session> {
         match self {
             Principal::Client(session) => Some(session),

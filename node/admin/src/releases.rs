@@ -1,4 +1,4 @@
-//! Releases: many tags of many repositories move in one log entry, and move back in one.
+//! Releases, which update many tags across repositories atomically, in one log entry. A rollback is also one log entry.
 
 mod commit;
 mod file;
@@ -31,17 +31,18 @@ use crate::{AdminError, Governance, Principal, Result, blocking};
 
 const MANIFESTS_MAX: usize = 5000;
 
-/// A manifest that leaves its repository.
+/// A manifest that a release copies to another repository.
 struct Promoted {
     from: RepositoryName,
     digest: Digest,
-    /// How a pull would name it.
+    /// The tag or digest by which a client would pull the manifest.
     reference: Reference,
-    /// The source that brings it along, or is it.
+    /// The digest of the release's source image that this manifest belongs to. Equal to `digest` for the source image
+    /// itself.
     root: Digest,
 }
 
-/// A [`Publish`] in the making.
+/// A builder for the [`Publish`] command of a release.
 struct Draft<'a> {
     governance: &'a Governance,
     view: &'a dyn MetadataView,
@@ -49,7 +50,7 @@ struct Draft<'a> {
     copied: BTreeSet<(RepositoryName, Digest)>,
     promoted: Vec<Promoted>,
     tags: BTreeMap<RepositoryName, BTreeMap<Tag, TagUpdate>>,
-    /// Each source image with the repository that it is released to.
+    /// The released images, as (source repository, digest, target repository).
     released: Vec<(RepositoryName, Digest, RepositoryName)>,
 }
 
@@ -66,7 +67,8 @@ impl Draft<'_> {
             AdminError::NotFound(format!("{place}: the source {reference} of {from}"))
         })?;
         if from != to {
-            // Under the target's tag it is no attachment, whatever it was.
+            // Check the pull rules with the target's tag. Even if the source is an attachment, such as a signature, it
+            // becomes an ordinary image under that tag.
             self.promoted.push(Promoted {
                 from: from.clone(),
                 digest,
@@ -80,7 +82,7 @@ impl Draft<'_> {
         let shown = before.map(|before| before.to_string());
         if expected.is_some_and(|expected| expected != before) {
             return Err(AdminError::Precondition(format!(
-                "{place}: {to}:{tag} is {}, which is not what was expected",
+                "{place}: {to}:{tag} is {}, which does not match the entry's `expect` value",
                 shown.as_deref().unwrap_or("absent")
             )));
         }
@@ -106,7 +108,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Returns where the tag points now.
+    /// Adds a tag update to the draft. Returns the digest that the tag points to before the update.
     fn set(
         &mut self,
         repository: &RepositoryName,
@@ -153,16 +155,18 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// An image with its platforms, referrers and cosign tags. Blobs are only linked.
+    /// Copies an image to another repository, with its platform manifests, referrers and cosign tags. Blobs are linked,
+    /// not copied.
     fn copy(&mut self, from: &RepositoryName, to: &RepositoryName, root: Digest) -> Result<()> {
         let view = self.view;
         let topology = Topology::load(view)?;
         if !topology.covers(&[topology.rule_of(from)], topology.rule_of(to)) {
             return Err(AdminError::Precondition(format!(
-                "the placement rule of {from} keeps its blobs out of the regions of {to}"
+                "the placement rule of {from} does not allow its blobs in the regions where {to} \
+                 is stored"
             )));
         }
-        // The target's own signatures stay.
+        // Do not overwrite signature tags that already exist in the target repository.
         let is_new = |tag: &Tag| Ok(query::tag(view, to, tag)?.is_none());
         let roots = (from != to && !self.copied.contains(&(to.clone(), root))).then_some(root);
         let closure = query::closure(
@@ -172,7 +176,8 @@ impl Draft<'_> {
             query::Attachments::With(&is_new),
             MANIFESTS_MAX + 1,
         )?;
-        // Such as a platform that nobody pulled through the cache.
+        // A missing child manifest is an error unless it was left out on purpose. For example, a pull-through cache
+        // lacks the platforms that nobody has pulled.
         let left_out = BTreeSet::from_iter(
             closure
                 .manifests
@@ -185,7 +190,7 @@ impl Draft<'_> {
             .find(|digest| !left_out.contains(digest))
         {
             return Err(AdminError::Precondition(format!(
-                "{from} lacks {digest}, which {root} lists"
+                "the image is incomplete: {from} lacks {digest}, which the index {root} lists"
             )));
         }
         for (digest, record, _) in closure.manifests {
@@ -204,7 +209,8 @@ impl Draft<'_> {
         }
         if self.copied.len() > MANIFESTS_MAX {
             return Err(Invalid(format!(
-                "a release promotes at most {}",
+                "the release is too large: it may copy at most {} between repositories; split it \
+                 into several releases",
                 counted(MANIFESTS_MAX, "manifest")
             ))
             .into());
@@ -222,7 +228,7 @@ impl Governance {
         Ok(self.cache.require_pushable(name)?)
     }
 
-    /// Needs the role pull on each source and push on each target.
+    /// Applies a release file. The principal needs the role `pull` on each source repository and `push` on each target.
     #[crate::boxed]
     pub async fn apply_release(
         &self,
@@ -266,7 +272,8 @@ impl Governance {
         Ok(released)
     }
 
-    /// After a failure, the next release tries again.
+    /// Deletes the team's oldest release records that exceed the limit. Errors are ignored, because the next release
+    /// tries again.
     async fn forget_old(&self, team: String) {
         let admin = self.admin.clone();
         let surplus = blocking(move || admin.look(|view| records::surplus(view, &team))).await;
@@ -279,7 +286,7 @@ impl Governance {
         }
     }
 
-    /// Points every tag of a release to what it was before, if none has moved since.
+    /// Resets every tag of a release to its previous digest. Fails if any of the tags has changed since the release.
     #[crate::boxed]
     pub async fn roll_back_release(
         &self,
@@ -289,7 +296,8 @@ impl Governance {
         self.roll_back_team_release(principal, name, "").await
     }
 
-    /// [`Governance::roll_back_release`] where several teams have the name. `*` chooses the release of no team.
+    /// Like [`Governance::roll_back_release`], with `team` to choose between releases of the same name. `*` selects the
+    /// release that belongs to no team.
     #[crate::boxed]
     pub async fn roll_back_team_release(
         &self,
@@ -314,7 +322,7 @@ impl Governance {
                 );
                 self.may_release_to(principal, &repository)?;
                 if before.is_none() && !matches!(principal, Principal::Operator) {
-                    // It deletes the tag.
+                    // The release created this tag, so rolling back deletes it, which needs permission to delete.
                     principal.require(&repository, Role::Maintain)?;
                     self.registry.require_deletes()?;
                 }
@@ -323,7 +331,7 @@ impl Governance {
                 } else if draft.set(&repository, Tag::parse(&one.tag)?, before)?
                     != Digest::parse(&one.after).ok()
                 {
-                    format!("{repository}:{} has moved since", one.tag)
+                    format!("{repository}:{} has moved since the release", one.tag)
                 } else if before
                     .map(|before| query::manifest(draft.view, &repository, &before))
                     .transpose()?
@@ -348,7 +356,7 @@ impl Governance {
         .await
     }
 
-    /// The newest releases.
+    /// Returns the most recent releases that the principal may see.
     #[crate::boxed]
     pub async fn releases(&self, principal: &Principal) -> Result<Vec<NamedRelease>> {
         let (authority, admin) = (principal.authority()?, self.admin.clone());
@@ -356,9 +364,12 @@ impl Governance {
         blocking(move || admin.look(|view| records::list(view, &authority))).await
     }
 
-    /// By digest, after planning: a source tag may move, and a refused image may be attached to an accepted one.
+    /// Fails if the scan or signature rules of a source repository refuse any manifest that the release copies.
+    ///
+    /// The check uses the planned digests, because a source tag may move. It covers every manifest, because a refused
+    /// image may be attached to an accepted one.
     async fn check_pull_rules(&self, mut promoted: Vec<Promoted>) -> Result<()> {
-        // A source's own refusal says the most.
+        // Check the source images before their attachments, because their errors are the most useful.
         promoted.sort_by_key(|one| one.digest != one.root);
         for Promoted {
             from,
@@ -372,7 +383,8 @@ impl Governance {
                     refusal
                 } else {
                     format!(
-                        "its referrer or attachment {digest} is refused, so sign, fix or delete that: {refusal}"
+                        "its referrer or attachment {digest} is refused, and must be signed, \
+                         fixed or deleted first: {refusal}"
                     )
                 };
                 return Err(AdminError::Forbidden(format!(
@@ -383,8 +395,11 @@ impl Governance {
         Ok(())
     }
 
-    /// A result that is about to be replaced passes no image. As with a refusal, the source's rules stop the release, and the
-    /// target's warn.
+    /// Checks for pending scans of the released images, because the old scan result cannot be trusted while a new one
+    /// is due.
+    ///
+    /// Returns an error if an image is copied out of a repository whose rules block vulnerable images. If only the
+    /// target repository has such rules, adds a warning.
     async fn pending_scans(
         &self,
         released: &[(RepositoryName, Digest, RepositoryName)],
@@ -409,7 +424,8 @@ impl Governance {
         Ok(None)
     }
 
-    /// `plan` returns the record and the revision that it must have. A concurrent change makes it plan again.
+    /// Plans and commits a release, and plans it again after a concurrent change. `plan` returns the release record and
+    /// the revision that the stored record is expected to have.
     async fn publish(
         &self,
         principal: &Principal,
@@ -440,7 +456,8 @@ impl Governance {
             });
             let (release, publish, promoted, released) = planned.await?;
             let mut planner = Planner::default();
-            // Before the verdicts, so that a scan which ends meanwhile counts.
+            // Look for pending scans before checking the pull rules, so that a scan that finishes in between is not
+            // missed.
             let pending = self.pending_scans(&released, &mut planner).await?;
             self.check_pull_rules(promoted).await?;
             pending.map_or(Ok(()), Err)?;

@@ -22,10 +22,10 @@ use crate::documents::Changes;
 use crate::plan::Action;
 use crate::{Admin, AdminError, Change, Principal, Result};
 
-/// Of each kind.
+/// The maximum number of upstreams, and also of sync rules.
 const REMOTES_MAX: usize = 64;
 
-/// The service. Clones share everything.
+/// The service that manages upstreams and sync rules. Clones share the same state.
 #[derive(Clone)]
 pub struct Remotes {
     pub(crate) admin: Admin,
@@ -44,12 +44,13 @@ impl From<MirrorError> for AdminError {
     }
 }
 
-/// The progress of a rule that is new or has changed.
+/// Returns the initial progress record for a sync rule that is new or has changed.
 fn fresh_progress(view: &dyn MetadataView, name: &str, rule: &SyncRule) -> Result<SyncProgress> {
     let before = resource::get::<Progress>(view, name)?
         .map(|stored| stored.body)
         .unwrap_or_default();
-    // A restored source often needs a new URL or password, and must still be noticed.
+    // Keep the source's cluster ID and event cursor, so that a restore of the source is still detected. Such a restore
+    // is often the reason why the rule gets a new URL or password.
     let has_source = !rule.is_push && !before.source_cluster_id.is_empty();
     Ok(SyncProgress {
         requested: before.requested + u64::from(rule.on_events || rule.interval_ms > 0),
@@ -70,7 +71,7 @@ fn fresh_progress(view: &dyn MetadataView, name: &str, rule: &SyncRule) -> Resul
     })
 }
 
-/// Checks the upstreams and sync rules among `puts`, from a document or a command, and adds the rules' progress.
+/// Validates the upstreams and sync rules in `puts`, and appends a progress record for each sync rule.
 fn complete(view: &dyn MetadataView, cache: &Cache, puts: &mut Vec<PutResource>) -> Result<()> {
     let (upstreams, rules) = (after::<Upstreams>(view, puts)?, after::<Rules>(view, puts)?);
     let configured = cache.configured();
@@ -102,7 +103,8 @@ fn complete(view: &dyn MetadataView, cache: &Cache, puts: &mut Vec<PutResource>)
     Ok(())
 }
 
-/// Refuses an upstream that would serve another registry's images, which an imported set has put under its name.
+/// Fails if an imported image set has stored images of a different registry under the upstream's name. The upstream
+/// would serve them as if they came from its own registry.
 fn require_own_imports(view: &dyn MetadataView, name: &str, namespace: &str) -> Result<()> {
     let before = resource::get::<Upstreams>(view, name)?;
     if before.is_some_and(|before| before.body.namespace == namespace) {
@@ -114,7 +116,8 @@ fn require_own_imports(view: &dyn MetadataView, name: &str, namespace: &str) -> 
     })?;
     found.pop().map_or(Ok(()), |one| {
         Err(AdminError::Precondition(format!(
-            "{} holds imported images of {}, which would be served as those of {namespace}; choose another name or --namespace",
+            "{} holds imported images of {}, which would be served as those of {namespace} if \
+             this upstream were added; choose another name or --namespace",
             one.repository, one.host
         )))
     })
@@ -123,13 +126,14 @@ fn require_own_imports(view: &dyn MetadataView, name: &str, namespace: &str) -> 
 fn require_unconfigured(cache: &Cache, name: &str) -> Result<()> {
     if cache.configured().is_some_and(|(taken, _)| taken == name) {
         return Err(AdminError::Precondition(format!(
-            "the upstream {name} is set in the node's configuration"
+            "the upstream {name} is set in the node's configuration, and can only be changed there"
         )));
     }
     Ok(())
 }
 
-/// [`complete`] for a document, which has no secrets: its entries must fit those that are stored.
+/// Like [`complete`], for a document. Documents contain no passwords, so this also checks each entry against the
+/// credentials that are already stored.
 pub(crate) fn complete_document(
     view: &dyn MetadataView,
     cache: &Cache,
@@ -157,7 +161,8 @@ pub(crate) fn complete_document(
             _ => continue,
         };
         let mut endpoint = endpoint.unwrap_or_default();
-        // What `get` prints must apply to a new cluster.
+        // For a new entry, a missing password is only a warning, so that the output of `clusterctl get` can be applied
+        // to a new cluster.
         if *expected == Some(ABSENT) && !std::mem::take(&mut endpoint.username).is_empty() {
             changes.warnings.push(format!("the {kind} {name} fails until `clusterctl {kind} add --replace` gives it its password"));
         }
@@ -186,7 +191,7 @@ fn after<K: Kind>(
         .ok_or_else(|| too_many(K::NAME))
 }
 
-/// The note about settings that a replacement drops by not repeating them.
+/// Returns a note that lists the settings which the old upstream had and its replacement omits.
 fn omitted(old: &Upstream, new: &Upstream) -> Option<String> {
     let given = |one: &Upstream| {
         let endpoint = one.endpoint.clone().unwrap_or_default();
@@ -211,7 +216,8 @@ fn omitted(old: &Upstream, new: &Upstream) -> Option<String> {
         Vec::from_iter(pairs.filter_map(|((flag, was), (_, is))| (was && !is).then_some(flag)));
     (!flags.is_empty()).then(|| {
         format!(
-            "the earlier {} no longer applies, because it was not repeated",
+            "the earlier {} no longer applies, because --replace resets every setting that is not \
+             given again",
             flags.join(", ")
         )
     })
@@ -219,11 +225,11 @@ fn omitted(old: &Upstream, new: &Upstream) -> Option<String> {
 
 fn too_many(kind: &str) -> AdminError {
     AdminError::Precondition(format!(
-        "a cluster has at most {REMOTES_MAX} of the kind {kind}"
+        "too many resources of the kind {kind}: a cluster can have at most {REMOTES_MAX}"
     ))
 }
 
-/// The command that adds or replaces a resource.
+/// Returns the command that creates a resource. Fails if the resource exists and `replace` is false.
 fn put<K: Kind>(
     view: &dyn MetadataView,
     name: &str,
@@ -242,17 +248,18 @@ fn put<K: Kind>(
 }
 
 impl Remotes {
-    /// How long an upstream's tag is served before it is checked again.
+    /// The default time for which a cached tag is served before it is checked against the upstream again.
     pub const DEFAULT_TTL_MS: u64 = 300_000;
-    /// How long a cached image stays without a pull.
+    /// The default time after which a cached image that nobody pulls is evicted.
     pub const DEFAULT_MAX_IDLE_MS: u64 = 30 * 86_400_000;
 
-    /// The service of the node that `admin` and `cache` belong to.
+    /// Creates the service from this node's components.
     pub fn new(admin: Admin, cache: Arc<Cache>) -> Remotes {
         Remotes { admin, cache }
     }
 
-    /// The command that stores a login, or drops an earlier one.
+    /// Returns the command that stores the password and proxy for a remote registry. If both are empty, the command
+    /// deletes the stored secret.
     fn secret(
         &self,
         name: &str,
@@ -260,7 +267,11 @@ impl Remotes {
         secret: &RemoteSecret,
     ) -> Result<Command> {
         if endpoint.username.is_empty() != secret.password.is_empty() {
-            return Err(Invalid("a username and a password go together".to_owned()).into());
+            return Err(Invalid(
+                "a username and a password must be given together, but only one of them was"
+                    .to_owned(),
+            )
+            .into());
         }
         self.cache.connector().check(endpoint, secret)?;
         if secret.password.is_empty() && secret.proxy.is_empty() {
@@ -273,7 +284,7 @@ impl Remotes {
             .put_command(name, &secret.encode_to_vec(), None)?)
     }
 
-    /// Serves a registry's repositories under `NAME/`.
+    /// Adds an upstream, so that another registry's repositories can be pulled under the prefix `NAME/`.
     #[crate::boxed]
     pub async fn add_upstream(
         &self,
@@ -293,7 +304,7 @@ impl Remotes {
             url: endpoint.url.clone(),
         };
         let secret = self.secret(&cache::secret_name(&name), endpoint, &login)?;
-        // Only a warning: behind an air gap, an upstream is never reachable.
+        // A failed probe is only a warning, because an air-gapped cluster can never reach its upstreams.
         let failure = self.cache.connector().probe(endpoint, &login).await.err();
         upstream.namespace = if upstream.namespace.is_empty() {
             namespace
@@ -318,7 +329,8 @@ impl Remotes {
         self.admin.commit(principal, prepared).await
     }
 
-    /// One entry, or an old sync rule would make the run that the new one asks for.
+    /// Builds the proposal that stores an upstream or sync rule with its secret. A rule and its progress are written in
+    /// one log entry. Otherwise the newly requested run could start with the old rule.
     fn proposal(
         &self,
         view: &dyn MetadataView,
@@ -337,7 +349,7 @@ impl Remotes {
         })
     }
 
-    /// Removes an upstream with what is cached of it.
+    /// Removes an upstream and its cached images.
     #[crate::boxed]
     pub async fn remove_upstream(&self, principal: &Principal, name: &str) -> Result<Change> {
         let name = name.to_lowercase();
@@ -374,7 +386,7 @@ impl Remotes {
             self.admin.commit(principal, removal).await?,
             self.cache.clone(),
         );
-        // Also without the upstream, so that an interrupted removal can be repeated.
+        // Purge the cache even if the upstream is already gone, so that an interrupted removal can be retried.
         let purged = name.clone();
         change.changed += self
             .admin
@@ -385,7 +397,7 @@ impl Remotes {
             .ok_or(AdminError::NotFound(format!("the upstream {name}")))
     }
 
-    /// Every upstream with what is cached of it.
+    /// Returns all upstreams with their cache statistics.
     #[crate::boxed]
     pub async fn upstreams(&self, principal: &Principal) -> Result<Vec<UpstreamStatus>> {
         self.admin.read(principal, |_| Ok(())).await?;

@@ -1,4 +1,4 @@
-//! Removing a user or robot, so that nothing of the account stays usable.
+//! Removes users and robots together with all their credentials and permissions.
 
 use access::kinds::{
     Disabled, Grants, Locks, Memberships, Removals, Robots, SsoIdentities, Tokens, Users,
@@ -18,8 +18,11 @@ use crate::teams::Authority;
 use crate::{Admin, AdminError, Change, ClusterSources, Principal, Result};
 
 impl Admin {
-    /// Removes a user or robot with their grants, memberships and tokens, which a later account of the name must not
-    /// inherit. A user's sessions end whatever their source, and the name is locked where another source may know it.
+    /// Removes a user or robot with their grants, memberships and tokens, so that a later account of the same name
+    /// inherits nothing.
+    ///
+    /// A user's sessions are ended for all login sources. If an external login source may still accept the user, the
+    /// name is also locked.
     #[crate::boxed]
     pub async fn remove_account(&self, principal: &Principal, account: &str) -> Result<Change> {
         let authority = principal.authority()?;
@@ -58,7 +61,8 @@ impl Admin {
         .await
     }
 
-    /// A misspelt name must not pass for an account that is locked out. A file may name one that a new cluster lacks.
+    /// Checks that the accounts being disabled exist, so that a typo does not leave the real account enabled unnoticed.
+    /// In a file, an unknown account is only a warning, because the file may be applied to a new cluster.
     pub(crate) fn check_disabling(
         &self,
         view: &dyn MetadataView,
@@ -114,7 +118,8 @@ impl Admin {
                 .iter()
                 .map(|node| format!("any login source of the unreachable node {node}")),
         );
-        // A directory or a CA cannot be asked whom it once let in, and another node's file is out of reach.
+        // Assume that the user exists if that cannot be checked: LDAP and client certificates give no list of past
+        // users, and this node cannot read another node's htpasswd file.
         let has_own_file = self.access.options().htpasswd_file.is_some();
         let may_be_known = known
             .clone()
@@ -163,7 +168,8 @@ impl Admin {
     }
 }
 
-/// Frees a single sign-on name. Its account's sessions and tokens end in the same entry: they would get the next owner's grants.
+/// Returns the command that unbinds a user name from its single sign-on identity. The same command revokes the user's
+/// sessions and tokens, which would otherwise get the grants of the next person with that name.
 pub(crate) fn unbinding(view: &dyn MetadataView, binding: DeleteResource) -> Result<Command> {
     let owner = Subject::User(Name::user(&binding.name)?).to_string();
     let tokens = resource::list::<Tokens>(view, "", None, usize::MAX)?.into_iter();
@@ -185,7 +191,8 @@ pub(crate) fn unbinding(view: &dyn MetadataView, binding: DeleteResource) -> Res
     }))
 }
 
-/// They are not removed: a rule without any would believe the `User-Agent` again.
+/// Returns a warning for each scan or signature rule that exempts the account. The exemptions are not removed, because
+/// a rule without exemptions falls back to trusting the `User-Agent` header.
 fn exemptions(
     view: &dyn MetadataView,
     authority: &Authority,

@@ -1,4 +1,4 @@
-//! The latest requests that were refused, failed or were slow: each node's list, and the search of all of them.
+//! Keeps a list of recent refused, failed and slow requests on each node, and searches the lists of all nodes.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -12,27 +12,28 @@ use proto::admin::{ListRequestsRequest, RecentRequest, RequestList};
 use crate::cluster::Cluster;
 use crate::{Principal, Result};
 
-/// Of each kind, so that a flood of one kind leaves the others.
+/// The number of requests kept for each kind. Each kind has its own list, so that a flood of one kind does not evict
+/// the others.
 const KEPT: usize = 1000;
 const LISTED: usize = 50;
 const TEXT_MAX_BYTES: usize = 500;
 
-/// Why a request is kept.
+/// The reason why a request was recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A status of 4xx, or a rule that hides an image.
+    /// The response had a 4xx status, or a policy rule hid the requested image.
     Refused,
-    /// What it asked for does not exist.
+    /// The requested object does not exist.
     NotFound,
-    /// A status of 5xx, or a transfer that broke off.
+    /// The response had a 5xx status, or the transfer was interrupted.
     Failed,
-    /// It succeeded, but took long for its size.
+    /// The request succeeded, but was slow for the amount of data transferred.
     Slow,
 }
 
 const KIND_NAMES: [&str; 4] = ["refused", "not-found", "failed", "slow"];
 
-/// One node's list, in memory. Clones share it.
+/// The recent requests of one node, kept in memory. Clones share the same lists.
 #[derive(Clone, Default)]
 pub struct RecentRequests(Arc<Mutex<[VecDeque<RecentRequest>; 4]>>);
 
@@ -41,7 +42,7 @@ impl RecentRequests {
         self.0.lock()
     }
 
-    /// Displaces the oldest of its kind.
+    /// Records a request. If the list for `kind` is full, its oldest request is dropped.
     pub fn add(&self, kind: Kind, mut request: RecentRequest) {
         KIND_NAMES[kind as usize].clone_into(&mut request.kind);
         let RecentRequest {
@@ -60,9 +61,9 @@ impl RecentRequests {
         list.push_front(request);
     }
 
-    /// Newest first.
+    /// Returns the recorded requests that match the filter, newest first.
     pub fn list(&self, wanted: &ListRequestsRequest) -> Vec<RecentRequest> {
-        // Requests must not wait for the patterns.
+        // Clone the lists, so that request handlers do not wait for the lock while the patterns are matched.
         let all = self.lock().clone().into_iter().flatten();
         newest(all.filter(|one| is_wanted(wanted, one)).collect(), wanted)
     }
@@ -86,7 +87,8 @@ fn is_wanted(wanted: &ListRequestsRequest, one: &RecentRequest) -> bool {
             .flatten()
             .any(|name| matches(&wanted.principal, name))
     };
-    // Every push asks for a manifest that does not exist yet.
+    // Hide not-found requests unless a filter is set. They are normal: every push checks for a manifest that does not
+    // exist yet.
     let filters = [
         &wanted.principal,
         &wanted.repository,
@@ -97,7 +99,7 @@ fn is_wanted(wanted: &ListRequestsRequest, one: &RecentRequest) -> bool {
     {
         return false;
     }
-    // Only the reason of a failed login names its account.
+    // A failed login has no principal, so look for the account name in the failure reason.
     let mut tried = one.reason.split(' ').filter(|word| word.contains(':'));
     (is_named(&one.principal) || (one.principal == "unknown" && tried.any(is_named)))
         && matches(&wanted.repository, &one.repository)
@@ -106,7 +108,7 @@ fn is_wanted(wanted: &ListRequestsRequest, one: &RecentRequest) -> bool {
 }
 
 impl Cluster {
-    /// From every node that responds. It needs no quorum.
+    /// Returns the matching recent requests of all reachable nodes. This works without a quorum.
     #[crate::boxed]
     pub async fn requests(
         &self,
@@ -119,7 +121,10 @@ impl Cluster {
                 Invalid(format!("the kind must be one of {}", KIND_NAMES.join(", "))).into(),
             );
         } else if wanted.repository.len().max(wanted.principal.len()) > TEXT_MAX_BYTES {
-            return Err(Invalid(format!("a pattern has at most {TEXT_MAX_BYTES} bytes")).into());
+            return Err(Invalid(format!(
+                "the pattern is too long: it may have at most {TEXT_MAX_BYTES} bytes"
+            ))
+            .into());
         }
         let mut all = RequestList::default();
         for (node, listed) in self.nodes.requests(wanted).await {

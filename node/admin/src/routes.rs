@@ -1,4 +1,4 @@
-//! Where a client's downloads go.
+//! Checks and explains routes, which redirect a client's blob downloads to a region based on its IP address.
 
 use metadata::resource::{Invalid, Kind as _};
 use prost::Message as _;
@@ -10,7 +10,7 @@ use crate::change::Prepared;
 use crate::{Governance, Principal, Result};
 
 impl Governance {
-    /// Warns of the routes of a document that would redirect nobody.
+    /// Adds a warning to the plan for each new or changed route that would not redirect any client.
     pub(crate) async fn check_routes(&self, prepared: &mut Prepared) -> Result<()> {
         let puts = prepared.resources.puts.iter();
         let routes = Vec::from_iter(puts.filter(|put| put.kind == Routes::NAME).map(|put| {
@@ -30,7 +30,7 @@ impl Governance {
         Ok(())
     }
 
-    /// Every route, as this node would decide.
+    /// Returns all routes, and where this node would currently redirect their clients.
     #[crate::boxed]
     pub async fn routes(&self, principal: &Principal) -> Result<Vec<RouteExplanation>> {
         self.admin.read(principal, |_| Ok(())).await?;
@@ -38,7 +38,7 @@ impl Governance {
         Ok(self.registry.explain_routes()?)
     }
 
-    /// As this node would decide.
+    /// Explains where this node would redirect a client with the given IP address.
     #[crate::boxed]
     pub async fn explain_route(
         &self,
@@ -50,7 +50,7 @@ impl Governance {
         let client = address
             .trim()
             .parse()
-            .map_err(|_| Invalid(format!("{address:.80?} is no IP address")))?;
+            .map_err(|_| Invalid(format!("{address:.80?} is not an IP address")))?;
         Ok(self.registry.explain_route(client)?)
     }
 }

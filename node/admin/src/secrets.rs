@@ -1,11 +1,12 @@
-//! Stored secrets that came with a restore.
+//! Handles stored secrets after a restore, when they may still be encrypted with the old cluster's secret.
 
 use proto::admin::SealedSecrets;
 use trust::ClusterSecret;
 
 use crate::{Admin, Principal, Result};
 
-/// The leader replaces token keys and ACME's secrets by itself.
+/// Keeps only the names of secrets that an operator supplied. Token keys and ACME secrets are left out, because the
+/// leader can regenerate them.
 fn given_by_operator(mut names: Vec<String>) -> Vec<String> {
     let prefixes = [
         mirror::cache::secret_name(""),
@@ -18,12 +19,13 @@ fn given_by_operator(mut names: Vec<String>) -> Vec<String> {
 }
 
 impl Admin {
-    /// Of those that an operator gave.
+    /// Returns the names of the operator-supplied secrets that this node cannot decrypt.
     pub fn unreadable_secrets(&self) -> Result<Vec<String>> {
         Ok(given_by_operator(self.access.vault().unreadable()?))
     }
 
-    /// This node's secret, and the passwords that it opens. The CA is left to the caller.
+    /// Returns the IDs of this node's encryption keys and the names of the operator-supplied secrets that they decrypt.
+    /// The caller fills in `authority`.
     pub fn sealed_secrets(&self) -> Result<SealedSecrets> {
         Ok(SealedSecrets {
             key_ids: self.access.vault().key_ids(),
@@ -32,12 +34,13 @@ impl Admin {
         })
     }
 
-    /// Whether the state holds a CA for clients, and this node can decrypt none.
+    /// Returns true if the state contains a CA for client connections, but this node cannot decrypt any such CA.
     pub fn has_lost_authority(&self) -> Result<bool> {
         Ok(self.access.vault().has_lost(access::vault::AUTHORITIES)?)
     }
 
-    /// Takes over those that the old cluster's secret opens, replaces the token keys, and returns the rest.
+    /// Re-encrypts the stored secrets that the old cluster's secret can decrypt, and replaces unusable token keys.
+    /// Returns the names of the secrets that are still unreadable.
     #[crate::boxed]
     pub async fn adopt_secrets(
         &self,
@@ -46,8 +49,8 @@ impl Admin {
     ) -> Result<Vec<String>> {
         self.read(principal, |_| Ok(())).await?;
         if let Some(old) = old {
-            // Clients trust the old CA, so it is better than one that was made meanwhile.
-            // A new ACME order could hit the CA's rate limits.
+            // Prefer the old CA to one that was generated since the restore, because clients already trust it. Keep the
+            // ACME secrets too, because ordering a new certificate could hit the provider's rate limits.
             let mut names = self.access.vault().unreadable()?;
             let is_current = self.access.vault().can_adopt_authority(Some(old))?;
             names.retain(|name| {

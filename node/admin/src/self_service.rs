@@ -6,9 +6,11 @@ use proto::resource::Logout;
 
 use crate::{Admin, Principal, Result};
 
-/// Each logout clears more than it adds.
+/// The maximum number of expired logout records that one logout deletes. Each logout adds only one record, so expired
+/// records do not accumulate.
 const LOGOUTS_CLEARED: usize = 8;
-/// No session lives longer. A logout stays that long in log time too, or a clock that is ahead would bring its session back.
+/// The maximum lifetime of a session. A logout record is also kept this long by the cluster's replicated clock.
+/// Otherwise a node whose clock runs ahead could delete the record early and make the session valid again.
 const SESSION_MAX_MS: u64 = 86_400_000;
 
 impl Admin {

@@ -1,4 +1,5 @@
-//! What imports and sync rules have left out. It stays listed until it has arrived, or an operator dismisses it.
+//! Tracks the images that imports and sync rules have skipped. An image stays listed until it is in the registry or an
+//! operator dismisses it.
 
 use metadata::ids::LogIndex;
 use metadata::query;
@@ -13,10 +14,11 @@ use proto::resource::{SkippedImage, StorageImport, SyncProgress, SyncRun};
 use crate::change::Proposal;
 use crate::{AdminError, Change, Principal, Remotes, Result};
 
-/// Archives with a record; a further one is refused.
+/// The maximum number of archives whose skipped images are tracked. Reports for further archives are refused.
 const ARCHIVES_MAX: usize = 100;
 
-/// A tag that existed before the import is another image.
+/// Returns true if a skipped image is now in the registry. A tag only counts if it was set after `skipped_at`, because
+/// an older tag points to a different image.
 fn has_arrived(view: &dyn MetadataView, name: &str, skipped_at: LogIndex) -> Result<bool> {
     let (repository, reference) = name
         .split_once('@')
@@ -106,7 +108,7 @@ pub(crate) fn list(view: &dyn MetadataView) -> Result<Vec<SkippedImages>> {
 
 fn dismissal(view: &dyn MetadataView, source: &str) -> Result<Proposal> {
     let unknown = || AdminError::NotFound(format!("a skipped image of {source}"));
-    // A rule's warnings end with its next run.
+    // A sync rule's warnings cannot be dismissed, because its next run replaces them.
     let is_dismissable =
         |one: &SkippedImages| one.count > 0 || !one.source.starts_with(SUBJECT_PREFIX);
     let sources = Vec::from_iter(
@@ -130,7 +132,8 @@ fn dismissal(view: &dyn MetadataView, source: &str) -> Result<Proposal> {
     } else if source.starts_with(ARCHIVE_PREFIX) {
         resource::delete::<Imports>(source, None)
     } else {
-        // The record keeps the storage from being imported again.
+        // Mark the record as dismissed instead of deleting it, because it prevents the same storage from being imported
+        // again.
         let record = resource::get::<Imports>(view, source)?
             .ok_or_else(unknown)?
             .body;
@@ -147,13 +150,13 @@ fn dismissal(view: &dyn MetadataView, source: &str) -> Result<Proposal> {
 }
 
 impl Remotes {
-    /// Every source with skipped images, and every sync rule that is failing or paused.
+    /// Returns every import and sync rule that has skipped images, and every sync rule that is failing or paused.
     #[crate::boxed]
     pub async fn skipped(&self, principal: &Principal) -> Result<Vec<SkippedImages>> {
         self.admin.read(principal, list).await
     }
 
-    /// Replaces the record of an archive with what its latest import has skipped.
+    /// Records the images that the latest import of an archive skipped, replacing any earlier record for that archive.
     #[crate::boxed]
     pub async fn report_skipped(
         &self,
@@ -177,7 +180,8 @@ impl Remotes {
                 )
                 .into());
             }
-            // Records whose images have all arrived make room.
+            // Delete the records of archives whose skipped images are all in the registry now, so that they do not
+            // count towards the limit.
             let (mut plan, mut others) = (Proposal::default(), 0);
             for other in resource::list::<Imports>(view, ARCHIVE_PREFIX, None, usize::MAX)?
                 .into_iter()
@@ -194,7 +198,9 @@ impl Remotes {
             }
             if others >= ARCHIVES_MAX {
                 return Err(Invalid(format!(
-                    "{ARCHIVES_MAX} archives have skipped images; dismiss some first"
+                    "cannot record the skipped images: the limit is reached, because \
+                     {ARCHIVES_MAX} archives have skipped images; dismiss some first with \
+                     `clusterctl skipped dismiss`"
                 ))
                 .into());
             }
@@ -204,7 +210,7 @@ impl Remotes {
         self.admin.change(principal, plan).await
     }
 
-    /// Accepts what a source has skipped so far. A sync rule keeps trying those images.
+    /// Stops listing the images that an import or sync rule has skipped so far. A sync rule still retries them.
     #[crate::boxed]
     pub async fn dismiss_skipped(&self, principal: &Principal, source: &str) -> Result<Change> {
         self.admin

@@ -16,46 +16,49 @@ use utoipa::ToSchema;
 use crate::teams::Authority;
 use crate::{Admin, AdminError, Change, PAGE, Principal, Result};
 
-/// For one account, unless an administrator makes them.
+/// The maximum number of valid tokens for one account. It does not apply when an administrator creates a token for
+/// another account.
 const TOKENS_MAX: usize = 100;
 const USES_INTERVAL: Duration = Duration::from_secs(5);
-/// A token in constant use costs one log entry in this time.
+/// The minimum interval between updates of a token's last-used time. Each update needs a Raft log entry.
 const USE_PRECISION_MS: u64 = 600_000;
 const USES_AT_ONCE: usize = 1000;
 const LIFETIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
 
-/// A new token, the only time that it is known.
+/// A newly created token. This is the only time that its secret is available.
 pub struct CreatedToken {
-    /// Names it in lists and for revocation.
+    /// The ID by which the token is listed and revoked.
     pub id: String,
     /// The secret.
     pub token: String,
-    /// In Unix milliseconds; 0: never.
+    /// The expiry time in Unix milliseconds, or 0 if the token never expires.
     pub expires_unix_ms: u64,
 }
 
 /// A personal or robot token, without its secret.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct ListedToken {
-    /// Names it for revocation.
+    /// The ID by which the token is revoked.
     pub id: String,
-    /// `user:NAME` or `robot:NAME`.
+    /// The account that the token belongs to, as `user:NAME` or `robot:NAME`.
     pub owner: String,
-    /// Its purpose.
+    /// A free-form description of the token's purpose.
     pub description: String,
-    /// Absent: never.
+    /// The expiry time in Unix milliseconds. Absent if the token never expires.
     pub expires_unix_ms: Option<u64>,
-    /// By the clock of the node that lists it.
+    /// True if the token has expired, according to the responding node's clock.
     pub is_expired: bool,
-    /// The highest role that it has; empty: its owner's.
+    /// The highest role that the token can use. If empty, the token has the roles of its account.
     pub role: String,
-    /// The patterns that it is limited to; empty: its owner's.
+    /// The repository patterns that the token is limited to. If empty, it can access the same repositories as its
+    /// account.
     pub repositories: Vec<String>,
-    /// Up to ten minutes before the true time; absent if no use was recorded.
+    /// The time of the token's last use, which may be up to ten minutes too early. Absent if no use was recorded.
     pub last_used_unix_ms: Option<u64>,
 }
 
-/// Before the state is read: a token may turn out to be a login's.
+/// Rejects callers who cannot manage any token, without reading the state. Callers who authenticate with a token pass
+/// for now, because only the state shows whether it is a login token.
 pub(crate) fn require_any(principal: &Principal) -> Result<()> {
     if principal.person().is_some() || token_id(principal).is_some() {
         Ok(())
@@ -68,7 +71,7 @@ fn token_id(principal: &Principal) -> Option<&str> {
     principal.session()?.token_id()
 }
 
-/// The caller's token, if `clusterctl login` made it.
+/// Returns the token that the caller authenticated with, if `clusterctl login` created it.
 pub(crate) fn login_token(
     view: &dyn MetadataView,
     principal: &Principal,
@@ -79,14 +82,15 @@ pub(crate) fn login_token(
     Ok(stored.flatten().filter(|stored| stored.body.is_login))
 }
 
-/// Whose tokens a caller manages: administrators all, owners those of their robots, and users their own.
+/// Decides which tokens a caller may manage. Administrators manage all tokens, owners manage their robots' tokens, and
+/// users manage their own.
 pub(crate) struct Manager<'p> {
     own: Option<&'p str>,
     authority: Option<Authority>,
 }
 
 impl<'p> Manager<'p> {
-    /// Refuses those who manage none.
+    /// Creates the manager for a principal. Fails if the principal may not manage any token.
     pub(crate) fn of(view: &dyn MetadataView, principal: &'p Principal) -> Result<Manager<'p>> {
         if principal.person().is_some() || login_token(view, principal)?.is_some() {
             Ok(Manager {
@@ -111,7 +115,7 @@ impl<'p> Manager<'p> {
     }
 }
 
-/// Empty unless `owner` is a team's robot.
+/// Returns the team of the account `owner`, or an empty string if the account is not a team's robot.
 pub(crate) fn team_of(
     view: &dyn MetadataView,
     owner: &str,
@@ -124,8 +128,10 @@ pub(crate) fn team_of(
         .unwrap_or_default())
 }
 
-/// Refuses a token beyond the limit, and returns the command that removes an expired one if they have piled up.
-/// Logins have a limit of their own, at which a new one ends the oldest.
+/// Enforces the token limit of an account before a new token is created. Fails if the account has too many valid
+/// tokens. Returns a command that deletes the oldest expired token if many have accumulated.
+///
+/// Login tokens are counted separately. At their limit, the returned command deletes the oldest login token.
 fn make_room(
     view: &dyn MetadataView,
     owner: &str,
@@ -146,10 +152,11 @@ fn make_room(
         .partition(|token| (1..=now_ms).contains(&token.body.expires_unix_ms));
     if valid.len() >= TOKENS_MAX {
         return Err(AdminError::Precondition(format!(
-            "{owner} has {TOKENS_MAX} tokens; revoke one first"
+            "{owner} has {TOKENS_MAX} tokens, which is the limit; revoke one first"
         )));
     }
-    // No more than the limit were ever valid at once, so the oldest of twice as many has expired by earlier clocks too.
+    // Wait for twice the limit before deleting, in case this node's clock is ahead. At most `TOKENS_MAX` tokens were
+    // ever valid at once, so by then earlier requests have also seen the oldest token as expired.
     let oldest = expired
         .iter()
         .min_by_key(|token| token.body.expires_unix_ms);
@@ -158,7 +165,7 @@ fn make_room(
         .map(|token| resource::delete_stored::<Tokens>(token)))
 }
 
-/// Records the uses that are news, and drops those of revoked tokens.
+/// Returns the changes that update outdated last-used times, and that delete the usage records of revoked tokens.
 fn plan_uses(view: &dyn MetadataView, uses: &[(String, u64)]) -> Result<ChangeResources> {
     let (mut change, mut grows) = (ChangeResources::default(), false);
     for (id, unix_ms) in uses {
@@ -184,7 +191,8 @@ fn plan_uses(view: &dyn MetadataView, uses: &[(String, u64)]) -> Result<ChangeRe
 }
 
 impl Admin {
-    /// [`Admin::issue_token`] without limits; `None` never expires.
+    /// Like [`Admin::issue_token`], for a token that is not restricted to a role or to repositories. If `lifetime` is
+    /// `None`, the token never expires.
     #[crate::boxed]
     pub async fn create_token(
         &self,
@@ -212,7 +220,7 @@ impl Admin {
         })
     }
 
-    /// Creates a token for a local user or a robot. Users, also those of OIDC, make their own.
+    /// Creates a token for a local user or a robot. Users, including OIDC users, may create tokens for themselves.
     #[crate::boxed]
     pub async fn issue_token(
         &self,
@@ -240,9 +248,12 @@ impl Admin {
             self.check_oidc_lifetime(lifetime)?;
         }
         if lifetime > Some(LIFETIME_MAX) {
-            return Err(
-                Invalid("a token lives at most 100 years, or never expires".to_owned()).into(),
-            );
+            return Err(Invalid(
+                "the lifetime is too long: a token can be valid for at most 100 years, unless it \
+                 has no expiry at all"
+                    .to_owned(),
+            )
+            .into());
         }
         let (new, issued_unix_ms) = (personal::generate(), self.now_ms());
         let reply = CreateTokenReply {
@@ -300,13 +311,13 @@ impl Admin {
             return Ok(());
         }
         Err(Invalid(format!(
-            "a token of an OIDC user lives at most {} hours",
+            "a token of an OIDC user must expire, and can be valid for at most {} hours",
             longest.as_secs() / 3600
         ))
         .into())
     }
 
-    /// Revokes a token by its ID or by itself, and the bearer tokens that were issued for it.
+    /// Revokes a token and the bearer tokens that were issued for it. `id` is either the token's ID or the full token.
     #[crate::boxed]
     pub async fn revoke_token(&self, principal: &Principal, id: &str) -> Result<Change> {
         require_any(principal)?;
@@ -323,7 +334,7 @@ impl Admin {
         .await
     }
 
-    /// A page of the tokens that the principal manages, after the ID `after`.
+    /// Returns one page of the tokens that the principal manages, starting after the ID `after`.
     #[crate::boxed]
     pub async fn tokens(
         &self,
@@ -340,7 +351,7 @@ impl Admin {
         .await
     }
 
-    /// The principal's own tokens.
+    /// Returns the principal's own tokens.
     #[crate::boxed]
     pub async fn own_tokens(&self, principal: &Principal) -> Result<Vec<ListedToken>> {
         require_any(principal)?;
@@ -371,7 +382,7 @@ impl Admin {
         let change = self.look(|view| plan_uses(view, &uses))?;
         if !change.puts.is_empty() {
             match self.propose(Command::ChangeResources(change), "").await {
-                // Another node dropped the same records. The next run plans again.
+                // Another node deleted the same usage records concurrently. The next run retries.
                 Err(AdminError::Conflict) => return Ok(()),
                 outcome => outcome?,
             };
@@ -381,7 +392,7 @@ impl Admin {
     }
 }
 
-/// A page of the tokens whose owner is wanted.
+/// Returns one page of the tokens whose account satisfies `is_wanted`.
 pub(crate) fn list(
     view: &dyn MetadataView,
     after: Option<&str>,

@@ -1,4 +1,4 @@
-//! Warnings of typing errors in new grants, which would otherwise be accepted and give nobody anything.
+//! Detects likely typos in new grants. Such grants are valid, but would silently give no access.
 
 use std::collections::BTreeSet;
 
@@ -14,12 +14,13 @@ use proto::resource::Grant;
 
 use crate::Result;
 
-/// Each is compared with every namespace.
+/// The maximum number of patterns that are checked for typos. Each pattern is compared with every namespace.
 const COMPARED_MAX: usize = 100;
-/// Shorter names differ by one letter on purpose.
+/// The minimum length of a name that is checked for typos. Shorter names often differ by one letter on purpose.
 const NAME_MIN_CHARS: usize = 4;
 
-/// `view` has the change. `has_foreign_groups`: a login source can name groups that the cluster does not know.
+/// Returns warnings about likely typos in the grants that `change` adds. `view` must already include the change.
+/// `has_foreign_groups` is true if LDAP or OIDC can supply groups that the cluster does not know.
 pub(crate) fn in_grants(
     view: &dyn MetadataView,
     change: &ChangeResources,
@@ -57,7 +58,8 @@ fn empty_groups(view: &dyn MetadataView, new: &[Grant]) -> Result<Vec<String>> {
     Ok(groups.into_iter().map(warn).collect())
 }
 
-/// That nothing is pushed yet is no reason for a warning, but a name that is nearly that of another namespace is.
+/// Returns a warning for each pattern that matches no repository and looks like a typo, for example of an existing
+/// namespace. A pattern that is only unused so far gets no warning.
 fn mistyped_patterns(
     view: &dyn MetadataView,
     new: &[Grant],
@@ -68,7 +70,7 @@ fn mistyped_patterns(
         query::matching_repositories(view, &patterns, None, limit)
     };
     let mut unmatched = BTreeSet::new();
-    // An owner stays in a known namespace, and must not learn of others.
+    // Skip owners' grants. They are always within a known namespace, and a suggestion could reveal other teams' names.
     for grant in new.iter().filter(|grant| !grant.by_owner) {
         if unmatched.len() < COMPARED_MAX && matching(&grant.repositories, 1)?.is_empty() {
             unmatched.insert(grant.repositories.as_str());
@@ -118,7 +120,8 @@ fn advice(pattern: &str, known: &BTreeSet<String>) -> Option<String> {
     Some(format!("you may mean {meant}/{rest}"))
 }
 
-/// Repositories often differ by one letter, so only swapped letters count here.
+/// Suggests a correction for a mistyped repository name. Swapped letters count as a typo, but a single different letter
+/// does not, because real repositories often differ by one letter.
 fn advice_on_name(pattern: &str, repositories: &[&str]) -> Option<String> {
     if pattern.starts_with('/') || pattern.contains("//") || pattern.ends_with("*/") {
         return Some("a name has no slash at either end, and no two in a row".to_owned());
@@ -135,7 +138,8 @@ fn advice_on_name(pattern: &str, repositories: &[&str]) -> Option<String> {
     Some(format!("you may mean {meant}"))
 }
 
-/// One letter is wrong, missing, added or swapped. `team1` and `team-b` have siblings by design.
+/// Returns true if `typed` is `known` with one letter changed, missing, added or swapped. Differences in numbers or
+/// short suffixes, as in `team1` or `team-b`, count as intentional.
 fn is_slip(typed: &str, known: &str) -> bool {
     let stem = |name: &str| {
         let words = name.split(['-', '_', '.']).filter(|word| word.len() > 2);

@@ -1,4 +1,4 @@
-//! Holds the feature level during an upgrade, so that every node can go back to its previous version.
+//! Keeps the cluster's feature level from rising during an upgrade, so that every node can still be downgraded.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use proto::resource::UpgradeHold;
 
 use crate::{Admin, AdminError, Principal, Result};
 
-/// The leader looks at the levels every 5 s.
+/// How long to wait for the leader to raise the feature level. The leader checks the nodes' levels every 5 seconds.
 const RAISE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) fn status(view: &dyn MetadataView) -> Result<UpgradeStatus> {
@@ -31,19 +31,20 @@ pub(crate) fn status(view: &dyn MetadataView) -> Result<UpgradeStatus> {
 }
 
 impl Admin {
-    /// The active feature level, and what keeps it from rising.
+    /// Returns the active feature level, and whether a hold or older nodes prevent it from being raised.
     #[crate::boxed]
     pub async fn upgrade_status(&self, principal: &Principal) -> Result<UpgradeStatus> {
         self.read(principal, status).await
     }
 
-    /// Keeps the active feature level until [`Admin::finalize_upgrade`].
+    /// Prevents the feature level from being raised until [`Admin::finalize_upgrade`] is called.
     #[crate::boxed]
     pub async fn hold_upgrade(&self, principal: &Principal) -> Result<UpgradeStatus> {
         let level = self.upgrade_status(principal).await?.feature_level;
         if level < GUARDS_LEVEL {
             return Err(AdminError::Precondition(format!(
-                "a hold needs feature level {GUARDS_LEVEL}, and the cluster uses {level}; upgrade all nodes to 0.3.0 first"
+                "`upgrade hold` needs feature level {GUARDS_LEVEL}, and the cluster uses {level}; \
+                 upgrade all nodes to 0.3.0 first"
             )));
         }
         let put = resource::put::<Hold>(SINGLETON, UpgradeHold { level }, None)?;
@@ -52,14 +53,15 @@ impl Admin {
         if held.feature_level > level {
             self.end_hold(principal).await?;
             return Err(AdminError::Precondition(format!(
-                "too late: the cluster has activated feature level {}",
+                "too late to hold the upgrade: the cluster has activated feature level {}",
                 held.feature_level
             )));
         }
         Ok(held)
     }
 
-    /// Ends the hold, and returns once the newest level is active. Refused while a node does not support it.
+    /// Removes the hold on the feature level and waits until the newest level is active. Fails if any node does not
+    /// support that level.
     #[crate::boxed]
     pub async fn finalize_upgrade(&self, principal: &Principal) -> Result<UpgradeStatus> {
         let before = self.upgrade_status(principal).await?;

@@ -16,7 +16,7 @@ use crate::teams::Authority;
 use crate::{Admin, AdminError, Change, Principal, Result};
 
 const WEBHOOKS_MAX: usize = 64;
-/// Of all teams together. They do not count against the administrators'.
+/// The maximum number of webhooks of all teams together. Administrators' webhooks have a separate limit.
 const TEAM_WEBHOOKS_MAX: usize = 256;
 
 fn check_room(view: &dyn MetadataView, authority: &Authority) -> Result<()> {
@@ -30,14 +30,15 @@ fn check_room(view: &dyn MetadataView, authority: &Authority) -> Result<()> {
     })?;
     if held.len() == most {
         return Err(AdminError::Precondition(format!(
-            "a cluster has at most {most} webhooks{whose}"
+            "cannot add another webhook: a cluster has at most {most} webhooks{whose}"
         )));
     }
     authority.check_room::<Webhooks>(view, 1)
 }
 
 impl Admin {
-    /// Sends events from now on. Returns the signing secret, unless a replaced webhook keeps its own.
+    /// Adds a webhook that receives the events from now on, and returns its signing secret. Returns `None` if an
+    /// existing webhook is replaced and keeps its secret.
     #[crate::boxed]
     pub async fn add_webhook(
         &self,
@@ -59,7 +60,7 @@ impl Admin {
                 ..Proposal::default()
             };
             let existing = resource::get::<Webhooks>(view, name)?;
-            // Whoever replaces a team's webhook must not send it the events of other teams.
+            // A team's webhook stays restricted to that team's events, even if an administrator replaces it.
             if let Some(team) = existing
                 .as_ref()
                 .and_then(|one| RepositoryPattern::parse(&one.body.team))
@@ -105,7 +106,7 @@ impl Admin {
         Ok(shown)
     }
 
-    /// Removes a webhook, and with it the events that it has not been sent.
+    /// Removes a webhook. Events that are still pending for it are not delivered.
     #[crate::boxed]
     pub async fn remove_webhook(&self, principal: &Principal, name: &str) -> Result<Change> {
         let (name, authority) = (Name::account(name)?, principal.authority()?);
@@ -124,7 +125,7 @@ impl Admin {
         .await
     }
 
-    /// The webhooks that the principal manages, with their progress.
+    /// Returns the webhooks that the principal manages, with their delivery progress.
     #[crate::boxed]
     pub async fn webhooks(&self, principal: &Principal) -> Result<Vec<WebhookStatus>> {
         let authority = principal.authority()?;

@@ -1,4 +1,5 @@
-//! A person's search of the audit log. Unlike the filter of the event feed, it also finds an event by its tags.
+//! Interactive search of the audit log. Unlike the event feed's filter, it also matches the tags that an event
+//! affected.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,11 @@ use super::{EventFilter, matches};
 
 pub(super) struct Search<'f> {
     filter: &'f EventFilter,
-    /// If the target is one tag: the digest that it lost in each revision that deleted it. The tag's history also has the
-    /// deletes whose events name no tag: those before feature level 6, and those of very many tags at once.
+    /// The deletions of the tag being searched for, as a map from the revision to the digest that the tag pointed to.
+    /// Empty unless the search is for a single tag.
+    ///
+    /// They are read from the tag's history, because some delete events do not list their tags: events from before
+    /// feature level 6, and events that delete very many tags at once.
     deletes: BTreeMap<u64, String>,
     repository: &'f str,
 }
@@ -22,7 +26,7 @@ impl<'f> Search<'f> {
         view: &dyn MetadataView,
         filter: &'f EventFilter,
     ) -> Result<Search<'f>, ViewError> {
-        // The UI puts stars around what was typed.
+        // The web UI wraps the search text in `*` wildcards.
         let (repository, tag) = filter
             .target
             .trim_matches('*')
@@ -54,7 +58,7 @@ impl<'f> Search<'f> {
             && (took_the_tag || self.has_target(event))
     }
 
-    /// `delete` stands for `*.delete`.
+    /// Returns true if `action` matches the filter. One part of an action is enough: `delete` matches `tag.delete`.
     fn has_action(&self, action: &str) -> bool {
         let wanted = &self.filter.action;
         matches(wanted, action) || action.split('.').any(|part| part == wanted)

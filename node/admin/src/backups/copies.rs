@@ -1,4 +1,5 @@
-//! What a copy of a data directory must stop before it stands on its own, or in the place of its original.
+//! Pauses the background jobs that are unsafe on a node started from a copied data directory. The copy may run as a
+//! separate cluster, or replace the original.
 
 use metadata::command::Command;
 use metadata::resource::{self, SINGLETON};
@@ -14,7 +15,8 @@ fn pause_sync_rules(view: &dyn MetadataView) -> Result<Vec<Command>> {
 }
 
 impl Admin {
-    /// Pauses the sync rules and stops the backup schedule, whose destinations belong to the original.
+    /// Pauses the sync rules and stops scheduled backups, so that a copied cluster does not write to the original
+    /// cluster's destinations.
     #[crate::boxed]
     pub async fn detach_copy(&self, principal: &Principal) -> Result<()> {
         let change = self.change(principal, |view| {
@@ -30,7 +32,8 @@ impl Admin {
         change.await.map(drop)
     }
 
-    /// Pauses what a restore pauses: a state that has gone back in time would overwrite or delete what came later.
+    /// Pauses sync rules, scheduled backups and retention, as a restore does. After the state was rolled back, these
+    /// jobs could overwrite or delete newer data.
     #[crate::boxed]
     pub async fn pause_after_rollback(&self, principal: &Principal) -> Result<()> {
         let change = self.change(principal, |view| {

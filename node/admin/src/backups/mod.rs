@@ -1,4 +1,4 @@
-//! Scheduled backups. Their progress is replicated, so the next leader continues.
+//! Scheduled backups. Their progress is replicated, so that a new leader can resume where the previous one stopped.
 
 mod copies;
 mod worker;
@@ -19,7 +19,7 @@ pub use worker::Runner;
 
 pub(crate) const SECRET: &str = "backup-schedule";
 const VARIABLES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
-/// A backup may be late by half its interval, and at least by this.
+/// The minimum delay before a late backup is reported as overdue. Half the backup interval is used if that is longer.
 const LATE_MIN_MS: u64 = 600_000;
 
 metadata::plain_kind! {
@@ -31,13 +31,14 @@ metadata::plain_kind! {
 }
 
 metadata::plain_kind! {
-    /// Not in backups, so that a restore drill does not write to the store of production.
+    /// The progress of scheduled backups. It is excluded from backups, so that a cluster restored as a test does not
+    /// write to the production backup store.
     Progress(BackupProgress) = "backup-progress",
     const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
     const IS_BOOKKEEPING: bool = true;
 }
 
-/// Checks a schedule from a command or a configuration.
+/// Validates a backup schedule that comes from a request or from the configuration file.
 pub fn validate(schedule: &BackupSchedule) -> std::result::Result<(), Invalid> {
     let store = &schedule.store;
     input::cloud::require_no_login(store).map_err(|error| Invalid(error.to_string()))?;
@@ -86,7 +87,8 @@ fn fresh(
     }
 }
 
-/// The start of the last backup that lacked no blob and failed no verification; 0 before the first.
+/// Returns the start time of the last backup that had no missing blobs and did not fail verification. Returns 0 if
+/// there is no such backup.
 fn last_good_ms(progress: &BackupProgress) -> u64 {
     if progress.is_pruned && progress.missing_blobs == 0 {
         progress.last_unix_ms
@@ -95,14 +97,18 @@ fn last_good_ms(progress: &BackupProgress) -> u64 {
     }
 }
 
-/// For metrics, in milliseconds: when the last good backup began, and the interval. `None` without a running schedule.
+/// Returns the start time of the last good backup and the backup interval, both in milliseconds, for the metrics.
+/// Returns `None` if no schedule is running.
 pub fn last_good(view: &dyn MetadataView) -> std::result::Result<Option<(u64, u64)>, ViewError> {
     let progress = resource::get::<Progress>(view, SINGLETON)?.map(|stored| stored.body);
     Ok(progress
         .and_then(|progress| Some((last_good_ms(&progress), progress.schedule?.interval_ms))))
 }
 
-/// From the state, so it also shows a backup that hangs, or leaders that change too often to finish one.
+/// Adds health findings for backups that are overdue, incomplete, damaged, paused or not pruned.
+///
+/// The findings come from the replicated state, so they also reveal a backup that hangs or that leader changes keep
+/// interrupting.
 pub(crate) fn note_overdue(findings: &mut Findings, status: &BackupScheduleStatus, now_ms: u64) {
     match &status.progress {
         Some(
@@ -119,15 +125,22 @@ pub(crate) fn note_overdue(findings: &mut Findings, status: &BackupScheduleStatu
                 .cluster_problems
                 .extend((!progress.damage.is_empty()).then(|| {
                     format!(
-                        "verification found {}; no old backup is deleted until one passes",
+                        "verification found {}; old backups are not deleted until a backup passes \
+                         verification",
                         progress.damage
                     )
                 }));
-            findings.cluster_warnings.extend((progress.unpruned_backups > 0).then(|| {
-                format!(
-                    "{} denies deletes, and has {} more than the schedule keeps; run `clusterctl backup delete --keep` with other credentials, or raise --keep",
-                    schedule.store, counted(progress.unpruned_backups, "backup"))
-            }));
+            findings
+                .cluster_warnings
+                .extend((progress.unpruned_backups > 0).then(|| {
+                    format!(
+                        "the backup store {} denies deletes, and has {} more than the schedule \
+                         keeps; run `clusterctl backup delete --keep N` with credentials that may \
+                         delete, or raise the schedule's --keep",
+                        schedule.store,
+                        counted(progress.unpruned_backups, "backup")
+                    )
+                }));
             let age_ms = now_ms.saturating_sub(progress.last_unix_ms.max(progress.since_unix_ms));
             if age_ms.saturating_sub(schedule.interval_ms)
                 > LATE_MIN_MS.max(schedule.interval_ms / 2)
@@ -139,7 +152,8 @@ pub(crate) fn note_overdue(findings: &mut Findings, status: &BackupScheduleStatu
             }
         }
         _ if status.schedule.is_some() => findings.cluster_warnings.push(
-            "scheduled backups are paused since a restore; `backup schedule set` resumes them"
+            "scheduled backups are paused because the cluster was restored; run `clusterctl \
+             backup schedule set` to resume them"
                 .to_owned(),
         ),
         _ => {}
@@ -147,7 +161,7 @@ pub(crate) fn note_overdue(findings: &mut Findings, status: &BackupScheduleStatu
 }
 
 impl Admin {
-    /// The schedule and its progress.
+    /// Returns the backup schedule and its progress.
     #[crate::boxed]
     pub async fn backup_schedule(&self, principal: &Principal) -> Result<BackupScheduleStatus> {
         self.read(principal, status).await
@@ -190,7 +204,8 @@ impl Admin {
                 }
                 None => {
                     return Err(AdminError::NotFound(
-                        "a backup schedule that a command has set".to_owned(),
+                        "a backup schedule created with `clusterctl backup schedule set`"
+                            .to_owned(),
                     ));
                 }
             };

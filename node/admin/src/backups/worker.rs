@@ -1,4 +1,4 @@
-//! The leader's job: make, prune and verify.
+//! The background job on the leader that creates, verifies and prunes scheduled backups.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,15 +16,16 @@ use super::{Progress, SECRET, Schedule, fresh, has_backups, last_good_ms};
 use crate::{Admin, AdminError, Result, deadline};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Each attempt leaves a copy of the state in the store until a later one is pruned.
+/// The minimum and maximum delay before a failed backup is retried. The delays are long because each attempt leaves a
+/// metadata snapshot in the backup store until the next pruning.
 const RETRY: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3600));
 const REPEAT_FIRST_MS: u64 = 300_000;
 const VERIFY_INTERVAL_MS: u64 = 7 * 86_400_000;
 
-/// Runs `clusterctl backup` against this node (decision 43).
+/// Runs `clusterctl backup` commands against this node (see design decision 43).
 #[async_trait]
 pub trait Runner: Send + Sync + 'static {
-    /// Returns its JSON output. Dropping the future stops it.
+    /// Runs the command and returns its JSON output. Dropping the future stops the command.
     async fn run(
         &self,
         arguments: &[&str],
@@ -39,7 +40,7 @@ enum Step {
     Prune,
 }
 
-/// Nothing is pruned in favour of a backup that failed its verification.
+/// Returns the backup step that is due, if any. Old backups are not pruned if the latest backup failed verification.
 fn due(
     schedule: &BackupSchedule,
     progress: &BackupProgress,
@@ -48,7 +49,8 @@ fn due(
 ) -> Option<Step> {
     let mut pause_ms = schedule.interval_ms;
     if progress.missing_blobs > 0 {
-        // A node or the bucket may only have been down, so the pauses double.
+        // Blobs may be missing only because a node or the bucket was down. Repeat the backup early, with exponential
+        // backoff.
         let since_ms = progress
             .last_unix_ms
             .abs_diff(progress.incomplete_since_unix_ms);
@@ -62,7 +64,7 @@ fn due(
     } else if progress.is_pruned
         || (!progress.damage.is_empty() && progress.error == progress.damage)
     {
-        // Reading a damaged backup again would find the same.
+        // A damaged backup is not verified again, because the result would be the same.
         None
     } else if now_ms.abs_diff(progress.verified_unix_ms) >= VERIFY_INTERVAL_MS {
         Some(Step::Verify)
@@ -71,14 +73,15 @@ fn due(
     }
 }
 
-/// A directory whose disk is not mounted is missing or empty, and a backup there would go to the root disk.
+/// Returns true if the store is a local directory in which no complete backup is found. Its disk is then probably not
+/// mounted, and a new backup would be written to the root disk.
 fn has_vanished(store: &str, listed: &std::io::Result<serde_json::Value>) -> bool {
     let mut backups = listed.iter().filter_map(|all| all.as_array()).flatten();
     (store.starts_with('/') || store.starts_with("file:"))
         && !backups.any(|one| one["complete"] == true)
 }
 
-/// From the JSON of `backup create`.
+/// Updates `progress` from the JSON output of `backup create`.
 fn note_backup(progress: &mut BackupProgress, made: &serde_json::Value, now_ms: u64) -> Result<()> {
     let id = made["id"].as_str();
     let id =
@@ -96,7 +99,8 @@ fn note_backup(progress: &mut BackupProgress, made: &serde_json::Value, now_ms: 
     Ok(())
 }
 
-/// From the JSON of `backup verify --resume-after`, which reads for some minutes at a time.
+/// Updates `progress` from the JSON output of `backup verify --resume-after`. Each run of that command verifies a part
+/// of the backup, for a few minutes.
 fn note_verification(
     progress: &mut BackupProgress,
     found: &serde_json::Value,
@@ -120,10 +124,11 @@ fn note_verification(
 }
 
 impl Admin {
-    /// Follows the stored schedule, or else `configured`, while this node leads.
+    /// Starts the job that makes scheduled backups while this node is the leader. The job uses the stored schedule, or
+    /// `configured` if none is stored.
     pub fn start_backups(&self, runner: Arc<dyn Runner>, configured: Option<BackupSchedule>) {
         let (reader, admin) = (self.clone(), self.clone());
-        // A changed schedule starts again, without its back-off.
+        // When the schedule changes, the job is restarted, which resets its retry backoff.
         let wanted = move || {
             let read = reader.look(|view| {
                 Ok((
@@ -176,7 +181,8 @@ impl Admin {
                     ))
                 })
                 .await?;
-            // This task is cancelled only a moment after a change.
+            // This task is not cancelled immediately when the schedule changes, so check that the schedule is still
+            // current.
             if current.map_or(ABSENT, |current| current.revision) != revision {
                 return Ok(());
             }
@@ -221,7 +227,8 @@ impl Admin {
         }
     }
 
-    /// Judges by the store's list of backups.
+    /// Returns true if the backups listed in the store show that this cluster was started from a copy of another
+    /// cluster's data directory.
     async fn is_copy(
         &self,
         step: &Step,
@@ -238,7 +245,7 @@ impl Admin {
                 )))
             }
             Ok(listed) => self.is_behind(&listed).await,
-            // An emptied bucket must not stop new backups.
+            // Listing can fail because the bucket was emptied. That must not prevent new backups.
             Err(_) if *step == Step::Create => Ok(false),
             Err(error) => Err(AdminError::Precondition(error.to_string())),
         }
@@ -259,7 +266,8 @@ impl Admin {
         }
         if progress.is_copy {
             return Err(AdminError::Precondition(format!(
-                "{store} has the backups of a cluster of which this one is a copy; set the schedule again, with another store"
+                "{store} has the backups of a cluster of which this one is a copy; set the \
+                 schedule again, with another store"
             )));
         }
         match step {
@@ -315,7 +323,8 @@ impl Admin {
         self.look(|view| Ok(query::loss(view)? == query::Loss::default()))
     }
 
-    /// Only a copy of a data directory finds a backup of its cluster from beyond its own log.
+    /// Returns true if the store has a backup with this cluster's ID and a log index that this cluster has not reached.
+    /// That only happens if this cluster runs on a copied data directory.
     async fn is_behind(&self, listed: &serde_json::Value) -> Result<bool> {
         let (cluster, applied) = self
             .read_unchecked(|view| Ok((query::cluster(view)?, view.applied().0)))

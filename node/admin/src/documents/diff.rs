@@ -1,4 +1,4 @@
-//! The fields of changed resources before and after, and the warnings that follow from them.
+//! Compares resources before and after a change, field by field, and derives warnings from the differences.
 
 use std::collections::BTreeSet;
 
@@ -18,18 +18,19 @@ use crate::teams::Authority;
 const VALUE_MAX_CHARS: usize = 500;
 const PEM_START: &str = "-----BEGIN";
 
-/// The state before and after.
+/// Views of the metadata before and after a change.
 type States<'a> = [&'a dyn MetadataView; 2];
 pub(super) type Compare = fn(States<'_>, Option<&Authority>, &str, &mut Planner) -> Result<()>;
 
-/// Adds each changed resource that has entries in documents. `authority` is `None` for a user who manages nothing.
+/// Adds the changed resources to the plan. Resource kinds that have no document format are skipped. `authority` is
+/// `None` for a user who is neither an administrator nor an owner.
 pub(crate) fn compare(
     states: States<'_>,
     authority: Option<&Authority>,
     change: &ChangeResources,
     planner: &mut Planner,
 ) -> Result<()> {
-    // The ID of a new token is random, so no two plans would be equal.
+    // New tokens are left out. Their IDs are random, so planning the same change twice would give different plans.
     let puts = change
         .puts
         .iter()
@@ -71,7 +72,8 @@ pub(super) fn one<K: Described>(
         resource::get::<K>(view, name)?,
         resource::get::<K>(next, name)?,
     );
-    // An owner's robot goes with grants on patterns that the owner may not see.
+    // Hide resources that the caller may not see. For example, when an owner deletes a robot, its grants on other
+    // people's repositories are deleted too.
     let is_seen = |stored| {
         K::NAME == Tokens::NAME || authority.is_some_and(|authority| authority.sees::<K>(stored))
     };
@@ -125,11 +127,11 @@ pub(super) fn one<K: Described>(
     Ok(())
 }
 
-/// The warning for a replacement that lacks fields of the entry before it.
+/// Returns a warning if the new entry omits fields that the old entry had.
 fn dropped<K: Described>(old: &Value, new: &Value) -> Option<String> {
     let new = new.as_object()?;
     let lost = old.as_object()?.keys().map(String::as_str);
-    // That has the warning of `crossing`.
+    // `by_owner` is skipped because `crossing` already warns about it.
     let lost =
         Vec::from_iter(lost.filter(|key| {
             !new.contains_key(*key) && !K::WARNS_OF.contains(key) && *key != "by_owner"
@@ -142,9 +144,10 @@ fn dropped<K: Described>(old: &Value, new: &Value) -> Option<String> {
     })
 }
 
-/// The warning for fields that return to their defaults, because an entry with the keys `given` leaves them out.
+/// Returns a warning if fields are reset to their defaults because the new entry omits them. `given` lists the keys in
+/// the new entry.
 pub(super) fn reset(old: &Value, new: &Value, given: &[String]) -> Option<String> {
-    // These follow from other keys, or from who applies the entry.
+    // These fields are derived from other fields or from the caller's identity, so omitting them resets nothing.
     const DERIVED: [&str; 3] = ["by_owner", "team", "namespace"];
     let is_given = |key: &str| {
         given
@@ -155,7 +158,7 @@ pub(super) fn reset(old: &Value, new: &Value, given: &[String]) -> Option<String
         .as_object()?
         .iter()
         .filter(|(key, value)| old.get(key).is_some_and(|old| old != *value));
-    // A signature rule says by itself that it no longer requires one.
+    // `required` is skipped because signature rules have their own warning for it.
     let keys = changed
         .map(|(key, _)| key.as_str())
         .filter(|key| *key != "required");
@@ -168,7 +171,7 @@ pub(super) fn reset(old: &Value, new: &Value, given: &[String]) -> Option<String
     })
 }
 
-/// The warning for an administrator's entry that may undo the work of owners.
+/// Returns a warning if an administrator's entry affects a resource that a team or a repository owner manages.
 pub(super) fn crossing<K: Described>(
     stored: Option<&K::Body>,
     is_by_owner: bool,
@@ -198,7 +201,7 @@ fn field(key: &str, old: &Value, new: &Value) -> FieldChange {
     }
 }
 
-/// Of a list that is too long to compare by eye, the items that `other` lacks.
+/// Returns the items of `list` that are not in `other`. Used to show only the differences between two long lists.
 fn without(list: &Value, other: &Value) -> Value {
     let other = BTreeSet::from_iter(
         other

@@ -1,4 +1,5 @@
-//! Reads one entry of a document as people write it, and writes values back in the same form.
+//! Parses the fields of a document entry from human-readable values such as `500GiB`, and formats values in the same
+//! way.
 
 use std::time::Duration;
 
@@ -11,10 +12,11 @@ use serde_json::{Map, Value};
 pub(super) type Parsed<T> = Result<T, Invalid>;
 
 const ITEMS_MAX: usize = 1000;
-/// The lists that select everything when they have no item.
+/// The keys for which an empty list means "select everything".
 const SELECTORS: [&str; 2] = ["repositories", "tags"];
 
-/// Every value may also be a string, as forms and command lines have it.
+/// The fields of one document entry. Any value may be given as a string, because web forms and command lines only
+/// supply strings.
 pub(crate) struct Fields(pub(crate) Map<String, Value>);
 
 fn wrong(key: &str, expected: &str) -> Invalid {
@@ -30,7 +32,8 @@ fn scalar(key: &str, value: Value) -> Parsed<String> {
     }
 }
 
-/// Whether a value, or an item of a list in either form, is empty or blank. JSON's `null` means omitted.
+/// Returns true if the value is blank, or if it is an array or a comma-separated list with a blank item. A JSON `null`
+/// value counts as omitted, not as blank.
 fn has_empty(value: &Value) -> bool {
     match value {
         Value::String(text) => text.split(',').any(|item| item.trim().is_empty()),
@@ -40,7 +43,8 @@ fn has_empty(value: &Value) -> bool {
 }
 
 impl Fields {
-    /// A warning for each empty value, as from an unset variable, which the other methods take for an omitted one.
+    /// Returns a warning for each empty value. Empty values are treated as omitted, but often come from an unset
+    /// variable in a script.
     pub(super) fn empty_values(&self) -> Vec<String> {
         let selects_all = |key: &str, value: &Value| {
             SELECTORS.contains(&key) && value.as_array().is_some_and(Vec::is_empty)
@@ -53,13 +57,13 @@ impl Fields {
             .collect()
     }
 
-    /// `None` if it is missing, but not if it is empty.
+    /// Removes and returns the value of `key`. Returns `None` if the key is missing; an empty value gives `Some("")`.
     pub(crate) fn optional(&mut self, key: &str) -> Parsed<Option<String>> {
         let value = self.0.remove(key).filter(|value| !value.is_null());
         value.map(|value| scalar(key, value)).transpose()
     }
 
-    /// Empty if it is missing.
+    /// Removes and returns the value of `key`, or an empty string if the key is missing.
     pub(crate) fn text(&mut self, key: &str) -> Parsed<String> {
         Ok(self.optional(key)?.unwrap_or_default())
     }
@@ -119,7 +123,7 @@ impl Fields {
     }
 
     pub(super) fn rate(&mut self, key: &str) -> Parsed<Option<u64>> {
-        self.parsed(key, "bytes a second, such as 5MB", |text| {
+        self.parsed(key, "a rate in bytes per second, such as 5MB", |text| {
             input::bytes_per_second(text).ok()
         })
     }
@@ -128,7 +132,7 @@ impl Fields {
         self.millis(key, input::duration)
     }
 
-    /// A duration after which something is deleted.
+    /// Parses a retention period, after which data is deleted, and returns it in milliseconds.
     pub(super) fn period(&mut self, key: &str) -> Parsed<Option<u64>> {
         self.millis(key, input::period)
     }
@@ -159,7 +163,7 @@ impl Fields {
             })
     }
 
-    /// The name of a rule about tags.
+    /// Builds the name of a tag rule from its `repositories` and `tags` patterns, separated by a space.
     pub(super) fn repositories_and_tags(&mut self) -> Parsed<String> {
         let (repositories, tags) = (self.repositories()?, self.text("tags")?);
         Ok(format!(
@@ -175,7 +179,7 @@ impl Fields {
         ))
     }
 
-    /// A misspelt key must not pass for a setting that was left out.
+    /// Fails if any key has not been read, so that a misspelt key is not silently ignored.
     pub(crate) fn finish(self) -> Parsed<()> {
         self.0
             .keys()
@@ -190,7 +194,7 @@ pub(super) fn tag_pattern(key: &str, pattern: String) -> Parsed<String> {
         .map_err(|_| wrong(key, "a tag, with * for any characters"))
 }
 
-/// Exact, so that it reads back the same.
+/// Formats a size without rounding, so that parsing the text gives the same number of bytes.
 pub(super) fn show_size(bytes: u64) -> String {
     let units = [
         (1 << 40, "TiB"),

@@ -1,5 +1,7 @@
-//! Resources as documents. A document is applied by one log entry, so a bad one changes nothing.
+//! Reads and writes resources as TOML or JSON documents. A document is applied in a single log entry, so an invalid
+//! document changes nothing.
 
+mod described;
 mod diff;
 pub(crate) mod fields;
 mod others;
@@ -21,7 +23,7 @@ use metadata::key;
 use metadata::memory::MemoryView;
 use metadata::policy::{Immutables, Quotas};
 use metadata::resource::{self, ABSENT, Invalid, Kind, Stored};
-use metadata::view::{MetadataView, ViewError};
+use metadata::view::MetadataView;
 use mirror::cache;
 use policy::retention::Retentions;
 use policy::scan::Scans;
@@ -29,100 +31,27 @@ use policy::signature::Signatures;
 use proto::admin::{AppliedResource, DescribedResource};
 use serde_json::Value;
 
+use self::described::{Described, Handling};
 pub(crate) use self::diff::compare;
-use self::fields::{Fields, Parsed};
 use self::parse::{Entry, Lists};
 use crate::snapshot::TrustedKeys;
-use crate::teams::{Authority, Delegated};
+use crate::teams::Authority;
 use crate::{AdminError, Result};
 
-/// Of each kind.
+/// The maximum number of resources of each kind.
 const RESOURCES_MAX: usize = 10_000;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Handling {
-    /// It is made with a secret, by a command of its own.
-    Show,
-    /// Other things go with it, so its own command removes it.
-    Apply,
-    ApplyAndRemove,
-    /// The cluster writes it, and operators may only remove it.
-    Remove,
-}
-
-/// A kind that has entries in documents.
-trait Described: Delegated {
-    const HANDLING: Handling = Handling::ApplyAndRemove;
-    /// The fields for whose loss [`Described::transition`] has a warning of its own.
-    const WARNS_OF: &[&str] = &[];
-
-    fn read(_: &mut Fields) -> Parsed<(String, Self::Body)> {
-        Err(Invalid(if Self::HANDLING == Handling::Remove {
-            format!("a {} can only be listed and removed", Self::NAME)
-        } else {
-            format!("a {0} has a secret; use `clusterctl {0}`", Self::NAME)
-        }))
-    }
-
-    fn write(name: &str, body: &Self::Body) -> Value;
-
-    /// The stored spelling of a name.
-    fn name(text: &str) -> String {
-        text.to_owned()
-    }
-
-    /// A warning about how an entry is written, which its body no longer shows.
-    fn doubt(_: &Fields) -> Option<String> {
-        None
-    }
-
-    /// A warning about a new or changed body, in the state that has it. It follows the resource's name.
-    fn warning(
-        _: &dyn MetadataView,
-        _name: &str,
-        _: &Self::Body,
-    ) -> std::result::Result<Option<String>, ViewError> {
-        Ok(None)
-    }
-
-    /// A warning about the step from one body to the next, such as a protection that goes away. `None` is absent.
-    fn transition(
-        _: &dyn MetadataView,
-        _name: &str,
-        _before: Option<&Self::Body>,
-        _after: Option<&Self::Body>,
-    ) -> std::result::Result<Option<String>, ViewError> {
-        Ok(None)
-    }
-
-    /// A warning about what is left once `removed` has gone, from the states before and after.
-    fn leftover(
-        _: [&dyn MetadataView; 2],
-        _name: &str,
-        _removed: &Self::Body,
-    ) -> std::result::Result<Option<String>, ViewError> {
-        Ok(None)
-    }
-
-    fn status(
-        _: &dyn MetadataView,
-        _: &Stored<Self::Body>,
-    ) -> std::result::Result<String, ViewError> {
-        Ok(String::new())
-    }
-}
-
-/// What applying a document would do.
+/// The changes that applying a document would make.
 #[derive(Default)]
 pub(crate) struct Changes {
     pub(crate) command: ChangeResources,
     pub(crate) listed: Vec<AppliedResource>,
-    /// About the document. Those about its changes come from [`compare`].
+    /// Warnings about the document itself. Warnings about the resulting changes come from [`compare`].
     pub(crate) warnings: Vec<String>,
     pub(crate) notes: Vec<String>,
 }
 
-/// [`Described`] without its type.
+/// The type-erased operations of one [`Described`] resource kind.
 struct Codec {
     kind: &'static str,
     is_listed: bool,
@@ -132,7 +61,7 @@ struct Codec {
     remove: fn(&dyn MetadataView, &Authority, &str) -> Result<DeleteResource>,
 }
 
-/// The state that a document is applied to, and by whom.
+/// The state that a document is applied to, and the permissions of the caller who applies it.
 #[derive(Clone, Copy)]
 struct Target<'a> {
     view: &'a dyn MetadataView,
@@ -189,7 +118,7 @@ const CODECS: [Codec; 22] = [
 fn codec_of(kind: &str) -> Result<&'static Codec> {
     let unknown = || {
         Invalid(format!(
-            "unknown kind {kind:?}; there are {}",
+            "unknown kind {kind:?}; the valid kinds are {}",
             CODECS.map(|codec| codec.kind).join(", ")
         ))
     };
@@ -199,7 +128,7 @@ fn codec_of(kind: &str) -> Result<&'static Codec> {
         .ok_or_else(unknown)?)
 }
 
-/// Without what is empty.
+/// Converts a resource to its document entry, omitting empty fields.
 fn entry_of<K: Described>(name: &str, body: &K::Body) -> Value {
     let mut entry = K::write(name, body);
     if K::is_by_owner(body) {
@@ -301,7 +230,8 @@ fn plan<K: Described>(
     check_count::<K>(left + named.len())
 }
 
-/// Counts the resources that the document leaves out: those that stay, and those that go.
+/// Plans the deletion of resources that the document omits, if pruning was requested. Returns how many of the omitted
+/// resources are kept, and how many are deleted.
 fn prune<K: Described>(
     target: Target<'_>,
     named: &BTreeSet<String>,
@@ -351,7 +281,7 @@ fn prune<K: Described>(
             K::NAME
         )
     }));
-    // The rules of teams leave the administrators their room.
+    // Rules created by owners do not count towards the administrators' resource limit.
     let counted = others
         .iter()
         .filter(|other| !(authority.is_admin() && K::is_by_owner(&other.body)));
@@ -365,7 +295,11 @@ fn remove<K: Described>(
 ) -> Result<DeleteResource> {
     let noun = match K::HANDLING {
         Handling::Show | Handling::Apply => {
-            return Err(Invalid(format!("use `clusterctl {}` to remove it", K::NAME)).into());
+            return Err(Invalid(format!(
+                "this kind of resource has its own command; use `clusterctl {}` to remove it",
+                K::NAME
+            ))
+            .into());
         }
         Handling::Remove => "of",
         Handling::ApplyAndRemove if K::NAME == Disabled::NAME => "account",
@@ -386,14 +320,17 @@ fn remove<K: Described>(
 fn check_count<K: Kind>(count: usize) -> Result<()> {
     if count > RESOURCES_MAX && K::NAME != Grants::NAME && K::NAME != Memberships::NAME {
         return Err(AdminError::Precondition(format!(
-            "a cluster has at most {RESOURCES_MAX} of the kind {}",
+            "too many resources of the kind {}: a cluster can have at most {RESOURCES_MAX}",
             K::NAME
         )));
     }
     Ok(())
 }
 
-/// The resources of these kinds, or of all that the caller may list. `is_mine`: only those that their side has made.
+/// Returns the resources of the given kinds, or of all kinds that the caller may list if `kinds` is empty.
+///
+/// If `is_mine` is true, an administrator gets only resources created by administrators, and an owner only those
+/// created by owners.
 pub(crate) fn get(
     view: &dyn MetadataView,
     authority: &Authority,
@@ -443,8 +380,8 @@ pub(crate) fn changes(
     Ok(changes)
 }
 
-/// Reads a document of resources and a release from `text`, as if for an empty cluster. Returns the resources as
-/// `get` would print them. For fuzzing.
+/// Entry point for fuzzing. Parses `text` both as a release file and as a resource document, applies the document to an
+/// empty state, and returns the resources as `get` would print them.
 #[doc(hidden)]
 pub fn read_offline(text: &str) -> Result<Vec<DescribedResource>> {
     drop(crate::releases::parse(text));
@@ -466,7 +403,8 @@ pub fn read_offline(text: &str) -> Result<Vec<DescribedResource>> {
     )
 }
 
-/// The resources as they would be after a change. Those that it writes have no revision.
+/// Returns a view of the state with `change` applied. The resources that the change writes have no revision in this
+/// view.
 pub(crate) fn state_after<'v>(view: &'v dyn MetadataView, change: &ChangeResources) -> Overlay<'v> {
     let mut after = Overlay::new(view);
     for put in &change.puts {
@@ -485,7 +423,7 @@ pub(crate) fn state_after<'v>(view: &'v dyn MetadataView, change: &ChangeResourc
     after
 }
 
-/// The command that removes one resource.
+/// Returns the command that removes one resource.
 pub(crate) fn removal(
     view: &dyn MetadataView,
     authority: &Authority,

@@ -1,4 +1,5 @@
-//! The entries of accounts, permissions and other registries. No entry has a secret.
+//! The document formats of accounts, permissions, upstreams, sync rules and webhooks. Secrets never appear in
+//! documents.
 
 use access::kinds::{
     Disabled, Grants, Locks, Memberships, PasswordPolicy, Robots, SsoIdentities, Tokens, Users,
@@ -52,7 +53,8 @@ impl Described for Grants {
         _: &str,
         grant: &pb::Grant,
     ) -> Result<Option<String>, ViewError> {
-        // A promotion removes the lower role on purpose.
+        // Warn only if the higher role existed before the change. Replacing a role with a higher one removes the lower
+        // role on purpose.
         Ok(crate::grants::outranked(before, grant)?.and(crate::grants::outranked(after, grant)?))
     }
 
@@ -172,7 +174,8 @@ impl Described for Robots {
     }
 }
 
-/// With the name by which clients know that registry.
+/// Parses the connection settings of a remote registry. Also returns the host name by which clients refer to that
+/// registry.
 fn endpoint(fields: &mut Fields, url: String) -> Parsed<(pb::RemoteEndpoint, String)> {
     let mut endpoint = pb::RemoteEndpoint {
         url,
@@ -268,7 +271,9 @@ impl Described for Rules {
         let (from, to) = (fields.text("from")?, fields.text("to")?);
         let is_push = from.is_empty();
         if to.is_empty() == is_push {
-            return Err(Invalid("set either from or to".to_owned()));
+            return Err(Invalid(
+                "a sync rule needs exactly one direction; set either from or to".to_owned(),
+            ));
         }
         let rule = pb::SyncRule {
             endpoint: Some(endpoint(fields, if is_push { to } else { from })?.0),

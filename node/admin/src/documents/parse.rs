@@ -1,4 +1,4 @@
-//! Splits a TOML or JSON document into entries that know where they stand.
+//! Splits a TOML or JSON document into entries, and records each entry's position for error messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,8 @@ use toml::de::{DeString, DeTable, DeValue};
 
 use super::fields::{Fields, Parsed};
 
-/// An entry's list is three levels deep, and the shortest useful entries fill the bytes with about 45,000 tables.
+/// The parser's limits for a document. A valid document nests three levels deep, and 2 MiB hold about 45,000 of the
+/// shortest useful entries.
 const LIMITS: Limits = Limits {
     bytes: 2 << 20,
     depth: 8,
@@ -20,19 +21,20 @@ const LIMITS: Limits = Limits {
     tables: 50_000,
 };
 
-/// The keys whose integers are quantities, and so may be written `1_000`.
+/// The keys whose values are parsed as TOML integers, which allows forms such as `1_000`. Other numbers are kept as
+/// text.
 const COUNTS: [&str; 5] = ["keep_last", "limit", "max_rate", "max_size", "min_length"];
 
-/// Entries by the name of their list.
+/// The entries of a document, grouped by the name of the list that contains them.
 pub(crate) type Lists = BTreeMap<String, Vec<Entry>>;
 
 pub(crate) struct Entry {
-    /// Such as `line 7`.
+    /// The entry's position in the document, for error messages, such as `line 7`.
     pub(crate) place: String,
     pub(crate) fields: Fields,
 }
 
-/// The lists of tables by their name, and the other keys.
+/// A parsed document: its lists of tables, and its remaining top-level keys.
 pub(crate) struct Document {
     pub(crate) lists: Lists,
     pub(crate) rest: Fields,
@@ -126,7 +128,7 @@ pub(crate) fn is_json(text: &str) -> bool {
     text.trim_start().starts_with('{')
 }
 
-/// The entries of several files, each given as its name and its text, by their kind in lower case.
+/// Parses several files, each given as `(name, text)`, and returns their entries grouped by lower-case resource kind.
 pub(crate) fn resources(files: &[(&str, &str)]) -> Parsed<Lists> {
     let (mut all, mut entries_left) = (Lists::new(), LIMITS.tables);
     if files
@@ -166,7 +168,8 @@ pub(crate) fn resources(files: &[(&str, &str)]) -> Parsed<Lists> {
     Ok(all)
 }
 
-/// A repeated key is refused: most parsers would drop all but its last value.
+/// Returns the members of a JSON object. Rejects duplicate keys, instead of silently keeping the last value as most
+/// parsers do.
 fn json_members(text: &str) -> Parsed<input::Members<'_>> {
     let (members, mut seen) = (
         input::members(text).map_err(|error| Invalid(error.to_string()))?,
@@ -178,7 +181,8 @@ fn json_members(text: &str) -> Parsed<input::Members<'_>> {
     }
 }
 
-/// A number becomes its text, so that the tag 1.10 is not read as 1.1. No field is a table, so one loses its content.
+/// Converts a raw JSON value to a field value. Numbers are kept as text, so that the tag 1.10 is not read as 1.1.
+/// Objects are replaced by empty objects, because no field accepts an object.
 fn json_value(value: &RawValue) -> Parsed<Value> {
     let (text, invalid) = (value.get(), |error: serde_json::Error| {
         Invalid(error.to_string())
@@ -195,7 +199,7 @@ fn json_value(value: &RawValue) -> Parsed<Value> {
     }
 }
 
-/// As [`json_value`]. A date becomes its text too.
+/// Converts a TOML value to a field value, like [`json_value`]. Dates are also kept as text.
 fn toml_value(text: &str, key: &str, value: &Spanned<DeValue<'_>>) -> Value {
     let written = || Value::from(text.get(value.span()).unwrap_or_default());
     match value.get_ref() {

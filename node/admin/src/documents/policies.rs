@@ -1,4 +1,4 @@
-//! The entries of the policies.
+//! The document formats of immutability, quota, retention, scan and signature rules.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -23,7 +23,8 @@ fn nonzero(ms: u64) -> Option<String> {
     (ms > 0).then(|| show_duration(ms))
 }
 
-/// The UI of version 0.2.0 suggested `all`, which is a tag like any other.
+/// Returns a warning if a rule uses the pattern `all`. The UI of version 0.2.0 suggested it, but it only matches the
+/// literal name "all".
 fn all_warning(name: &str) -> Option<String> {
     let (repositories, tags) = policy::patterns(name);
     let what = if repositories == "all" {
@@ -35,7 +36,7 @@ fn all_warning(name: &str) -> Option<String> {
         .then(|| format!("covers only the {what} named all; * matches every {what}"))
 }
 
-/// For an owner's rule about tags.
+/// Returns a warning if an owner's tag rule overlaps an administrator's retention rule, which takes precedence.
 fn overruled(
     view: &dyn MetadataView,
     name: &str,
@@ -157,7 +158,8 @@ fn read_untagged(fields: &mut Fields, untagged_ms: u64) -> Parsed<(String, Reten
         ));
     } else if let Some(key) = fields.0.keys().next() {
         return Err(Invalid(format!(
-            "{key:?} cannot stand beside untagged; write an entry for each"
+            "{key:?} cannot be combined with untagged in one retention rule; write two separate \
+             entries"
         )));
     }
     Ok((
@@ -302,7 +304,8 @@ impl Described for Retentions {
     }
 }
 
-/// `ID=DATE`, which lasts until that day begins in UTC, or `ID=TIME`.
+/// Parses an allowed vulnerability with its expiry, written as `ID=TIME` or `ID=DATE`. A date means 00:00 UTC on that
+/// day.
 fn allowed(text: &str) -> Option<AllowedFinding> {
     let (id, until) = text
         .split_once('=')
@@ -315,14 +318,15 @@ fn allowed(text: &str) -> Option<AllowedFinding> {
     })
 }
 
-/// Subjects as in grants, or `external:NAME` for a client of the token server.
+/// Parses the `exempt` list. Each item is a subject, written as in a grant, or `external:NAME` for a client of the
+/// external token server.
 fn exempt(fields: &mut Fields) -> Parsed<Vec<String>> {
     let read = |text: String| match Subject::parse(&text) {
         _ if text.starts_with("external:") && !text.contains(char::is_control) => Ok(text),
         Ok(Subject::Anonymous) => Err(Invalid(
             "exempt: anonymous would exempt everybody".to_owned(),
         )),
-        // The UI and `--exempt` would take it for two subjects.
+        // The UI and `--exempt` split on commas, and would read this name as two subjects.
         Ok(_) if text.contains(',') => Err(Invalid(
             "exempt: a name with a comma cannot be exempt".to_owned(),
         )),

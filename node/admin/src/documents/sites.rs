@@ -1,4 +1,4 @@
-//! The entries of what brings images near their users.
+//! The document formats of edge policies, routes and image sets.
 
 use std::collections::BTreeSet;
 

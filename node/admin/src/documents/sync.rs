@@ -1,4 +1,4 @@
-//! What a sync rule's pattern means for the repositories of this cluster.
+//! Warnings about the effect of a sync rule's patterns on this cluster's repositories.
 
 use metadata::pattern::RepositoryPattern;
 use metadata::query::{self, browse};
@@ -9,7 +9,8 @@ use proto::resource::SyncRule;
 
 use crate::plan::hint;
 
-/// A plan cannot know what the other registry has, only what the rule may do here.
+/// Returns a warning if a push rule's pattern matches nothing, or if a pull rule may overwrite tags that are subject to
+/// scan or signature rules. Only local state is checked, because planning does not contact the remote registry.
 pub(super) fn warning(
     view: &dyn MetadataView,
     rule: &SyncRule,

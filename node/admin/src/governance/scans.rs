@@ -1,4 +1,4 @@
-//! Requests for scans, and the search of their findings.
+//! Requests vulnerability scans and searches their findings.
 
 use access::Role;
 use oci::{Digest, Reference, RepositoryName};
@@ -8,7 +8,7 @@ use super::Governance;
 use crate::{Principal, Result, blocking};
 
 impl Governance {
-    /// Whether [`Governance::request_scan`] would be accepted.
+    /// Returns true if [`Governance::request_scan`] would accept a request from this principal.
     pub fn may_scan(&self, principal: &Principal, name: &RepositoryName) -> bool {
         self.policies.has_scanner() && principal.require_restore(name).is_ok()
     }
@@ -29,7 +29,10 @@ impl Governance {
         self.inspect(principal, name, reference).await
     }
 
-    /// Queues a scan of an image whose last scan failed, whose rescan is due, or that has no result and no rule that would scan it.
+    /// Queues a scan of the image in any of these cases:
+    /// - Its last scan failed.
+    /// - Its periodic rescan is due.
+    /// - It has never been scanned, and no rule would scan it.
     #[crate::boxed]
     pub async fn ensure_scan(
         &self,
@@ -40,7 +43,8 @@ impl Governance {
         let repository = RepositoryName::parse(name)?;
         principal.require(&repository, Role::Push)?;
         let verdict = self.inspect(principal, name, reference).await?;
-        // The verdict on an attachment depends on its tag, so it must not be repeated by digest.
+        // There is nothing to scan. Do not inspect again by digest: an attachment, such as a signature, is recognized
+        // by its tag, so the result would differ.
         if verdict.scans.is_empty() {
             return Ok(verdict);
         }
@@ -49,7 +53,8 @@ impl Governance {
         self.inspect(principal, name, &verdict.digest).await
     }
 
-    /// A page of the images with a finding of this ID or package, among those that the principal may pull.
+    /// Returns one page of the images affected by the given vulnerability ID or package name. Only includes images that
+    /// the principal may pull.
     #[crate::boxed]
     pub async fn find_vulnerability(
         &self,

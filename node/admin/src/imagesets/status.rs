@@ -1,4 +1,4 @@
-//! Where the images and edges of image sets stand.
+//! Reports the status of each image set's images, and of the edge nodes that cache them.
 
 use metadata::ids::NodeId;
 use metadata::imageset::{self, ImageSets, Members, Progress, Reports, Standing};
@@ -43,7 +43,13 @@ fn image(
         Standing::Stale(reason) => ("stale", reason),
         Standing::Missing(reason) if imageset::is_skipped(&member) => ("skipped", reason),
         Standing::Missing(reason) => ("missing", reason),
-        Standing::Outside => ("outside", format!("the set covers only {}", set.body.team)),
+        Standing::Outside => (
+            "outside",
+            format!(
+                "the image set covers only repositories that match {}",
+                set.body.team
+            ),
+        ),
     };
     Ok(SetImageStatus {
         image: image.to_owned(),
@@ -54,7 +60,8 @@ fn image(
     })
 }
 
-/// The edges in `regions`, each with its report. One about an earlier state of the set counts as none.
+/// Returns the edge nodes in `regions` with their reports on the image set. A report about an older version of the set
+/// is replaced by an empty report.
 fn reports(
     view: &dyn MetadataView,
     name: &str,
@@ -87,7 +94,7 @@ fn edges(
         let (state, detail) = match report.state() {
             State::Ready if is_unreachable => (
                 "unreachable",
-                "it held the set when it last reported".to_owned(),
+                "the edge had the complete image set when it last reported".to_owned(),
             ),
             _ if is_unreachable => ("unreachable", report.detail),
             State::Ready => ("ready", report.detail),
@@ -149,7 +156,8 @@ fn status(
     Ok(status)
 }
 
-/// An owner's set is its team's concern, and makes no finding.
+/// Adds health findings for the image sets of administrators. Sets created by owners are their team's responsibility
+/// and do not affect cluster health.
 pub(crate) fn note_findings(view: &dyn MetadataView, findings: &mut Findings) -> Result<()> {
     for Stored {
         name,
@@ -165,7 +173,8 @@ pub(crate) fn note_findings(view: &dyn MetadataView, findings: &mut Findings) ->
         };
         if progress.failed > 0 {
             findings.cluster_warnings.push(format!(
-                "the image set {name} is missing, cannot resolve or does not serve {}, such as {}; see `clusterctl imageset status {name}`",
+                "the image set {name} has {} that could not be found, resolved or served, such as \
+                 {}; see `clusterctl imageset status {name}`",
                 counted(progress.failed, "image"),
                 progress.first_failed
             ));
@@ -195,7 +204,7 @@ pub(crate) fn note_findings(view: &dyn MetadataView, findings: &mut Findings) ->
     Ok(())
 }
 
-/// The administrators' sets without their images, for metrics.
+/// Returns the status of each administrator-created image set, without per-image details. Used for metrics.
 pub fn image_set_summaries(
     view: &dyn MetadataView,
     registry: &Registry,
@@ -213,7 +222,7 @@ pub fn image_set_summaries(
 }
 
 impl Governance {
-    /// One set, or all that the principal manages.
+    /// Returns the status of the named image set. If no name is given, returns all sets that the principal manages.
     #[crate::boxed]
     pub async fn image_sets(
         &self,

@@ -1,4 +1,4 @@
-//! The last step of a release, a rewind or their rollback: the trial, the review and the log entry.
+//! The final steps of a release, rewind or rollback: simulate the log entry, review the plan, and propose the entry.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,10 @@ use oci::RepositoryName;
 use crate::plan::{Planner, Pulls, note_filled_quotas};
 use crate::{Governance, Principal, Result, blocking, deadline};
 
-/// Applies the entry to the state, and notes what it changes there. Returns whether its blobs lack copies, and the pulls to check;
-/// `None` if it needs a new plan.
+/// Simulates the log entry on an overlay of the state and adds its effects to the plan.
+///
+/// Returns whether any blob needs more replicas, and the images to check against the pull rules. Returns `None` if the
+/// entry is stale and must be planned again.
 fn try_out(
     view: &dyn MetadataView,
     publish: &Publish,
@@ -24,7 +26,8 @@ fn try_out(
     let mut response = try_on(&mut state, Command::Publish(publish.clone()))?;
     let needs_copies = lacks_copies(&response);
     if needs_copies {
-        // The copies are made after the review, and change nothing else in the plan.
+        // Simulate again without the blobs. The missing replicas are created after the review, and do not affect the
+        // plan.
         let mut bare = publish.clone();
         bare.manifests
             .iter_mut()
@@ -44,7 +47,8 @@ fn try_out(
 }
 
 impl Governance {
-    /// False if a concurrent change calls for a new plan. `sources` are the repositories that the entry copies from.
+    /// Simulates, reviews and proposes `publish`. Returns false if the caller must plan again, for example after a
+    /// concurrent change. `sources` are the repositories that images are copied from.
     pub(super) async fn commit(
         &self,
         principal: &Principal,
@@ -95,9 +99,11 @@ fn is_accepted(response: Response) -> Result<bool> {
             | Rejection::NotDeleted
             | Rejection::ManifestUnknown,
         ) => Ok(false),
-        Response::Rejected(Rejection::OutOfBounds) => {
-            Err(Invalid("the release does not fit one log entry; split it".to_owned()).into())
-        }
+        Response::Rejected(Rejection::OutOfBounds) => Err(Invalid(
+            "the release is too large for one Raft log entry; split it into several releases"
+                .to_owned(),
+        )
+        .into()),
         Response::Rejected(rejection) => Err(rejection.into()),
         _ => Ok(true),
     }

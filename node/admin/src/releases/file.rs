@@ -14,7 +14,8 @@ pub(crate) struct Move {
     pub(super) place: String,
     pub(super) source: (RepositoryName, Reference),
     pub(super) target: (RepositoryName, Tag),
-    /// What the target must point to now; the inner `None`: it must not exist.
+    /// The digest that the target tag must currently point to. `Some(None)` requires that the tag does not exist, and
+    /// `None` skips the check.
     pub(super) expected: Option<Option<Digest>>,
 }
 
@@ -44,7 +45,8 @@ pub(crate) fn parse(text: &str) -> std::result::Result<(String, Vec<Move>), Inva
     rest.finish()?;
     if !lists.is_empty() || !(1..=TAGS_MAX).contains(&entries.len()) {
         return Err(Invalid(format!(
-            "a release has a name and 1 to {TAGS_MAX} [[tag]] entries"
+            "a release file must contain a name and 1 to {TAGS_MAX} [[tag]] entries, and no other \
+             lists"
         )));
     }
     let (mut moves, mut targets) = (Vec::new(), BTreeSet::new());
@@ -60,17 +62,24 @@ pub(crate) fn parse(text: &str) -> std::result::Result<(String, Vec<Move>), Inva
                 .cloned()
                 .filter(|tag| targets.insert((repository.clone(), tag.clone())));
             let tag = tag.ok_or_else(|| {
-                Invalid("target: expected a tag that no other entry has".to_owned())
+                Invalid(
+                    "target: expected a tag that no other entry has as its target, written as \
+                     REPOSITORY:TAG"
+                        .to_owned(),
+                )
             })?;
             let expect = fields.optional("expect")?.map(|text| text.to_lowercase());
-            let expected =
-                match expect.as_deref() {
-                    None => None,
-                    Some("absent") => Some(None),
-                    Some(digest) => Some(Some(Digest::parse(digest).map_err(|_| {
-                        Invalid("expect: expected a digest, or absent".to_owned())
-                    })?)),
-                };
+            let expected = match expect.as_deref() {
+                None => None,
+                Some("absent") => Some(None),
+                Some(digest) => Some(Some(Digest::parse(digest).map_err(|_| {
+                    Invalid(
+                        "expect: expected a digest, or the word `absent` if the target tag must \
+                         not exist yet"
+                            .to_owned(),
+                    )
+                })?)),
+            };
             Ok(Move {
                 place,
                 source,

@@ -1,4 +1,4 @@
-//! The changes that take repositories back: a function of the state.
+//! Computes, from the current state, the changes that rewind repositories to an earlier time.
 
 #[cfg(test)]
 mod tests;
@@ -18,7 +18,7 @@ use proto::resource::{ForgottenTags, ReleasedTag, SkippedImage};
 use super::since::{Since, Then};
 use crate::Result;
 
-/// Tags and manifests in one log entry.
+/// The maximum number of tags and manifests that one rewind may change. All changes go into one log entry.
 const CHANGES_MAX: usize = 50_000;
 const PAGE: usize = 1000;
 
@@ -29,25 +29,25 @@ struct Move {
     pushed_at: Option<Timestamp>,
 }
 
-/// The way back.
+/// The planned changes of a rewind.
 #[derive(Default)]
 pub(super) struct Past {
     pub(super) publish: Publish,
     pub(super) tags: Vec<ReleasedTag>,
     pub(super) skipped: Vec<SkippedImage>,
-    /// Some tag existed then.
+    /// True if at least one tag existed at the target time.
     pub(super) had_tags: bool,
     /// The principals whose changes are undone.
     pub(super) undone: BTreeSet<String>,
 }
 
-/// The manifests of one repository that come back, children first.
+/// The deleted manifests to restore in one repository, ordered with children before their indexes.
 struct Restores<'a> {
     view: &'a dyn MetadataView,
     name: &'a RepositoryName,
     ordered: Vec<Digest>,
     planned: BTreeSet<Digest>,
-    /// Those that were asked for in vain.
+    /// The digests that were needed but can no longer be restored.
     failed: BTreeSet<Digest>,
 }
 
@@ -62,7 +62,8 @@ impl<'a> Restores<'a> {
         }
     }
 
-    /// Plans all that `root` needs, or nothing and returns what is gone for good.
+    /// Plans to restore `root` and the manifests that it references. If any required blob or manifest is permanently
+    /// deleted, plans nothing and returns that digest.
     fn add(&mut self, root: Digest) -> Result<Option<Digest>> {
         let gone = self.walk(root)?;
         self.failed.extend(gone);
@@ -71,7 +72,8 @@ impl<'a> Restores<'a> {
 
     fn walk(&mut self, root: Digest) -> Result<Option<Digest>> {
         let (view, name) = (self.view, self.name);
-        // Each with whether its index may lack it; `None` once its children are done.
+        // In `pending`, `Some(is_optional)` marks a manifest to visit, and says whether its index is valid without it.
+        // `None` marks a manifest whose children have all been visited.
         let (mut pending, mut seen, mut found) =
             (vec![(root, Some(false))], BTreeSet::new(), Vec::new());
         while let Some((digest, step)) = pending.pop() {
@@ -119,14 +121,15 @@ impl Past {
         });
     }
 
-    /// Most likely a mistyped pattern or year, which must not delete every tag.
+    /// Returns true if no tag existed at the target time, and the rewind would delete tags or do nothing. The cause is
+    /// probably a mistyped pattern or year, which must not delete every tag.
     pub(super) fn is_implausible(&self) -> bool {
         !self.had_tags
             && (!self.tags.is_empty()
                 || (self.publish.restored.is_empty() && self.skipped.is_empty()))
     }
 
-    /// Takes the tags and manifests of a repository back to `unix_ms`.
+    /// Plans the changes that return a repository's tags and manifests to their state at `unix_ms`.
     pub(super) fn rewind(
         &mut self,
         view: &dyn MetadataView,
@@ -169,7 +172,7 @@ impl Past {
             }
         })?;
         let mut restores = Restores::new(view, name);
-        // An index may have lost a platform while its tag stayed.
+        // Unchanged tags are checked too, because a platform manifest of their index may have been deleted.
         for (tag, digest) in unmoved {
             if let Some(gone) = Restores::new(view, name).add(digest)? {
                 restores.failed.insert(gone);
@@ -230,8 +233,11 @@ impl Past {
         Ok(())
     }
 
-    /// Also those without a tag: signatures, platforms, and images that are pulled by digest.
-    /// Returns the untagged ones that were deleted before the first entry that is known to be later.
+    /// Plans to restore the manifests that were deleted after the target time. This includes untagged ones, such as
+    /// signatures, platform manifests and images that are pulled by digest.
+    ///
+    /// Returns the untagged manifests that are not restored because they were deleted before the log index
+    /// `then.first`.
     fn restore_deleted(
         &mut self,
         restores: &mut Restores<'_>,
@@ -242,7 +248,7 @@ impl Past {
             let page =
                 query::deleted_manifests(restores.view, restores.name, after.as_ref(), PAGE)?;
             for one in &page {
-                // The scanner has replaced the reports that it deleted.
+                // Do not restore scan reports that the scanner deleted, because it has replaced them with newer ones.
                 if matches!(&one.record.reason, DeleteReason::Asked { by } if by == SCANNER) {
                     continue;
                 }
@@ -263,7 +269,8 @@ impl Past {
         }
     }
 
-    /// Names the repositories that garbage collection has removed, with the histories of their tags.
+    /// Reports as skipped each repository that garbage collection has removed since the target time. The tag history of
+    /// such a repository is lost.
     pub(super) fn note_removed(&mut self, view: &dyn MetadataView, since: &Since) -> Result<()> {
         for (name, deleted_at) in &since.emptied {
             let created = query::tag_list(view, name)?
@@ -279,7 +286,7 @@ impl Past {
         Ok(())
     }
 
-    /// Takes back what the entry `at` did to the tags of a repository.
+    /// Plans to undo the changes that the log entry `at` made to a repository's tags.
     pub(super) fn undo(
         &mut self,
         view: &dyn MetadataView,
@@ -301,7 +308,7 @@ impl Past {
                         pushed_at: mirror::known_age(earlier),
                     });
                 } else {
-                    self.skip(format!("{name}:{tag}"), "it has moved since");
+                    self.skip(format!("{name}:{tag}"), "it has moved since the rewind");
                 }
             }
         })?;
@@ -309,7 +316,10 @@ impl Past {
             .map(drop)
     }
 
-    /// `staying` has images that keep a later tag. Returns the digests that it restores, or has named as too old.
+    /// Adds one repository's tag moves and manifest restores to the plan. `staying` lists the images that keep a tag
+    /// which cannot be rewound.
+    ///
+    /// Returns the digests that will be restored or that were reported as too old to restore.
     fn add(
         &mut self,
         mut restores: Restores<'_>,
@@ -327,7 +337,7 @@ impl Past {
             pushed_at,
         } in moves
         {
-            // An image that keeps its tag keeps its signature.
+            // Do not delete the signature tag of an image whose own tag could not be rewound.
             if to.is_none()
                 && tag
                     .attachment()
@@ -381,7 +391,9 @@ impl Past {
     }
 }
 
-/// An image of that time keeps the signatures that it got later, as it keeps later referrers: a rule may require them now.
+/// Returns true if the tag only gained signatures, for an image that already existed at the target time. Such a tag is
+/// not rewound, because a signature rule may now require those signatures. Later referrers are kept for the same
+/// reason.
 fn only_adds_signatures(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -393,7 +405,7 @@ fn only_adds_signatures(
     };
     let record = query::manifest(view, name, &image)?
         .or(query::deleted_manifest(view, name, &image)?.map(|deleted| deleted.manifest));
-    // An unknown image may be in another repository.
+    // If the signed image is not found, it may be in another repository, so assume that it existed.
     if record.is_some_and(|record| !then.had(&image, record.pushed_at)) {
         return Ok(false);
     }

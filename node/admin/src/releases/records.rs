@@ -1,4 +1,4 @@
-//! The records of releases. Each team has its own names and its own history.
+//! The stored records of releases. Release names and release history are separate for each team.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -15,9 +15,11 @@ use runtime::RequestScope;
 use crate::teams::{self, Authority};
 use crate::{AdminError, Principal, Result};
 
-/// For each team. Older ones are forgotten, and can no longer be rolled back.
+/// The maximum number of release records kept for each team. Older records are deleted, and those releases can no
+/// longer be rolled back.
 const RELEASES_MAX: usize = 1000;
-/// With those of the teams that its owners made, of which there can be any number.
+/// The maximum number of release records for a team and all its sub-teams together. This limit is needed because owners
+/// can create any number of sub-teams.
 const NESTED_RELEASES_MAX: usize = 10_000;
 const LISTED: usize = 100;
 
@@ -25,7 +27,7 @@ pub(super) fn key(name: &str, release: &Release) -> String {
     format!("{name} {}", release.team).trim_end().to_owned()
 }
 
-/// The repositories or the pattern that it acts on.
+/// Returns the repositories that a release changes, or the repository pattern if it is a rewind.
 fn targets(release: &Release) -> Vec<&str> {
     match &release.rewind {
         Some(rewind) => vec![&rewind.repositories],
@@ -62,7 +64,8 @@ fn named(view: &dyn MetadataView, name: &str) -> Result<Vec<Stored<Release>>> {
     Ok(all)
 }
 
-/// A name is also taken by a release to the same repository, whose owners may have changed since.
+/// Fails if a release of this name exists in the same team or for one of the same repositories. Repositories are
+/// compared too, because a repository can move to another team.
 pub(super) fn check_free(view: &dyn MetadataView, name: &str, release: &Release) -> Result<()> {
     let own = targets(release);
     if named(view, name)?.iter().any(|other| {
@@ -76,7 +79,8 @@ pub(super) fn check_free(view: &dyn MetadataView, name: &str, release: &Release)
     Ok(())
 }
 
-/// The one release that the principal can mean. `team` may be empty.
+/// Finds the release with this name among those that the principal may see. Fails if the name is ambiguous. An empty
+/// `team` matches any team.
 pub(super) fn find(
     view: &dyn MetadataView,
     principal: &Principal,
@@ -110,7 +114,7 @@ pub(super) fn find(
         .ok_or_else(|| principal.not_found(format!("the release {name}")))
 }
 
-/// Keys, each with its team.
+/// Returns the resource key and the team of each matching release, newest first.
 fn newest_first(
     view: &dyn MetadataView,
     is_wanted: impl Fn(&Release) -> bool,
@@ -135,7 +139,7 @@ pub(super) fn list(view: &dyn MetadataView, authority: &Authority) -> Result<Vec
     keys.take(LISTED).map(load).collect()
 }
 
-/// The keys of a team's releases beyond the limit.
+/// Returns the keys of the team's oldest release records that exceed the limits.
 pub(super) fn surplus(view: &dyn MetadataView, team: &str) -> Result<Vec<String>> {
     let releases = Vec::from_iter(newest_first(view, |_| true)?);
     let mut surplus = BTreeSet::from_iter(

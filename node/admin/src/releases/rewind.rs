@@ -1,4 +1,4 @@
-//! Rewinds: releases that point tags to where they were at a time.
+//! A rewind is a release that resets tags to the digests that they had at an earlier time.
 
 use std::collections::BTreeSet;
 use std::slice::from_ref;
@@ -25,7 +25,8 @@ use crate::{AdminError, Governance, Principal, Result, blocking};
 
 const LISTED_MAX: usize = 10_000;
 const RECORDED_MAX: usize = 100;
-/// A plan reads every tag under its pattern, and may take some megabytes.
+/// Allows only one rewind to be planned at a time, because planning reads every matching tag and can use several
+/// megabytes of memory.
 static PLANNERS: Semaphore = Semaphore::const_new(1);
 
 fn shown(unix_ms: u64) -> humantime::Rfc3339Timestamp {
@@ -47,7 +48,7 @@ fn parse_time(text: &str, now_ms: u64) -> Result<u64> {
     Err(Invalid(problem).into())
 }
 
-/// Rules that would undo the rewind, or prevent its rollback.
+/// Returns warnings about rules that could undo the rewind or prevent rolling it back.
 fn warnings(view: &dyn MetadataView, past: &Past) -> Result<Vec<String>> {
     let syncs = past
         .undone
@@ -111,7 +112,7 @@ fn warnings(view: &dyn MetadataView, past: &Past) -> Result<Vec<String>> {
     Ok(warnings)
 }
 
-/// The plan without its tags.
+/// Creates a planner with the rewind's warnings and restored manifests. The tag changes are added later.
 fn planner_of(past: &Past, warnings: &[String]) -> Planner {
     let mut planner = Planner::default();
     planner.warn(warnings.iter().cloned());
@@ -173,7 +174,8 @@ impl Governance {
         past.note_removed(view, &since)?;
         if past.is_implausible() {
             return Err(AdminError::Precondition(format!(
-                "no tag of {} is known at {}",
+                "cannot rewind: no tag of {} is known to have existed at {}; check the pattern \
+                 and the time",
                 pattern.as_str(),
                 shown(unix_ms)
             )));
@@ -214,7 +216,8 @@ impl Governance {
             .look(|view| records::complete(view, principal, self.admin.now_ms(), release))
     }
 
-    /// Points all tags under a pattern to where they were, and restores what was deleted since. For owners and administrators.
+    /// Resets all tags in the matching repositories to their digests at the requested time, and restores the images
+    /// deleted since then. The principal must be an owner or an administrator.
     #[crate::boxed]
     pub async fn rewind(
         &self,
@@ -245,7 +248,7 @@ impl Governance {
             let mut name = String::new();
             if rewind.moved_tags + rewind.restored_manifests > 0 {
                 let release = self.record_of(principal, &past, &rewind)?;
-                // Random, so that no pusher can take the name first.
+                // The name is random, so that nobody can block the rewind by creating a release with that name first.
                 name = format!("rewind-{:08x}", rand::random::<u32>());
                 let (key, team) = (records::key(&name, &release), release.team.clone());
                 past.publish.record = Some(resource::put_command::<Releases>(
@@ -283,7 +286,7 @@ impl Governance {
         .await
     }
 
-    /// The images that it restored stay, without their tags.
+    /// Rolls back a rewind by undoing its tag changes. The images that the rewind restored are kept as untagged images.
     pub(super) async fn undo_rewind(
         &self,
         principal: &Principal,
@@ -307,8 +310,10 @@ impl Governance {
         let problem = match past.skipped.first() {
             _ if stored.body.is_rolled_back => Some("it was rolled back already".to_owned()),
             Some(first) => Some(format!("{}: {}", first.name, first.reason)),
-            None => (past.tags.len() as u64 != rewind.moved_tags)
-                .then(|| "the histories of its tags no longer reach back".to_owned()),
+            None => (past.tags.len() as u64 != rewind.moved_tags).then(|| {
+                "the histories of its tags no longer reach back to the time of the rewind"
+                    .to_owned()
+            }),
         };
         if let Some(problem) = problem {
             return Err(AdminError::Precondition(format!(

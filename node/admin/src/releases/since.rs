@@ -1,4 +1,4 @@
-//! The audit events after the time of a rewind.
+//! Collects what the audit log recorded after the target time of a rewind.
 
 use std::collections::BTreeMap;
 
@@ -11,26 +11,27 @@ use oci::{Digest, RepositoryName};
 
 use crate::Result;
 
-/// A manifest's earliest event, unless that is a push.
+/// The first thing that happened to a manifest after the target time. Not recorded if it was a push.
 pub(super) enum Earliest {
     Deleted(LogIndex),
     Restored,
 }
 
-/// What the audit log adds to the histories of tags.
+/// Facts from the audit log that a rewind needs in addition to the tag histories.
 #[derive(Default)]
 pub(super) struct Since {
-    /// The first entry that is known to be later.
+    /// The first log index that is known to be after the target time.
     pub(super) first: Option<LogIndex>,
-    /// The repositories in which tags or manifests were deleted, each with the first such entry.
+    /// The repositories in which tags or manifests were deleted, each with the log index of the first deletion.
     pub(super) emptied: BTreeMap<RepositoryName, LogIndex>,
     pub(super) manifests: BTreeMap<RepositoryName, BTreeMap<Digest, Earliest>>,
-    /// Deletions may be missing, because the log no longer reaches back.
+    /// True if the audit log no longer goes back to the target time, so that some deletions may be unknown.
     pub(super) is_partial: bool,
 }
 
 impl Since {
-    /// `first` may come from the repository's tag histories.
+    /// Returns the view of one repository at the target time. `first` is the first log index after that time, taken
+    /// from the audit log or from the repository's tag histories.
     pub(super) fn then(&self, name: &RepositoryName, first: Option<LogIndex>) -> Then<'_> {
         Then {
             first: first.unwrap_or(LogIndex(u64::MAX)),
@@ -85,15 +86,16 @@ impl Since {
     }
 }
 
-/// The chosen time, as one repository's manifests see it.
+/// Determines which manifests of one repository existed at the target time of a rewind.
 pub(super) struct Then<'a> {
-    /// The first entry that is known to be later.
+    /// The first log index that is known to be after the target time.
     pub(super) first: LogIndex,
     manifests: Option<&'a BTreeMap<Digest, Earliest>>,
 }
 
 impl Then<'_> {
-    /// A push after a deletion renews `pushed_at`, and a restore does not.
+    /// Returns true if the manifest existed at the target time. `pushed_at` alone is not enough: pushing a deleted
+    /// manifest again updates it, but restoring the manifest does not.
     pub(super) fn had(&self, digest: &Digest, pushed_at: LogIndex) -> bool {
         match self.manifests.and_then(|all| all.get(digest)) {
             Some(Earliest::Restored) => false,

@@ -46,7 +46,7 @@ impl Remotes {
             .await
     }
 
-    /// Removes a sync rule. What it copied stays.
+    /// Removes a sync rule. The images that it copied are kept.
     #[crate::boxed]
     pub async fn remove_sync(&self, principal: &Principal, name: &str) -> Result<Change> {
         let name = Name::account(name)?;
@@ -67,7 +67,8 @@ impl Remotes {
             .await
     }
 
-    /// Requests a run that starts after now, and returns its number.
+    /// Requests a new run of the sync rule and returns the run's number. A run that is already in progress does not
+    /// satisfy the request.
     #[crate::boxed]
     pub async fn run_sync(&self, principal: &Principal, name: &str) -> Result<u64> {
         let name = Name::account(name)?;
@@ -91,14 +92,15 @@ impl Remotes {
             let run = progress.requested;
             let put = resource::put::<Progress>(name.as_str(), progress, Some(revision))?;
             match self.admin.propose(put, principal.name()).await {
-                // The worker saved its progress meanwhile.
+                // The sync worker updated the progress record concurrently, so retry.
                 Err(AdminError::Conflict) => {}
                 outcome => return outcome.map(|_| run),
             }
         }
     }
 
-    /// Compares both sides of a rule. The differences are the run's failures.
+    /// Compares the source and the destination of a sync rule. Each difference is reported as a failure in the returned
+    /// run.
     #[crate::boxed]
     pub async fn verify_sync(
         &self,
@@ -116,7 +118,7 @@ impl Remotes {
         Ok(Box::pin(sync::verify(&self.cache, rule)).await?)
     }
 
-    /// Every sync rule with its progress.
+    /// Returns all sync rules with their progress.
     #[crate::boxed]
     pub async fn syncs(&self, principal: &Principal) -> Result<Vec<SyncStatus>> {
         self.admin

@@ -1,4 +1,5 @@
-//! Candidates for the base of each new layer, by metadata alone. `clusterctl` compares their content.
+//! Finds existing layers against which each new layer could be sent as a binary patch. Candidates are chosen from
+//! metadata only; `clusterctl` then compares their content.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,11 +14,13 @@ use super::state::State;
 use crate::Result;
 
 const LAYER_MIN_BYTES: u64 = 32 << 10;
-/// The newest images of the same repository that are looked at, and the other repositories, with one image each.
+/// The number of recent images in the same repository that are searched for patch bases. In each of up to
+/// `OTHER_REPOSITORIES` repositories, only the newest image is searched.
 const OWN_IMAGES: usize = 20;
 const OTHER_REPOSITORIES: usize = 1000;
 const MANIFESTS_OF_AN_IMAGE: usize = 256;
-/// From each of the previous image, the repository and the others. Each costs a download.
+/// The number of candidate bases taken from each of three groups: the tag's previous image, the same repository, and
+/// other repositories. Each candidate has to be downloaded.
 const CANDIDATES: usize = 2;
 const SIZE_RATIO_MAX: u64 = 8;
 
@@ -26,12 +29,13 @@ struct Layer {
     size_bytes: u64,
     position: usize,
     platform: Option<String>,
-    /// The number of newer images.
+    /// The rank of the layer's image by push time, where 0 is the newest image.
     age: usize,
 }
 
 impl Layer {
-    /// A rebuilt layer keeps its platform, and roughly its size and position.
+    /// Estimates how different `base` is from this layer; lower is better. A rebuilt layer usually has the same
+    /// platform and a similar size and position. Returns `None` if the sizes differ too much.
     fn distance(&self, base: &Layer) -> Option<u64> {
         let (small, large) = (
             self.size_bytes.min(base.size_bytes),
@@ -60,13 +64,14 @@ struct Search<'a> {
     topology: Topology,
 }
 
-/// `far` is what the far side has from this chain of snapshots, and so under this key.
+/// Returns candidate patch bases for the layers in `inventory`. `far` is the content that the destination received from
+/// earlier snapshots of this chain, and therefore under the same signing key.
 pub(super) fn find(
     view: &dyn MetadataView,
     inventory: &Inventory,
     far: &State,
 ) -> Result<Vec<PatchBases>> {
-    // A layer that the far side failed to rebuild travels whole.
+    // A layer that the destination failed to rebuild from a patch is sent in full.
     let mut open = BTreeSet::from_iter(
         inventory
             .blobs()
@@ -103,7 +108,7 @@ pub(super) fn find(
         let moved = tags
             .iter()
             .filter_map(|tag| Some((tag.digest, Some(**tag.from.as_ref()?))));
-        // Indexes first: they know the platforms.
+        // Visit indexes before their children, because only an index says which platform a manifest is for.
         for (image, previous) in moved.chain(
             manifests
                 .iter()
@@ -142,7 +147,8 @@ fn nearest(layer: &Layer, pools: [&[Layer]; 3]) -> Vec<Digest> {
 }
 
 impl Search<'_> {
-    /// Of the images that are tagged on the far side, where garbage collection keeps them.
+    /// Returns the `count` newest images that are tagged at the destination. Untagged images may have been garbage
+    /// collected there.
     fn newest(&self, name: &RepositoryName, count: usize) -> Result<Vec<Digest>> {
         let tags = self
             .far
@@ -163,7 +169,7 @@ impl Search<'_> {
         Ok(newest.into_iter().rev().map(|(_, digest)| digest).collect())
     }
 
-    /// The layers of these images that both sides have.
+    /// Returns the layers of `images` that both the source and the destination have.
     fn usable(
         &self,
         name: &RepositoryName,

@@ -1,4 +1,4 @@
-//! The log entries of an import.
+//! Commits a snapshot import to the Raft log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +17,12 @@ use crate::change::replanning;
 use crate::{AdminError, Result, blocking};
 
 const PRUNED_PER_ENTRY: usize = 256;
-/// The largest entry takes seconds to apply.
+/// The timeout for committing one log entry of an import. It is long because the largest entries take seconds to apply.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Snapshots {
-    /// The one entry that changes the tags. It is rejected, and planned again, if a tag or a resource changed meanwhile.
+    /// Commits all tag changes of the import in one log entry. If a tag or resource changes concurrently, the entry is
+    /// rejected and planned again.
     pub(super) async fn commit(
         &self,
         job: &Arc<Job>,
@@ -100,7 +101,8 @@ impl Snapshots {
         }
     }
 
-    /// Follows the commit at `revision`. If it fails, a repetition of the import completes it.
+    /// Deletes the pruned manifests after the tags were committed at `revision`. If this fails, repeating the import
+    /// completes the pruning.
     async fn prune(
         &self,
         job: &Arc<Job>,
@@ -114,7 +116,7 @@ impl Snapshots {
             .log
             .wait_applied(revision, runtime::now() + PUBLISH_TIMEOUT)
             .await?;
-        // Again, since a new index may need an old manifest.
+        // Compute the manifests to prune again, because a newly imported index may reference an old manifest.
         let (service, job) = (self.clone(), job.clone());
         let (doomed, planned_at, mut verdict) = blocking(move || {
             service
@@ -160,7 +162,8 @@ impl Snapshots {
                 | Rejection::StaleResource { .. }
                 | Rejection::Kept(_),
             ) => Err(AdminError::Conflict),
-            // Garbage collection took something since it was checked. The next attempt finds out what.
+            // Garbage collection deleted a referenced blob or manifest after it was checked. A retry will report it as
+            // needed or missing.
             Response::Rejected(rejection @ Rejection::ReferencesUnknown(_)) => {
                 Err(AdminError::Unavailable(rejection.to_string()))
             }
@@ -174,7 +177,8 @@ impl Snapshots {
         }
     }
 
-    /// The next import tries again if this fails.
+    /// Deletes the oldest import records that exceed the limit. Errors are ignored, because the next import tries
+    /// again.
     async fn forget_old_imports(&self) {
         let all = self.admin.look(records::<Imports>).unwrap_or_default();
         for stored in all.iter().rev().skip(RECORDS_MAX) {

@@ -1,4 +1,4 @@
-//! Which of an import's blobs and manifests the cluster lacks.
+//! Determines which blobs and manifests of an import are missing from the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,29 +21,31 @@ use crate::Result;
 /// A blob that the archive has and the cluster lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NeededBlob {
-    /// Its digest.
+    /// The blob's digest.
     pub digest: Digest,
-    /// Its length.
+    /// The blob's size in bytes.
     pub size_bytes: u64,
-    /// Whose placement rule its copies follow.
+    /// The repository whose placement rule decides where the blob is stored.
     pub repository: RepositoryName,
-    /// The node that must receive it; `None`: this one.
+    /// The address of the node to upload the blob to, or `None` for this node.
     pub grpc_address: Option<String>,
 }
 
 pub(super) struct Content<'a> {
     inventory: &'a Inventory,
-    /// Where the signer may write. A blob that the archive lacks must be there: a digest alone must not open others' blobs.
+    /// The repositories that the snapshot's signer may write to. A blob that is not in the archive can only be reused
+    /// from these repositories, so that knowing a digest gives no access to other people's blobs.
     scope: &'a Selection,
     topology: Topology,
-    /// See [`Snapshots::damaged`].
+    /// The blobs that have no readable intact copy. See [`Snapshots::damaged`].
     damaged: BTreeSet<Digest>,
-    /// The manifests so far of the repository that is being checked.
+    /// The manifests that have already been checked in the current repository.
     seen: BTreeSet<Digest>,
-    /// Its blobs so far, with the sizes that they were given: images share layers.
+    /// The blobs already checked in the current repository, with their declared sizes. This avoids checking shared
+    /// layers repeatedly.
     checked: BTreeSet<(Digest, u64)>,
     pub(super) needed: BTreeMap<(Digest, RuleId), NeededBlob>,
-    /// Neither here nor in the archive.
+    /// The required digests that are neither in the cluster nor in the archive.
     pub(super) missing: BTreeSet<Digest>,
     pub(super) demand: Demand,
 }
@@ -72,7 +74,8 @@ impl<'a> Content<'a> {
         self.needed.is_empty() && self.missing.is_empty()
     }
 
-    /// Notes what the manifest lacks. Returns it unless the repository has it already.
+    /// Records which of the manifest's blobs and children are missing. Returns the command that stores the manifest, or
+    /// `None` if it does not need to be stored.
     pub(super) fn check_manifest(
         &mut self,
         view: &dyn MetadataView,
@@ -98,7 +101,8 @@ impl<'a> Content<'a> {
         let mut put = prepared.put;
         put.allows_missing_manifests = entry.sparse;
         if entry.sparse && feature_level::is_active(view, SITES_LEVEL)? {
-            // The source sends the wanted children with each sparse index.
+            // An index with only some of its platforms is always sent with all selected children. Any child not seen so
+            // far was therefore left out on purpose.
             let children = put.facts.manifests.iter().map(|child| child.digest);
             put.left_out = children
                 .filter(|child| !self.seen.contains(child))
@@ -119,7 +123,8 @@ impl<'a> Content<'a> {
             .then_some(put))
     }
 
-    /// Checks what the repository's tags will point to, after all its manifests.
+    /// Checks that each manifest in `tagged` is in the archive or in the repository. Call this after all manifests of
+    /// the repository have been checked.
     pub(super) fn finish_repository<'d>(
         &mut self,
         view: &dyn MetadataView,
@@ -161,7 +166,8 @@ impl<'a> Content<'a> {
             ))
             .into());
         }
-        // Without the bytes at hand, the commit has the copies made that are lacking.
+        // If the archive does not contain the blob, one existing copy is enough. The commit creates the missing
+        // replicas from it.
         let has_copies = stored.is_some_and(|stored| match carried {
             Some(_) => {
                 self.topology.acknowledged(rule, &stored.holders).is_met()
@@ -193,7 +199,9 @@ impl<'a> Content<'a> {
         Ok(())
     }
 
-    /// A patch copies from its base, so that must be readable by the key and free to go where the layer goes.
+    /// Returns true if `base` may be used as the base of a patch. A patch copies bytes from its base, so the base must
+    /// be intact, be in a repository that the signer may access, and not be restricted to regions by a different
+    /// placement rule.
     fn is_usable_base(&self, view: &dyn MetadataView, base: &Digest, rule: RuleId) -> Result<bool> {
         let is_open = |name: &RepositoryName| {
             self.scope.has_repository(name)
@@ -209,7 +217,8 @@ impl<'a> Content<'a> {
 }
 
 impl Snapshots {
-    /// The blobs of an archive of which no intact copy can be read, and the bases of its patches of which none exists.
+    /// Returns the archive's blobs of which the cluster cannot read an intact copy, and the patch bases of which no
+    /// intact copy exists.
     pub(super) async fn damaged(&self, inventory: &Inventory) -> Result<BTreeSet<Digest>> {
         let mut damaged = BTreeSet::new();
         let mut blobs = Vec::from_iter(inventory.blobs().map(|file| file.digest));
@@ -223,7 +232,8 @@ impl Snapshots {
             );
             tokio::task::coop::consume_budget().await;
         }
-        // A base that is only out of reach calls for a retry, not for another snapshot.
+        // A base that is only temporarily unreachable does not count as damaged. The import can be retried without a
+        // new snapshot.
         for patch in &inventory.patches {
             damaged.extend(
                 self.registry
@@ -237,7 +247,7 @@ impl Snapshots {
     }
 }
 
-/// Those of the `damaged` blobs that a repository in `scope` still has.
+/// Returns the `damaged` blobs that should be uploaded again, which are those still linked by a repository in `scope`.
 pub(super) fn repairs(
     view: &dyn MetadataView,
     damaged: BTreeSet<Digest>,

@@ -1,4 +1,5 @@
-//! Computes a snapshot from one view of the state and what the far side has.
+//! Computes the content of a snapshot by comparing a consistent view of the state with what the destination already
+//! has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,27 +14,29 @@ use super::select::{Selected, select, select_images};
 use super::state::{Held, State};
 use crate::{AdminError, Result};
 
-/// Repositories that one warning names.
+/// The maximum number of repositories listed in one warning.
 const NAMES_SHOWN: usize = 50;
 
-/// The repositories that the operator is warned of.
+/// The repositories and patterns to warn about after an export, grouped by cause.
 #[derive(Default)]
 pub(super) struct Notes {
     added: Vec<String>,
     lacking_platforms: Vec<String>,
     unsent_removals: Vec<String>,
     cached: Vec<String>,
-    /// Patterns without an image, each with its flag.
+    /// The patterns that matched no image, each prefixed with its flag (`--repos` or `--tags`).
     unmatched: Vec<String>,
 }
 
 impl Notes {
     pub(super) fn warnings(&self) -> Vec<String> {
         let topics = [
-            (&self.unmatched, "no image is selected by"),
+            (&self.unmatched, "no image is selected by these patterns"),
             (
                 &self.cached,
-                "what a cache evicts counts as deleted, also for `import --prune`; an image set keeps its images. These repositories are cached",
+                "images that are evicted from the pull-through cache count as deleted, so a later \
+                 `snapshot import --prune` deletes them at the destination too. Use an image set \
+                 to keep them. These repositories are cached",
             ),
             (
                 &self.added,
@@ -41,11 +44,13 @@ impl Notes {
             ),
             (
                 &self.lacking_platforms,
-                "the source lacks selected platforms in",
+                "the source lacks selected platforms in these repositories",
             ),
             (
                 &self.unsent_removals,
-                "deleted referrers and untagged manifests travel only with --layer-deltas or a receipt of version 0.3, so they stay in",
+                "deletions of referrers and untagged manifests are exported only with \
+                 --layer-deltas or a receipt from version 0.3 or later. At the destination, these \
+                 manifests stay in",
             ),
         ];
         let line = |(names, topic): (&Vec<String>, &str)| {
@@ -66,18 +71,20 @@ pub(super) struct Cut<'a> {
     selection: &'a Selection,
     /// The patterns that have selected nothing so far.
     unmatched: Selection,
-    /// Of an image set, by repository.
+    /// The images to export, by repository, if an image set is exported.
     images: Option<BTreeMap<&'a RepositoryName, Vec<&'a SetImage>>>,
     platforms: &'a Platforms,
     reads_format_2: bool,
     notes: Notes,
     base: &'a State,
-    /// Manifests that the far side reported missing.
+    /// The manifests that the destination reported as missing.
     missing: BTreeSet<Digest>,
     next: State,
     repositories: Vec<Repository>,
     files: BTreeMap<Digest, u64>,
-    /// Blobs of missing manifests, which the far side could not name. It has those that its other manifests need.
+    /// The blobs of the manifests that the destination is missing. Without the manifests, it cannot report whether it
+    /// has these blobs. They are sent again unless they are also in `certain`, the blobs of the manifests that it still
+    /// has.
     doubtful: BTreeSet<Digest>,
     certain: BTreeSet<Digest>,
 }
@@ -91,7 +98,8 @@ fn by_repository(set: &airgap::ImageSet) -> BTreeMap<&RepositoryName, Vec<&SetIm
 }
 
 impl<'a> Cut<'a> {
-    /// Fills the repositories and files of `inventory`, and returns what the far side will have.
+    /// Fills in the repositories and files of `inventory`. Returns the state that the destination will have after the
+    /// import, and notes for warnings.
     pub(super) fn run(
         view: &dyn MetadataView,
         inventory: &mut Inventory,
@@ -187,7 +195,8 @@ impl<'a> Cut<'a> {
         let untagged = removals::untagged(self.view, &changes, &selected)?;
         let repeated = self.children_of_sparse(before, &selected, &changes);
         for digest in &selected.order {
-            // In format 1 an image is pruned with its last tag, unless it is listed.
+            // In snapshot format 1, deleting an image's last tag also prunes the image. To keep the image, its manifest
+            // must be listed again.
             let is_known = before.has(digest)
                 && !repeated.contains(digest)
                 && (self.reads_format_2 || !untagged.contains(digest));
@@ -247,7 +256,8 @@ impl<'a> Cut<'a> {
         Ok(())
     }
 
-    /// The far side cannot tell which children of a sparse index were wanted, so those travel with it, and with a tag on it.
+    /// Returns the children of the sparse indexes (those with only some platforms selected) that this snapshot sends or
+    /// tags. The children are sent again, because the destination cannot otherwise tell which of them were selected.
     fn children_of_sparse(
         &self,
         before: &Held,
@@ -275,7 +285,8 @@ impl<'a> Cut<'a> {
         repeated
     }
 
-    /// With an image the far side has lost its children and attachments, which it cannot name.
+    /// Adds the children and attachments of missing images to `missing`. The destination has lost them together with
+    /// the image, and cannot report their digests.
     fn extend_missing(
         &mut self,
         name: &RepositoryName,
@@ -310,7 +321,8 @@ impl<'a> Cut<'a> {
         Ok(())
     }
 
-    /// Lists the tags that were set or deleted, and returns those that have left the selection.
+    /// Adds the tags that were set or deleted since the base to `changes`. Returns the tags that the destination has
+    /// but that are no longer selected.
     fn compare_tags(
         &self,
         before: &Held,
@@ -344,14 +356,16 @@ impl<'a> Cut<'a> {
                     from: *from,
                 });
             } else if before.tags.contains_key(tag) && self.images.is_none() {
-                // What has left an image set may be pruned, and is sent again if it returns.
+                // Image sets are excluded here. An image that leaves the set may be pruned at the destination, so it
+                // must be sent again if it returns.
                 kept.push((tag.clone(), *from));
             }
         }
         Ok(kept)
     }
 
-    /// Carries what the far side lacks of a manifest, and returns its entry if that includes the manifest.
+    /// Adds a manifest and its blobs to the snapshot, as far as the destination lacks them. Returns the manifest's
+    /// inventory entry, or `None` if the manifest is not sent.
     fn manifest(
         &mut self,
         digest: &Digest,
@@ -360,7 +374,8 @@ impl<'a> Cut<'a> {
     ) -> Result<Option<ManifestEntry>> {
         let (record, references) = &selected.manifests[digest];
         let is_missing = self.missing.contains(digest);
-        // It is sent again with a lost blob, so that the far side looks at that blob.
+        // A known manifest is also sent if one of its blobs is sent again, because the destination only checks the
+        // blobs of listed manifests.
         let mut is_carried = !is_known || is_missing;
         for blob in &references.blobs {
             self.next.blobs.insert(*blob);
@@ -399,7 +414,8 @@ impl<'a> Cut<'a> {
         Ok(())
     }
 
-    /// Tags that have left the selection stay on the far side, with their content as far as this side still knows it.
+    /// Records in `after` that the destination keeps the tags that are no longer selected. Their manifests and blobs
+    /// are recorded too, if this cluster still knows them.
     fn keep(
         &mut self,
         name: &RepositoryName,
@@ -429,7 +445,7 @@ impl<'a> Cut<'a> {
     }
 }
 
-/// Refuses content of repositories that a placement rule confines to regions.
+/// Fails if the snapshot has content from a repository that a placement rule restricts to certain regions.
 pub(super) fn check_residency(view: &dyn MetadataView, inventory: &Inventory) -> Result<()> {
     let topology = Topology::load(view)?;
     let carried = inventory

@@ -1,4 +1,5 @@
-//! Exports: the inventory and manifests of a consistent cut, and the records that later deltas build on.
+//! Exports snapshots. Streams the inventory and manifests from a consistent checkpoint, and stores the records on which
+//! later delta snapshots are based.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,44 +28,47 @@ use crate::{AdminError, Change, Principal, Result, blocking, deadline};
 
 const PART_BYTES: usize = 1 << 20;
 const PART_LAYERS: usize = 1000;
-/// The newest exports stay usable as a base, within both limits. The one that is just finished always does.
+/// The maximum number of recent exports that remain usable as the base of a delta. `BASES_MAX_BYTES` limits the total
+/// size of their stored state. The export that has just finished is always kept.
 const BASES_MAX: usize = 50;
 const BASES_MAX_BYTES: u64 = 256 << 20;
-/// An export is taken for abandoned when this many have started after it.
+/// The maximum number of unfinished exports to keep. Older unfinished exports are considered abandoned.
 const UNFINISHED_MAX: usize = 10;
 
-/// What to export.
+/// The options of a snapshot export.
 pub struct ExportOptions {
-    /// Which repositories and tags.
+    /// The repositories and tags to export.
     pub selection: Selection,
-    /// The snapshot that the far side has.
+    /// For a delta, the ID of the snapshot that the destination already has.
     pub base: Option<String>,
-    /// What it has lost of that.
+    /// The digests from the base snapshot that the destination reported as missing.
     pub missing: BTreeSet<Digest>,
-    /// Export repositories that a placement rule confines to regions.
+    /// If true, also exports repositories that a placement rule restricts to certain regions.
     pub ignore_residency: bool,
-    /// Only compute the inventory.
+    /// If true, only computes the inventory. No manifests are sent and the export is not recorded.
     pub dry_run: bool,
-    /// Of each index.
+    /// The platforms to export from each multi-platform index.
     pub platforms: Platforms,
-    /// The newest snapshot format that the far side reads. With 0 it is 1, and no notes are sent.
+    /// The newest snapshot format that the destination can read. The value 0 selects format 1 and also turns off
+    /// `ExportPart::Notes`.
     pub max_format: u32,
 }
 
-/// What an export sends, in this order.
+/// One message of an export stream. The variants are sent in the order in which they are listed.
 pub enum ExportPart {
-    /// Warnings, and bases for patches.
+    /// Warnings for the operator, and candidate base layers for binary patches.
     Notes(ExportNotes),
     /// The next bytes of the inventory.
     Inventory(Bytes),
-    /// The bodies of its next manifests.
+    /// The next batch of manifest bodies, in the inventory's order.
     Manifests(Vec<Bytes>),
 }
 
 type Sender = mpsc::Sender<Result<ExportPart>>;
 
 impl Snapshots {
-    /// Exports `checkpoint`. The caller opened a hold before it was taken, and fetches the blobs.
+    /// Streams the inventory and manifests of a snapshot of `checkpoint`. The caller fetches the blobs itself, and must
+    /// have protected them from garbage collection with a hold before taking the checkpoint.
     #[crate::boxed]
     pub async fn export(
         &self,
@@ -115,7 +119,7 @@ impl Snapshots {
             Ok((inventory, json, state.encode(), notes))
         })
         .await?;
-        // Before any content leaves, so that the audit log has every export.
+        // Record the export before sending any content, so that every export appears in the audit log.
         if !dry_run {
             let record = SnapshotRecord {
                 state_bytes: Some(state.len() as u64),
@@ -133,7 +137,7 @@ impl Snapshots {
         blocking(move || {
             let send = |part| {
                 runtime::blocking_send(&sender, Ok(part))
-                    .map_err(|_| AdminError::Unavailable("the caller left".to_owned()))
+                    .map_err(|_| AdminError::Unavailable("the client disconnected".to_owned()))
             };
             if has_notes {
                 let layers = std::mem::take(&mut notes.layers);
@@ -156,13 +160,14 @@ impl Snapshots {
         .await
     }
 
-    /// Marks an export as complete, and drops the oldest records and bases.
+    /// Marks an export as complete. Deletes the oldest export records and delta bases that exceed the limits.
     #[crate::boxed]
     pub async fn finish_export(&self, principal: &Principal, id: &str) -> Result<Change> {
         self.finish_patched_export(principal, id, 0).await
     }
 
-    /// [`Snapshots::finish_export`] for one that patches have made smaller.
+    /// Like [`Snapshots::finish_export`], but subtracts the bytes saved by layer patches from the export's recorded
+    /// size.
     #[crate::boxed]
     pub async fn finish_patched_export(
         &self,
@@ -199,7 +204,7 @@ impl Snapshots {
     }
 }
 
-/// Counts the exports that keep their state, newest first.
+/// Decides which exports keep the stored state that a delta needs. Exports must be passed to it newest first.
 #[derive(Default)]
 struct Budget {
     unfinished: usize,
@@ -324,7 +329,7 @@ fn compute(
     Ok((inventory, state, notes))
 }
 
-/// A warning if the delta selects something else than its base did.
+/// Returns a warning if the delta selects other repositories, tags or platforms than its base did.
 fn differs_from_base(
     view: &dyn MetadataView,
     inventory: &Inventory,
@@ -337,10 +342,14 @@ fn differs_from_base(
         kinds::selection_of(&base.body) != inventory.selection
             || base.body.platforms != platforms.to_strings()
     });
-    Ok(differs.then(|| "--repos, --tags or --platform differ from those of the base; --same-selection repeats them".to_owned()))
+    Ok(differs.then(|| {
+        "--repos, --tags or --platform differ from those of the base snapshot; use \
+         --same-selection to export the same selection as the base"
+            .to_owned()
+    }))
 }
 
-/// Such as `20261225-140300-1a2b3c4d`.
+/// Generates a snapshot ID from the time and a random suffix, such as `20261225-140300-1a2b3c4d`.
 fn new_id(unix_ms: u64) -> String {
     let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(unix_ms);
     let time = humantime::format_rfc3339_seconds(time).to_string();

@@ -1,6 +1,7 @@
-//! Imports. The caller asks for a report, stages the blobs that it lists, and asks again to commit.
+//! Imports snapshots. The caller first requests a report, then uploads the blobs that the report lists, and then calls
+//! again to commit.
 //!
-//! Nothing is stored between the calls but those blobs, so an interrupted import resumes by starting over.
+//! Only the uploaded blobs are stored between the calls, so an interrupted import is resumed by running it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,31 +27,34 @@ use super::tags::OnConflict;
 use super::verdict::{self, Job, Verdict};
 use crate::{AdminError, Principal, Result, blocking, deadline};
 
-/// One entry publishes manifests up to these limits, so that applying it takes bounded time and memory.
+/// The limits on the manifests in one log entry: their total size and their number of references. They bound the time
+/// and memory needed to apply the entry.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_REFERENCES: usize = 10_000;
 
-/// How to import.
+/// The options of an import.
 pub struct ImportOptions {
-    /// False: only report.
+    /// If false, the import only reports what it would do.
     pub commit: bool,
     /// The snapshot's signature file; `None` for another kind of archive.
     pub signature: Option<Bytes>,
-    /// `FROM=TO` prefixes.
+    /// Rules that rename repository prefixes, each written as `FROM=TO`.
     pub maps: Vec<String>,
-    /// For tags that were changed here.
+    /// How to handle tags that were also changed in this cluster.
     pub on_conflict: OnConflict,
-    /// Apply deletions.
+    /// If true, deletes the tags and manifests that were deleted at the source.
     pub prune: bool,
-    /// Import although the same or a newer snapshot was.
+    /// If true, imports the snapshot even if the same or a newer snapshot has already been imported.
     pub allow_older: bool,
-    /// When each tag of the inventory, in its order, was set at the source; 0 or absent: unknown.
+    /// The time at which each tag was set at the source, in the inventory's order. A value of 0 or a missing value
+    /// means that the time is unknown.
     pub tag_unix_ms: Vec<u64>,
-    /// The registry of each upstream of the source whose cache is in the snapshot.
+    /// The source cluster's upstreams whose cached images are in the snapshot, as a map from the upstream's name to its
+    /// registry host.
     pub upstreams: BTreeMap<String, String>,
 }
 
-/// Manifests that wait for their entry.
+/// The manifests collected for the next log entry.
 #[derive(Default)]
 struct Batch {
     manifests: Vec<PutManifest>,
@@ -66,7 +70,7 @@ impl Batch {
         }
     }
 
-    /// Returns whether the batch is full.
+    /// Adds a manifest, and returns true if the batch is now full.
     fn push(&mut self, put: PutManifest) -> bool {
         self.bytes += put.body.len();
         self.references += 1 + put.facts.blobs.len() + put.facts.manifests.len();
@@ -76,8 +80,11 @@ impl Batch {
 }
 
 impl Snapshots {
-    /// Reports on an import, and with `options.commit` does it if nothing is in the way. `inventory` yields that
-    /// document, and is awaited only in this import's turn; `manifests` yields their bodies in its order.
+    /// Checks an import and returns a report. If `options.commit` is set and nothing blocks the import, also commits
+    /// it.
+    ///
+    /// `input` yields the inventory's JSON and a stream of the manifest bodies in the inventory's order. It is not
+    /// awaited while another import or export runs on this node.
     pub async fn import(
         &self,
         principal: &Principal,
@@ -103,7 +110,8 @@ impl Snapshots {
         self.admin.tracked(task).await
     }
 
-    /// Only a trusted signer's inventory is parsed.
+    /// Builds the import job. If there is a signature, it is verified against the trusted keys before the inventory is
+    /// parsed.
     fn job(&self, options: ImportOptions, json: &[u8]) -> Result<Job> {
         let key = options.signature.map(|file| {
             let (signature, key) = Signature::verify(&file)?;
@@ -158,7 +166,8 @@ impl Snapshots {
                 let repository = map.apply(name)?;
                 if let Some((upstream, registry)) = cache.mistaken_for(&repository, host)? {
                     return Err(AdminError::Precondition(format!(
-                        "{repository} has images of {host}, which the upstream {upstream} would serve as those of {registry}; import it with --map {prefix}={}",
+                        "{repository} has images of {host}, which the upstream {upstream} would \
+                         serve as if they came from {registry}; import it with --map {prefix}={}",
                         host_prefix(host)
                     )));
                 }
@@ -192,7 +201,8 @@ impl Snapshots {
             let name = job.map.apply(&repository.name)?;
             for entry in &repository.manifests {
                 let body = manifests.try_next().await?;
-                let body = body.ok_or_else(|| Invalid("the manifests ended early".to_owned()))?;
+                let body =
+                    body.ok_or_else(|| Invalid("the request lacks some manifests".to_owned()))?;
                 let prepared =
                     self.registry
                         .prepare_manifest(&name, entry.digest, &entry.media_type, body);
@@ -225,7 +235,8 @@ impl Snapshots {
         let status = if content.missing.is_empty() {
             obstacle.unwrap_or(ImportStatus::Ready)
         } else {
-            // The next delta starts from the same base, so it must carry these again.
+            // The next delta will use the same base, so it must again include the content that this snapshot was
+            // resending.
             content.missing.extend(&job.inventory.resent);
             ImportStatus::ContentMissing
         };
@@ -238,7 +249,8 @@ impl Snapshots {
         Ok(report)
     }
 
-    /// A snapshot that changes nothing can still repair blobs.
+    /// Builds the report for a snapshot that will not be committed. It lists the damaged blobs that the snapshot can
+    /// still repair.
     async fn report_repairs(
         &self,
         job: &Job,
@@ -249,7 +261,11 @@ impl Snapshots {
         let missing =
             Vec::from_iter(damaged.extract_if(.., |blob| job.inventory.file(blob).is_none()));
         if !missing.is_empty() {
-            verdict.warnings.push(format!("{} not whole in this snapshot; write a receipt with --receipt, and export since it", plural(missing.len(), "damaged layer is", "damaged layers are")));
+            verdict.warnings.push(format!(
+                "{} not included in full in this snapshot, and cannot be repaired from it; write \
+                 a receipt with --receipt, and pass it to `snapshot export --since` at the source",
+                plural(missing.len(), "damaged layer is", "damaged layers are")
+            ));
         }
         let mut needed = self
             .admin
@@ -262,7 +278,7 @@ impl Snapshots {
         })
     }
 
-    /// Refuses early what would fill the disks, and says where each blob goes.
+    /// Chooses the node to upload each needed blob to. Fails before any upload if there is not enough disk space.
     async fn route(&self, needed: &mut [NeededBlob]) -> Result<()> {
         let bytes = needed
             .iter()
@@ -288,7 +304,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Stores a blob that a report lists as needed, with the copies of a push.
+    /// Stores a blob that an import report lists as needed, with as many replicas as a push requires.
     #[crate::boxed]
     pub async fn stage_blob(
         &self,

@@ -5,7 +5,7 @@ use metadata::resource::{Invalid, Kind};
 use proto::resource::{SnapshotRecord, SnapshotStateChunk, TrustedKey};
 use trust::signing::PublicKey;
 
-/// Keys whose snapshots may be imported, by name.
+/// The resource kind for the public keys whose signed snapshots may be imported.
 pub struct TrustedKeys;
 pub(super) struct Exports;
 pub(super) struct Imports;
@@ -16,7 +16,9 @@ impl Kind for TrustedKeys {
     const NAME: &'static str = "trusted-key";
 
     fn validate(_name: &str, body: &TrustedKey) -> Result<(), Invalid> {
-        public_key(body).ok_or_else(|| Invalid("an Ed25519 key has 32 bytes".to_owned()))?;
+        public_key(body).ok_or_else(|| {
+            Invalid("the key has the wrong length: an Ed25519 key has 32 bytes".to_owned())
+        })?;
         scope_of(body)
             .validate()
             .map_err(|error| Invalid(error.to_string()))
@@ -40,7 +42,7 @@ pub(super) fn public_key(key: &TrustedKey) -> Option<PublicKey> {
     key.public_key.as_ref().try_into().ok().map(PublicKey)
 }
 
-/// The repositories that a key may write to.
+/// Returns the repositories that snapshots signed with this key may write to.
 pub(super) fn scope_of(key: &TrustedKey) -> Selection {
     Selection {
         repositories: key.repositories.clone(),

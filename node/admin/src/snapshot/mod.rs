@@ -1,4 +1,5 @@
-//! Air-gap snapshots: what to export, and whether and how to import. `clusterctl` reads and writes the files.
+//! The server side of exporting and importing air-gap snapshots. The archive files are read and written by
+//! `clusterctl`.
 
 mod bases;
 mod commit;
@@ -41,21 +42,21 @@ use crate::{Admin, AdminError, Change, Principal, Result};
 
 const RECORDS_MAX: usize = mirror::selection::History::RECORDS_MAX;
 
-/// One node's snapshot service. Clones share everything.
+/// The snapshot service of one node. Clones share the same state.
 #[derive(Clone)]
 pub struct Snapshots {
     admin: Admin,
     registry: Arc<Registry>,
-    /// Resolves the original names of an image set.
+    /// The pull-through cache, used to map the upstream image names in an image set to local repositories.
     cache: Option<Arc<Cache>>,
-    /// Each export or import holds an inventory in memory.
+    /// Allows only one export or import at a time, because each holds a whole inventory in memory.
     turn: Arc<Semaphore>,
 }
 
 crate::reviewed_by_admin!(Snapshots);
 
 impl Snapshots {
-    /// A service over the registry of this node.
+    /// Creates the service for this node's registry.
     pub fn new(admin: Admin, registry: Arc<Registry>) -> Snapshots {
         Snapshots {
             admin,
@@ -65,7 +66,8 @@ impl Snapshots {
         }
     }
 
-    /// For a cluster with upstreams: no export then gives an image a name that means another one here.
+    /// Adds the pull-through cache. Exports use it to avoid giving an image a name that refers to a different image in
+    /// this cluster.
     #[must_use]
     pub fn with_cache(self, cache: Arc<Cache>) -> Snapshots {
         Snapshots {
@@ -74,7 +76,8 @@ impl Snapshots {
         }
     }
 
-    /// Lets snapshots that a key signed be imported. With `replace`, a new key continues the history of the name.
+    /// Trusts a key, so that snapshots signed with it can be imported. With `replace`, the key replaces the existing
+    /// key of that name and inherits its import history.
     #[crate::boxed]
     pub async fn trust(
         &self,
@@ -103,7 +106,7 @@ impl Snapshots {
         planned.await
     }
 
-    /// Removes a trusted key. What it signed stays.
+    /// Removes a trusted key. The images that were imported with it are kept.
     #[crate::boxed]
     pub async fn distrust(&self, principal: &Principal, name: &str) -> Result<Change> {
         let name = Name::account(name)?;
@@ -116,7 +119,7 @@ impl Snapshots {
         planned.await
     }
 
-    /// The snapshots that went out and that came in, oldest first.
+    /// Returns the records of the exported snapshots and of the imported snapshots, each oldest first.
     #[crate::boxed]
     pub async fn list(
         &self,
@@ -143,7 +146,7 @@ impl Snapshots {
     }
 }
 
-/// Oldest first.
+/// Returns all snapshot records of kind `K`, oldest first.
 fn records<K: Kind<Body = SnapshotRecord>>(
     view: &dyn MetadataView,
 ) -> Result<Vec<resource::Stored<SnapshotRecord>>> {

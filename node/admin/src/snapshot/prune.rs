@@ -1,4 +1,5 @@
-//! The manifests that `import --prune` deletes: those that the source no longer has, and that nothing here needs.
+//! Determines the manifests that `import --prune` deletes: those that the source no longer has and that nothing in this
+//! cluster needs.
 
 use std::collections::BTreeSet;
 
@@ -20,9 +21,9 @@ use crate::Result;
 pub(super) struct PrunePlan<'a> {
     pub(super) view: &'a dyn MetadataView,
     pub(super) inventory: &'a Inventory,
-    /// The subject of this signer's imports.
+    /// The principal name under which this signer's imports are recorded.
     pub(super) subject: &'a str,
-    /// Sorted. They may be committed already.
+    /// The import's tag changes, sorted by repository and tag. They may already be committed.
     pub(super) tags: &'a [TagChange],
     pub(super) set: Option<&'a SetImport>,
     pub(super) selector: &'a Selector<'a>,
@@ -30,11 +31,12 @@ pub(super) struct PrunePlan<'a> {
 
 #[derive(Default)]
 pub(super) struct Pruning {
-    /// Indexes before their children.
+    /// The manifests to delete, with indexes before their children.
     pub(super) doomed: Vec<DeleteManifest>,
-    /// Deleted at the source, but needed here.
+    /// The manifests that were deleted at the source but are still needed in this cluster.
     pub(super) kept: BTreeSet<(RepositoryName, Digest)>,
-    /// Those that another selection keeps, each with the reason.
+    /// The manifests that are kept because something else, such as an image set or another import, still selects them.
+    /// Each has the reason.
     pub(super) spared: Vec<(RepositoryName, Reference, String)>,
 }
 
@@ -76,7 +78,7 @@ impl PrunePlan<'_> {
             tags.binary_search_by_key(&&tag, |change| &change.tag)
                 .is_ok()
         };
-        // What stays here keeps its children and its signatures.
+        // Collect the manifests that must stay. Their children and signatures are then kept too.
         let mut kept = Vec::from_iter(
             tags.iter()
                 .filter_map(|tag| tag.wanted)
@@ -123,7 +125,8 @@ impl PrunePlan<'_> {
         Ok(())
     }
 
-    /// In words that follow "because".
+    /// Returns the reason why a manifest must not be pruned, if any. The text is written to follow "because" in a
+    /// warning.
     fn reason_to_spare(
         &self,
         reasons: &Reasons<'_>,
@@ -144,7 +147,8 @@ impl PrunePlan<'_> {
         )
     }
 
-    /// What the source is known or taken to have deleted.
+    /// Returns the manifests that the source has deleted, either as listed in the snapshot or as inferred from their
+    /// absence.
     fn gone(
         &self,
         name: &RepositoryName,
@@ -169,7 +173,8 @@ impl PrunePlan<'_> {
             }
         };
         if self.inventory.base.is_none() {
-            // After the commit, only their histories name the images of pruned tags.
+            // Once the import is committed, the pruned tags no longer exist, so look up their images in the tag
+            // history.
             let deleted = query::tags_deleted_by(self.view, name, self.subject)?
                 .into_iter()
                 .filter(|(tag, _)| self.inventory.selection.has_tag(tag));
@@ -197,7 +202,8 @@ impl PrunePlan<'_> {
             .collect())
     }
 
-    /// A full snapshot says nothing of an image that it does not list and that somebody else may have stored.
+    /// Returns true if the manifest is a referrer of an image that exists here but is not in this full snapshot.
+    /// Someone else may have stored that image, so the snapshot is no evidence that the referrer was deleted.
     fn signs_local_image(
         &self,
         name: &RepositoryName,
@@ -215,7 +221,8 @@ impl PrunePlan<'_> {
             && query::manifest(self.view, name, &subject)?.is_some())
     }
 
-    /// `None` once the audit log no longer says who stored it.
+    /// Returns whether an import by this signer stored the manifest. Returns `None` if the manifest does not exist or
+    /// the audit log no longer shows who stored it.
     fn is_own(&self, name: &RepositoryName, digest: &Digest) -> Result<Option<bool>> {
         let Some(record) = query::manifest(self.view, name, digest)? else {
             return Ok(None);
@@ -223,7 +230,8 @@ impl PrunePlan<'_> {
         Ok(event::principal_at(self.view, record.pushed_at)?.map(|writer| writer == self.subject))
     }
 
-    /// A sync rule or the cache has only copied a signature, so its withdrawal counts as for an imported one.
+    /// Returns true if someone other than this signer stored the manifest. Signatures copied by a sync rule or the
+    /// cache do not count, so they are pruned like imported ones when the source deletes them.
     fn is_local(&self, name: &RepositoryName, digest: &Digest) -> Result<bool> {
         let Some(record) = query::manifest(self.view, name, digest)? else {
             return Ok(false);

@@ -1,4 +1,4 @@
-//! Predicts the quota check of an import's commit, before any blob is sent.
+//! Checks whether an import would exceed a quota, before any blob is uploaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use oci::Digest;
 
 use crate::Result;
 
-/// The new blobs under each quota, and their size.
+/// For each quota, the blobs that the import would add and their total size in bytes.
 #[derive(Default)]
 pub(super) struct Demand(BTreeMap<String, (BTreeSet<Digest>, u64)>);
 

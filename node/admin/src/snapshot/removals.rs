@@ -11,7 +11,7 @@ use super::select::Selected;
 use super::state::Held;
 use crate::Result;
 
-/// The images of the deleted tags with their children, as far as they are still known.
+/// Returns the manifests that lost their last selected tag, and their children as far as this cluster still knows them.
 pub(super) fn untagged(
     view: &dyn MetadataView,
     changes: &Repository,
@@ -34,7 +34,8 @@ pub(super) fn untagged(
     Ok(found)
 }
 
-/// Returns what the far side got and the source no longer has, and notes in `after` what it may have to remove later.
+/// Returns the manifests that were sent to the destination earlier and have since been deleted at the source. Records
+/// in `after` the unselected manifests that a later delta may have to remove.
 pub(super) fn track(
     view: &dyn MetadataView,
     changes: &Repository,
@@ -53,7 +54,8 @@ pub(super) fn track(
             removed.push(*digest);
         }
     }
-    // A far side that keeps a deleted image must keep its signatures, also once the source has collected them.
+    // The destination may keep an image that the source deleted, and then needs its signatures. Mark them as orphans,
+    // so that their garbage collection at the source is not exported as a deletion.
     for digest in &removed {
         after
             .orphans

@@ -11,41 +11,41 @@ use super::verdict::{Job, Standing, Verdict};
 /// How an import ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImportStatus {
-    /// It can be committed once the needed blobs are staged.
+    /// The import can be committed once the needed blobs are uploaded.
     Ready,
-    /// It was committed.
+    /// The import was committed.
     Imported,
-    /// It was committed before.
+    /// The snapshot had already been imported.
     AlreadyImported,
-    /// It is a delta of a snapshot that was not imported.
+    /// The snapshot is a delta whose base has not been imported.
     BaseMissing,
-    /// It needs content that is neither here nor in the archive.
+    /// The import needs content that is neither in the cluster nor in the archive.
     ContentMissing,
-    /// Tags were changed here.
+    /// The import would overwrite tags that were changed in this cluster.
     Conflicts,
 }
 
-/// What an import did, or would do.
+/// A report of what an import did or would do.
 pub struct ImportReport {
-    /// How it ended.
+    /// The outcome of the import.
     pub status: ImportStatus,
-    /// The name of the trusted key.
+    /// The name of the trusted key that signed the snapshot, or `None` for an unsigned archive.
     pub signer: Option<String>,
-    /// The snapshot that a receipt names.
+    /// The snapshot ID to write into the receipt, which the source uses as the base of its next delta.
     pub receipt_snapshot: Option<String>,
-    /// The log index of the commit, or of the plan.
+    /// The log index at which the import was committed or, if it was not committed, planned.
     pub revision: LogIndex,
-    /// Tags that differ from the archive.
+    /// The tags that differ between the cluster and the archive.
     pub tags: Vec<TagChange>,
-    /// Blobs to stage.
+    /// The blobs that the caller must upload from the archive.
     pub needed: Vec<NeededBlob>,
-    /// Content to ask the source for.
+    /// The digests of missing content that the source must include in its next snapshot.
     pub missing: Vec<Digest>,
-    /// What the operator should know.
+    /// Warnings to show to the operator.
     pub warnings: Vec<String>,
-    /// The newest snapshot format that every node imports.
+    /// The newest snapshot format that all nodes of this cluster can import.
     pub reads_format: u32,
-    /// Deleted by pruning, or to be.
+    /// The manifests that pruning deleted or would delete.
     pub pruned: Vec<DeleteManifest>,
 }
 
@@ -70,7 +70,7 @@ impl ImportReport {
     }
 }
 
-/// Why the tags do not allow a commit.
+/// Returns the status that prevents the import from being committed, if any. Missing content is checked elsewhere.
 pub(super) fn obstacle(job: &Job, verdict: &Verdict) -> Option<ImportStatus> {
     match verdict.standing {
         Standing::AlreadyImported => Some(ImportStatus::AlreadyImported),

@@ -13,16 +13,16 @@ use crate::Result;
 #[derive(Default)]
 pub(super) struct Selected {
     pub(super) tags: BTreeMap<Tag, Digest>,
-    /// Children before their indexes.
+    /// The digests of the selected manifests, with children before their indexes.
     pub(super) order: Vec<Digest>,
-    /// With their records, so that each is read once.
+    /// The selected manifests with their metadata records, cached so that each is read only once.
     pub(super) manifests: BTreeMap<Digest, (ManifestRecord, ReferencesRecord)>,
-    /// Wanted children of indexes that this cluster lacks.
+    /// The number of selected child manifests that this cluster does not have.
     pub(super) absent: usize,
     pub(super) left_out: BTreeSet<Digest>,
 }
 
-/// The selected tags with all that belongs to them: children, referrers and cosign's tags.
+/// Returns the selected tags of a repository with their manifests, child manifests, referrers and cosign tags.
 pub(super) fn select(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -56,7 +56,8 @@ pub(super) fn select(
         .extend(left_out_before.iter().filter(|_| !platforms.is_all()));
     let mut others = BTreeSet::new();
     if !closure.left_out.is_empty() {
-        // Other platforms and their signatures are roots too. They stay only where a tag or another index needs them.
+        // `roots` may include the manifests and signatures of unselected platforms. Remove them, unless a tag or
+        // another index needs them.
         let behind = query::closure(
             view,
             name,
@@ -75,7 +76,8 @@ pub(super) fn select(
     Ok(Selected::of(tags, closure, others))
 }
 
-/// The images of a set that are in this repository. Their tags point to what the set has resolved them to.
+/// Selects the images of an image set that are in this repository. Each tag is exported with the digest that the set
+/// resolved it to.
 pub(super) fn select_images(
     view: &dyn MetadataView,
     name: &RepositoryName,

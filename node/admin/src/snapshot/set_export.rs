@@ -1,4 +1,4 @@
-//! An image set as a snapshot carries it.
+//! Converts an image set to the form in which it is stored in a snapshot.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use proto::resource::SetMember;
 use crate::plan::some_images;
 use crate::{AdminError, Result};
 
-/// Why the operator is told of an image.
+/// The reason why an image causes a warning or an error in the export.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Remark {
     Missing,
@@ -54,7 +54,8 @@ impl Listing {
         if imageset::moved_to(view, &member)?.is_some() {
             remark(Remark::Moved);
         }
-        // A pushed image must not get the name that Docker Hub's has here.
+        // If Docker Hub has a repository with the same name as a locally pushed image, do not export the pushed image
+        // under the Docker Hub name.
         let is_local = ImageName::parse(&name)
             .is_ok_and(|line| line.host.is_none() && line.repository == repository);
         let rival = cache
@@ -77,7 +78,8 @@ impl Listing {
     }
 }
 
-/// Refuses a set that is not whole: nobody beyond the gap can fetch the rest. Also returns warnings.
+/// Returns the image set with its resolved digests, and warnings. Fails if the set is incomplete, because the
+/// air-gapped destination cannot fetch the missing images.
 pub(super) fn resolved(
     view: &dyn MetadataView,
     cache: Option<&Cache>,
@@ -107,14 +109,25 @@ pub(super) fn resolved(
         let some = some_images(images).unwrap_or_default();
         warnings.push(match remark {
             Remark::Missing => return Err(refused(format!("lacks {some}"))),
-            Remark::Skipped => format!("no registry has {some}, so the snapshot leaves that out"),
-            Remark::Stale => format!("the set has only an earlier digest of {some}"),
-            Remark::Outside => format!("the set covers only {}, and leaves out {some}", set.body.team),
+            Remark::Skipped => {
+                format!("no registry has {some}, so the snapshot leaves out those optional images")
+            }
+            Remark::Stale => format!(
+                "the image set has only an earlier digest of {some}, because the last update \
+                 failed or the tag was deleted"
+            ),
+            Remark::Outside => format!(
+                "the image set covers only {}, and leaves out {some}",
+                set.body.team
+            ),
             Remark::Moved => format!(
-                "the set has an earlier digest than the tag of {some}, and may take that tag back at the far side; apply the set again to carry the current one"
+                "the image set has an earlier digest than the tag of {some}. Importing the \
+                 snapshot may move that tag back at the destination; apply the set again to \
+                 export the current digest"
             ),
             Remark::Renamed => format!(
-                "Docker Hub has a repository of the same name as {some}, so the far side serves the pushed image only under its local name"
+                "Docker Hub has a repository of the same name as {some}, so the destination \
+                 cluster serves the pushed image only under its local name"
             ),
         });
     }

@@ -1,6 +1,7 @@
-//! The image set of a snapshot becomes a set here, named after its signer.
+//! Imports the image set of a snapshot as a local image set named `SIGNER.SET`.
 //!
-//! What has left the set is found by comparing the two, so it does not matter which snapshots were imported in between.
+//! Removed images are found by comparing the snapshot's set with the stored one, so it does not matter which snapshots
+//! were imported in between.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,16 +27,17 @@ pub(super) fn local_name(signer: &str, set: &str) -> String {
 pub(super) struct SetImport {
     pub(super) name: String,
     body: ImageSet,
-    /// Includes those that have left the set and are still here.
+    /// The set's members after the import. Includes images that were removed from the set but still exist in this
+    /// cluster.
     members: BTreeMap<String, SetMember>,
-    /// Whether the stored set differs.
+    /// True if the import changes the stored set, or brings back one of its images.
     pub(super) is_new: bool,
-    /// The manifests that each repository must have afterwards.
+    /// The manifests that each repository must contain after the import.
     pub(super) required: BTreeMap<RepositoryName, BTreeSet<Digest>>,
     pub(super) warnings: BTreeSet<String>,
 }
 
-/// The signer of an import, with what decides where it writes.
+/// The context for importing an image set: the signer, the repositories that it may write to, and the prefix mapping.
 pub(super) struct Importer<'a> {
     pub(super) view: &'a dyn MetadataView,
     pub(super) signer: &'a str,
@@ -54,7 +56,8 @@ fn entry<'r>(
 }
 
 impl Importer<'_> {
-    /// Also completes `inventory`: it then lists every tag of the set, and what has left the set as deleted.
+    /// Plans the import of an image set. Also updates `inventory`, so that it lists every tag of the set, and lists the
+    /// images removed from the set as deleted.
     pub(super) fn plan(
         &self,
         inventory: &mut Inventory,
@@ -126,7 +129,8 @@ impl Importer<'_> {
         Ok(import)
     }
 
-    /// Whether a later import of this signer has moved a tag that this set had brought, and that a delta does not list.
+    /// Returns true if this set already imported the tag with this digest, and a later import by the same signer moved
+    /// the tag. A delta that does not list the tag must then leave it alone.
     fn has_moved_on(&self, set: &str, image: &SetImage, tag: &Tag) -> Result<bool> {
         let member = resource::get::<Members>(self.view, &imageset::member_name(set, &image.name))?;
         let last =
@@ -148,7 +152,7 @@ impl Importer<'_> {
             Platforms::parse(&import.body.platforms).map_err(|error| Invalid(error.to_string()))?;
         let required = import.required.entry(repository.clone()).or_default();
         required.insert(image.digest);
-        // A repetition of the import brings it back.
+        // If the image was deleted from this cluster, importing the same snapshot again restores it.
         import.is_new |= query::manifest(self.view, &repository, &image.digest)?.is_none();
         required.extend(imageset::lacking(
             self.view,
@@ -173,7 +177,8 @@ impl Importer<'_> {
         Ok(())
     }
 
-    /// An upstream of the same name may stand for another registry here than at the source.
+    /// Fails if a new image would be stored under a local upstream that mirrors a different registry. The same upstream
+    /// name can mean different registries at the source and here.
     fn require_own_registry(
         &self,
         set: &str,
@@ -200,7 +205,8 @@ impl Importer<'_> {
         }
     }
 
-    /// A key that may write only its own repositories must not take over `docker.io/library/nginx`.
+    /// Returns the upstream name under which the image may be served, or `None` if the signing key's scope does not
+    /// cover that name. This stops a restricted key from taking over a name such as `docker.io/library/nginx`.
     fn claim(
         &self,
         original: &str,
@@ -233,7 +239,11 @@ impl Importer<'_> {
             .iter()
             .find(is_rival)
         {
-            import.warnings.insert(format!("{original}:{} is another image in {}; the one that was imported last has that name", other.tag, other.repository));
+            import.warnings.insert(format!(
+                "{original}:{} is another image in {}; pulls of that name get whichever of the \
+                 two images was imported last",
+                other.tag, other.repository
+            ));
         }
         Ok(Some(original.to_owned()))
     }
@@ -336,7 +346,8 @@ impl Importer<'_> {
 }
 
 impl Snapshots {
-    /// Before the tags change. In case that fails, the former members stay kept, except those whose tags are pruned.
+    /// Adds the set's new members before the import's tags are committed. The previous members stay protected from
+    /// deletion in case the commit fails, unless their tags are being pruned.
     pub(super) async fn stage_set(&self, import: &SetImport, verdict: &Verdict) -> Result<()> {
         let subject = verdict.subject();
         if self
@@ -364,7 +375,7 @@ impl Snapshots {
         .await
     }
 
-    /// After the tags have changed.
+    /// Stores the final members of the set, after the import's tags have been committed.
     pub(super) async fn store_set(&self, import: &SetImport, subject: &str) -> Result<()> {
         self.change_set(import, subject, |image, _| {
             import.members.get(image).cloned()
@@ -397,7 +408,7 @@ impl Snapshots {
             .await?)
     }
 
-    /// Each time the leader counts its images again.
+    /// Writes the image set resource. Every write makes the leader check the set's images again.
     async fn put_set(&self, import: &SetImport, subject: &str) -> Result<()> {
         let revision = self
             .admin

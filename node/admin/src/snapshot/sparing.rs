@@ -1,4 +1,5 @@
-//! What `import --prune` spares for other selections, and what it records of its own.
+//! Keeps `import --prune` from deleting images that another import or a sync rule still selects, and records which
+//! images this import selects.
 
 use std::collections::BTreeSet;
 
@@ -12,18 +13,20 @@ use oci::{Digest, Reference, RepositoryName};
 use super::tags::TagChange;
 use crate::Result;
 
-/// The selection of one import.
+/// Tracks which images one import selects, and finds other imports or sync rules that select the same images.
 pub(super) struct Selector<'a> {
     view: &'a dyn MetadataView,
     history: History,
-    /// The subject of this signer's imports, which also stands for all its patterns: their source is the same.
+    /// The principal name of this signer's imports. All pattern-based imports of a signer count as one selection under
+    /// this name, because they have the same source.
     subject: String,
-    /// The subject, or the set.
+    /// The name under which this selection is recorded: the image set's prefixed name, or `subject` for a pattern-based
+    /// import.
     name: String,
 }
 
 impl<'a> Selector<'a> {
-    /// `set` is empty for a pattern.
+    /// Creates the selector. `set` is the image set's name, or empty if the snapshot selects images by patterns.
     pub(super) fn new(
         view: &'a dyn MetadataView,
         subject: String,
@@ -41,7 +44,8 @@ impl<'a> Selector<'a> {
         })
     }
 
-    /// Another pattern or a sync rule that selects the image, in words that follow "because".
+    /// Returns a description of another import or sync rule that selects the image, if any. The text is written to
+    /// follow "because" in a warning.
     pub(super) fn other(
         &self,
         name: &RepositoryName,
@@ -57,7 +61,8 @@ impl<'a> Selector<'a> {
         Ok(other.map(|other| format!("{} selects it", selection::describe(&other))))
     }
 
-    /// `kept` has the manifests that would have been pruned. `changes` are sorted.
+    /// Returns the record which notes that this import would have pruned the image but kept it. `kept` lists the
+    /// manifests that were kept from pruning. `changes` must be sorted.
     pub(super) fn spare(
         &self,
         name: &RepositoryName,
@@ -71,7 +76,8 @@ impl<'a> Selector<'a> {
         };
         let digest = match reference {
             Reference::Tag(tag) => query::tag(self.view, name, tag)?.map(|record| record.digest),
-            // It goes with its tag, or stays with it.
+            // A manifest that keeps a tag needs no record of its own, because it is pruned or kept together with that
+            // tag.
             Reference::Digest(digest)
                 if !browse::tags_of(self.view, name, digest, usize::MAX)?
                     .into_iter()
@@ -92,7 +98,8 @@ impl<'a> Selector<'a> {
         )?)
     }
 
-    /// The records for what the inventory lists and others have stored here. `changes` are sorted.
+    /// Returns records which note that this import also selects images that someone else has already stored here.
+    /// `changes` must be sorted.
     pub(super) fn confirm(
         &self,
         inventory: &Inventory,
@@ -115,7 +122,9 @@ impl<'a> Selector<'a> {
                     Ok(_) => None,
                 });
             }
-            // Only a set prunes a manifest that its source still has, and only a pattern without tags selects one.
+            // Records for untagged manifests are only needed where an image set is involved, because only a set prunes
+            // manifests that the source still has. A pattern-based import selects such manifests only if it has no tag
+            // filter.
             let sets = Keepers::of(view, &name)?;
             if !is_set && (sets.is_empty() || !inventory.selection.tags.is_empty()) {
                 continue;

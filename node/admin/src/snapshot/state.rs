@@ -1,4 +1,5 @@
-//! What the far side has after a snapshot. The source stores it, so that a delta needs neither the log nor old content.
+//! The content that the destination has after importing a snapshot. The source stores this list, so that it can compute
+//! a delta without the Raft log or the old content.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,24 +23,29 @@ const CHUNK_BYTES: usize = resource::MAX_BODY_BYTES - 16;
 pub(super) struct State {
     pub(super) repositories: BTreeMap<RepositoryName, Held>,
     pub(super) blobs: BTreeSet<Digest>,
-    /// Blobs that a receipt has reported. No patch relies on them again.
+    /// The blobs that the destination has ever reported as missing. They are not used as patch bases again.
     pub(super) once_missing: BTreeSet<Digest>,
 }
 
-/// Of one repository.
+/// The content that the destination has in one repository.
 #[derive(Default)]
 pub(super) struct Held {
     pub(super) tags: BTreeMap<Tag, Digest>,
     pub(super) manifests: BTreeSet<Digest>,
-    /// Sent earlier and no longer relied on. Their deletion has yet to travel.
+    /// The manifests that were sent earlier but are no longer selected. When the source deletes them, a delta must
+    /// still report the deletion.
     pub(super) former: BTreeSet<Digest>,
-    /// Referrers whose subject was deleted. They go with it, or stay with it.
+    /// The referrers whose subject was deleted at the source. The destination deletes or keeps them together with their
+    /// subject.
     pub(super) orphans: BTreeSet<Digest>,
-    /// Images of other platforms, which stay behind also once their index is deleted.
+    /// The manifests of unselected platforms. They are remembered so that they stay excluded after their index is
+    /// deleted.
     pub(super) left_out: BTreeSet<Digest>,
-    /// Changed by a later export that the far side may have imported, with a value that they may have. Not stored.
+    /// The tags changed by a later export, which the destination may or may not have imported. Each has one of its
+    /// possible digests. This field is not persisted.
     pub(super) unsure_tags: BTreeMap<Tag, Digest>,
-    /// Dropped by such an export. Not stored.
+    /// The manifests dropped by a later export, which the destination may or may not have imported. This field is not
+    /// persisted.
     pub(super) unsure_manifests: BTreeSet<Digest>,
 }
 
@@ -50,7 +56,8 @@ impl Held {
 }
 
 impl State {
-    /// The state after `base`, with doubts where later exports of the same selection have led on from it.
+    /// Loads the destination's state after the snapshot `base`. Tags and manifests that later deltas of the same
+    /// selection changed are marked as uncertain, because the destination may have imported those deltas.
     pub(super) fn as_base(
         view: &dyn MetadataView,
         base: &str,
@@ -77,7 +84,8 @@ impl State {
         Ok(state)
     }
 
-    /// A tag that has moved since the base, and is back, may have crossed with another selection meanwhile.
+    /// Marks as uncertain the tags that have moved since the base and then moved back. Another export may have sent
+    /// their intermediate digest to the destination.
     fn allow_for_other_sets(&mut self, view: &dyn MetadataView, base: &str) -> Result<()> {
         let cut_at =
             resource::get::<Exports>(view, base)?.map_or(0, |stored| stored.body.source_revision);
@@ -117,7 +125,8 @@ impl State {
         let record = resource::get::<Exports>(view, id)?.map(|stored| stored.body);
         let Some(length) = record.and_then(|record| record.state_bytes) else {
             return Err(AdminError::Precondition(format!(
-                "snapshot {id:?} was not exported here, or is too old to be a base; export a full snapshot"
+                "snapshot {id:?} was not exported here, or is too old to be a base for a delta; \
+                 export a full snapshot"
             )));
         };
         let chunks = resource::list::<StateChunks>(view, &chunk_prefix(id), None, usize::MAX)?;
@@ -192,7 +201,7 @@ pub(super) fn chunk_prefix(id: &str) -> String {
     format!("{id}/")
 }
 
-/// The commands that store an encoded state.
+/// Returns the commands that store an encoded state, split into chunks that each fit into one resource.
 pub(super) fn chunks<'a>(
     id: &'a str,
     encoded: &'a Bytes,

@@ -1,4 +1,4 @@
-//! What an import does to tags, and which of them somebody changed here.
+//! Plans the tag changes of an import, and detects conflicts with changes made in this cluster.
 
 use airgap::{Inventory, PrefixMap, Repository};
 use metadata::command::{TagUpdate, TagUpdates};
@@ -12,46 +12,49 @@ use oci::{Digest, RepositoryName, Tag};
 
 use crate::Result;
 
-/// What to do with a tag that was changed here.
+/// How an import handles a tag that was also changed in this cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnConflict {
-    /// Import nothing.
+    /// Abort the whole import.
     Fail,
     /// Leave the tag as it is.
     Skip,
-    /// Do as the archive says.
+    /// Overwrite the local change with the tag from the archive.
     Overwrite,
 }
 
-/// A tag that differs from the archive.
+/// A tag that differs between this cluster and the archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TagChange {
-    /// After mapping.
+    /// The local repository name, after `--map` has been applied.
     pub repository: RepositoryName,
     /// The tag.
     pub tag: Tag,
-    /// Where it points.
+    /// The digest that the tag points to now, or `None` if the tag does not exist.
     pub current: Option<Digest>,
-    /// Where it should point.
+    /// The digest that the tag has in the archive, or `None` if the source deleted the tag.
     pub wanted: Option<Digest>,
-    /// It was changed here.
+    /// True if the tag was changed in this cluster, or is immutable here.
     pub is_conflict: bool,
-    /// False for a conflict that is not overwritten, and for a deletion without pruning.
+    /// True if the import applies this change. False for a conflict that is not overwritten, and for a deletion when
+    /// pruning is off.
     pub is_applied: bool,
-    /// When it was set at the source, if that is known.
+    /// The time at which the tag was set at the source, if known.
     pub source_time: Option<Timestamp>,
 }
 
-/// The repositories here that a full snapshot speaks for, with their positions in it.
+/// The local repositories that match a full snapshot's selection. Each has its index in the inventory, or `None` if the
+/// snapshot does not list it.
 pub(super) type Covered = Vec<(RepositoryName, Option<usize>)>;
 
 pub(super) struct TagPlan<'a> {
     pub(super) view: &'a dyn MetadataView,
-    /// The subject of this signer's earlier imports.
+    /// The principal name under which this signer's earlier imports were recorded.
     pub(super) subject: Option<&'a str>,
     pub(super) on_conflict: OnConflict,
     pub(super) prune: bool,
-    /// Only a set says which registry its images are from.
+    /// True if the snapshot contains an image set. Only image sets say which registry their images come from, so only
+    /// they may overwrite cached tags.
     pub(super) is_set: bool,
     pub(super) tag_unix_ms: &'a [u64],
 }
@@ -100,7 +103,8 @@ impl TagPlan<'_> {
         Ok(changes)
     }
 
-    /// A full snapshot deletes the tags of its selection that this signer set earlier and that it no longer has.
+    /// For a full snapshot, adds a deletion for each selected tag that this signer imported earlier and that the
+    /// snapshot no longer contains.
     fn add_leftovers(
         &self,
         inventory: &Inventory,
@@ -117,7 +121,8 @@ impl TagPlan<'_> {
                 .is_ok();
             let is_attached =
                 airgap::attached_to(&tag).is_some_and(|subject| inventory.file(&subject).is_some());
-            // The signature of a platform that was left out is outside the selection.
+            // Keep the signature tag of a platform that the export excluded. It is absent because it was not selected,
+            // not because it was deleted.
             if is_sparse
                 && !is_attached
                 && let Some(subject) = airgap::attached_to(&tag)
@@ -166,7 +171,8 @@ impl TagPlan<'_> {
         }))
     }
 
-    /// An imported set precedes the cache, so what that has written is no conflict.
+    /// Returns true if the import may change the tag without a conflict. This is the case if the same signer last
+    /// changed the tag, or if an image set replaces a tag written by the pull-through cache.
     fn may_change(
         &self,
         repository: &RepositoryName,
@@ -178,7 +184,7 @@ impl TagPlan<'_> {
         Ok((is_cached && wanted.is_some() && self.is_set) || self.is_own(repository, tag)?)
     }
 
-    /// Whether an import of this signer made the tag's last change.
+    /// Returns true if the tag was last changed by an import from this signer.
     fn is_own(&self, repository: &RepositoryName, tag: &Tag) -> Result<bool> {
         let last = query::tag_history(self.view, repository, tag, 1)?;
         Ok(last
@@ -187,7 +193,8 @@ impl TagPlan<'_> {
     }
 }
 
-/// The applied changes, which are sorted by repository.
+/// Converts the changes that will be applied to tag updates, grouped by repository. `changes` must be sorted by
+/// repository.
 pub(super) fn updates(changes: &[TagChange]) -> Vec<TagUpdates> {
     let of_repository = |changes: &[TagChange]| {
         let applied = changes.iter().filter(|change| change.is_applied);

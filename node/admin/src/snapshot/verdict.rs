@@ -1,4 +1,4 @@
-//! Whether an inventory may be imported, and what it does to the tags, by one view of the state.
+//! Decides whether a snapshot may be imported and which tags it changes, using one consistent view of the state.
 
 use std::collections::BTreeSet;
 
@@ -27,13 +27,13 @@ use super::sparing::Selector;
 use super::tags::{Covered, OnConflict, TagChange, TagPlan};
 use crate::{AdminError, Result};
 
-/// Of each topic.
+/// The maximum number of warnings of each type.
 const WARNINGS_MAX: usize = 20;
 
 /// An import whose signature, if it has one, is valid.
 pub(super) struct Job {
     pub(super) inventory: Inventory,
-    /// `None` for an archive that is no snapshot.
+    /// The key that signed the snapshot, or `None` for an archive in another, unsigned format.
     pub(super) key: Option<PublicKey>,
     pub(super) map: PrefixMap,
     pub(super) set: Option<SetImport>,
@@ -43,7 +43,7 @@ pub(super) struct Job {
     pub(super) tag_unix_ms: Vec<u64>,
 }
 
-/// Where a snapshot stands among those imported before.
+/// How a snapshot relates to the snapshots that were imported before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
     New,
@@ -53,32 +53,34 @@ pub(super) enum Standing {
 
 pub(super) struct Verdict {
     pub(super) planned_at: LogIndex,
-    /// The name of the trusted key.
+    /// The name of the trusted key that signed the snapshot.
     pub(super) signer: Option<String>,
-    /// Where the key may write.
+    /// The repositories that the signing key may write to.
     pub(super) scope: Selection,
     pub(super) standing: Standing,
-    /// The snapshot that the source should continue from, if this one is not imported.
+    /// The snapshot that the source should use as the base of its next delta, if this import does not succeed.
     pub(super) previous: Option<String>,
     pub(super) tags: Vec<TagChange>,
     pub(super) warnings: Vec<String>,
-    /// The newest snapshot format that every node imports.
+    /// The newest snapshot format that all nodes of this cluster can import.
     pub(super) reads_format: u32,
     pub(super) pruned: Vec<DeleteManifest>,
-    /// To be written after the commit.
+    /// The records of which images this import selects. They are written after the tags are committed.
     pub(super) selections: Vec<Note>,
     covered: Covered,
 }
 
 impl Verdict {
-    /// In the audit log and tag histories. Later imports recognise their own tags by it.
+    /// Returns the principal name that the audit log and tag histories record for this import. Later imports use it to
+    /// recognize the tags that the same signer set.
     pub(super) fn subject(&self) -> String {
         self.signer.as_ref().map_or(OPERATOR.to_owned(), |signer| {
             format!("{SNAPSHOT_SUBJECT_PREFIX}{signer}")
         })
     }
 
-    /// An import without a signer is the operator's own decision.
+    /// Returns the cause to which the import's deletions are attributed. An unsigned import counts as a manual action
+    /// by the operator.
     pub(super) fn deleter(&self) -> Deleter {
         if self.signer.is_some() {
             Deleter::Pruning
@@ -88,7 +90,7 @@ impl Verdict {
     }
 }
 
-/// The name and scope of a trusted key.
+/// Returns the name of a trusted key and the repositories that it may write to. Fails if the key is not trusted.
 pub(super) fn trusted(view: &dyn MetadataView, key: &PublicKey) -> Result<(String, Selection)> {
     let mut keys = resource::list::<TrustedKeys>(view, "", None, usize::MAX)?.into_iter();
     match keys.find(|stored| kinds::public_key(&stored.body).as_ref() == Some(key)) {
@@ -139,7 +141,8 @@ impl Job {
             history.partition(|record| record.maps == maps);
         self.place(view, &history, &otherwise, &mut verdict)?;
         let has_new_set = self.set.as_ref().is_some_and(|set| set.is_new);
-        // A repetition may apply the deletions and conflicts that the first import left out.
+        // Importing the latest snapshot again can apply the deletions and conflicting tags that the first import
+        // skipped.
         let is_completed = verdict.standing == Standing::AlreadyImported
             && verdict.previous.as_ref() == Some(&self.inventory.id)
             && (self.prune || self.on_conflict == OnConflict::Overwrite || has_new_set);
@@ -169,7 +172,8 @@ impl Job {
         Ok(verdict)
     }
 
-    /// With `--map`, a repository that the snapshot does not list may belong to an import with another map.
+    /// Returns the local repositories that a full snapshot may prune. A repository that the snapshot does not list is
+    /// excluded if it may come from an import with a different `--map`.
     fn covered(
         &self,
         view: &dyn MetadataView,
@@ -181,7 +185,8 @@ impl Job {
         if self.inventory.base.is_some() || self.key.is_none() {
             return Ok(covered);
         }
-        // An image set has no patterns, and keeps what it names by itself.
+        // Imports of image sets are skipped: they have no patterns, and the set itself protects its images from
+        // pruning.
         for record in otherwise
             .iter()
             .filter(|record| kinds::selection_of(record).imageset.is_empty())
@@ -229,7 +234,8 @@ impl Job {
         self.set.as_ref().map_or("", |set| &set.name)
     }
 
-    /// Leaves out the deletions of tags that another selection keeps, and returns those with the reasons.
+    /// Cancels the deletion of tags that an image set, another import or a sync rule still selects. Returns those tags
+    /// with the reasons.
     fn spare_tags(
         &self,
         view: &dyn MetadataView,
@@ -290,7 +296,7 @@ impl Job {
                     .extend(selector.spare(name, reference, &kept, &verdict.tags)?);
             }
         }
-        // An image that stays keeps cosign's tags.
+        // Do not delete the cosign signature tags of an image that is kept.
         verdict.tags.retain(|change| {
             change.wanted.is_some()
                 || airgap::attached_to(&change.tag)
@@ -300,7 +306,8 @@ impl Job {
             verdict.pruned = doomed;
         } else if !doomed.is_empty() {
             verdict.warnings.push(
-                "--prune deletes only tags below feature level 4; upgrade every node and repeat it"
+                "--prune deletes only tags and no manifests, because the cluster is below feature \
+                 level 4; upgrade every node and repeat the import"
                     .to_owned(),
             );
         }
@@ -342,7 +349,8 @@ impl Job {
         Ok(())
     }
 
-    /// `history` has this signer's imports with the same map, `otherwise` those with another.
+    /// Determines whether the snapshot is new, was already imported, or lacks its base. `history` lists this signer's
+    /// earlier imports with the same `--map`, and `otherwise` those with a different one.
     fn place(
         &self,
         view: &dyn MetadataView,
@@ -358,7 +366,7 @@ impl Job {
                 .iter()
                 .rfind(is_alike)
                 .map(|record| record.id.clone());
-            // Only the newest is a repetition; an earlier one is a replay.
+            // Importing the newest snapshot again is harmless, but an older snapshot is rejected as a replay.
             self.check_replay(view, history, &[])?;
             verdict.standing = Standing::AlreadyImported;
             return Ok(());
@@ -369,13 +377,19 @@ impl Job {
         if let Some(at) = history.iter().rposition(|record| record.id == *base) {
             verdict.previous = Some(base.clone());
             match history[at + 1..].iter().rfind(is_alike) {
-                // A rollback undid the base.
-                Some(last) if last.source_cluster == history[at].source_cluster && last.source_revision < history[at].source_revision => {
+                // An older snapshot was imported after the base, so the cluster no longer has the base's state.
+                Some(last)
+                    if last.source_cluster == history[at].source_cluster
+                        && last.source_revision < history[at].source_revision =>
+                {
                     verdict.previous = Some(last.id.clone());
                     verdict.standing = Standing::BaseMissing;
                 }
                 Some(last) if last.id != inventory.id => verdict.warnings.push(format!(
-                    "snapshot {} was imported after this delta's base; if the source runs version 0.2.0 or no longer lists it as a base, a tag that was changed back since is not reverted",
+                    "snapshot {} was imported after this delta's base. If that snapshot changed a \
+                     tag and the source changed it back later, the tag may not be reverted here. \
+                     This happens only if the source runs version 0.2.0 or no longer lists that \
+                     snapshot as a base",
                     last.id
                 )),
                 _ => {}
@@ -389,7 +403,7 @@ impl Job {
                 format!("--map {}", record.maps.join(" --map "))
             };
             return Err(AdminError::Precondition(format!(
-                "the base {base} was imported with {maps}; give the same"
+                "the base {base} was imported with {maps}; import this delta with the same mapping"
             )));
         }
         let of_source = history
@@ -406,7 +420,8 @@ impl Job {
         Ok(())
     }
 
-    /// Refuses to touch what a newer snapshot of the same signer has covered. Other selections are independent.
+    /// Rejects a snapshot that would change tags which a newer, already imported snapshot of the same signer covers.
+    /// Snapshots whose selections do not overlap can be imported in any order.
     fn check_replay(
         &self,
         view: &dyn MetadataView,
@@ -414,7 +429,8 @@ impl Job {
         changes: &[TagChange],
     ) -> Result<()> {
         let inventory = &self.inventory;
-        // A cluster has a new ID after a restore or a recovery, and its revisions may have gone back.
+        // Revisions are only comparable within one cluster ID. After a restore or recovery, the source has a new ID and
+        // its revisions may have gone back, so compare creation times.
         let is_newer = |record: &&SnapshotRecord| {
             if record.source_cluster == inventory.source.cluster {
                 record.source_revision > inventory.source.revision
@@ -429,7 +445,7 @@ impl Job {
             .filter(|_| !self.allow_older)
         {
             let (covered, map) = (kinds::selection_of(record), PrefixMap::parse(&record.maps)?);
-            // Signatures travel with any selection.
+            // Signature tags are exported even if they do not match the tag patterns.
             let has_tag = |tag: &Tag| {
                 covered.has_tag(tag)
                     || (covered == inventory.selection && airgap::attached_to(tag).is_some())
@@ -438,7 +454,8 @@ impl Job {
                 .repositories
                 .iter()
                 .filter(|repository| map == self.map && covered.has_repository(&repository.name));
-            // Whatever it holds: a referrer may have been withdrawn since, and even an empty one would count as a rollback.
+            // An older snapshot of the same selection is rejected regardless of its content. It could bring back a
+            // deleted referrer, and even an empty one would be recorded as a rollback.
             let is_superseded = covered == inventory.selection && map == self.map;
             let mut listed = listed.flat_map(|repository| {
                 let deleted = repository.deleted.iter().map(|tag| &tag.name);
@@ -449,7 +466,7 @@ impl Job {
                     .iter()
                     .any(|origin| covered.has_repository(origin))
             };
-            // Another image set covers only the tags that it names.
+            // A newer snapshot of a different image set only protects the tags in that set.
             let set = set_import::local_name(&record.signer, &covered.imageset);
             let undoes_set =
                 !covered.imageset.is_empty() && self.moves_tag_of(view, &set, changes)?;

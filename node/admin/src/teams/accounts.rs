@@ -1,4 +1,4 @@
-//! A team's grants, robots and webhooks.
+//! The rules for what owners may do with their team's grants, robots and webhooks.
 
 use access::kinds::{Grants, Memberships, Robots};
 use access::{Name, Role, Rule, Subject};
@@ -19,7 +19,8 @@ fn require_allowed(view: &dyn MetadataView, url: &str) -> Result<()> {
     )))
 }
 
-/// Discovery fetches whatever URL an issuer names, so an administrator must have used that issuer first.
+/// Fails if the robot would need OIDC discovery for an issuer that no robot uses yet. Discovery fetches URLs chosen by
+/// the issuer, so only an administrator may introduce a new issuer.
 fn require_known_issuer(view: &dyn MetadataView, trust: &OidcTrust) -> Result<()> {
     let is_same = |other: &OidcTrust| other.jwks.is_empty() && other.issuer == trust.issuer;
     if trust.jwks.is_empty()
@@ -53,7 +54,7 @@ impl Delegated for Grants {
                 "only an administrator can let anonymous do more than pull".to_owned(),
             ));
         }
-        // Limits are per owner, and owners can make any number of robots.
+        // Rate limits apply to each owner separately, so an owner could bypass them by making robots owners too.
         if stored.is_none()
             && rule.role == Role::Owner
             && !matches!(rule.subject, Subject::User(_) | Subject::Group(_))
@@ -92,7 +93,8 @@ impl Delegated for Robots {
             return Ok(());
         }
         robot.team = authority.team_named(name, &robot.team)?;
-        // Documents and rules can name a robot before it exists.
+        // Grants, groups and rules can refer to a robot before it exists. An owner must not gain those permissions by
+        // creating a robot with that name.
         let subject = Subject::Robot(Name::account(name)?);
         if !Grants::of(view, &subject)?.iter().all(|grant| {
             authority.manages::<Grants>(grant)
@@ -123,7 +125,7 @@ impl Delegated for Webhooks {
         webhook: &mut Webhook,
     ) -> Result<()> {
         webhook.team = authority.team_named(name, "")?;
-        // Without a pattern it would get every event of the cluster.
+        // Default to the team's repositories, because a webhook without a pattern receives every event of the cluster.
         if webhook.repositories.is_empty() {
             webhook.repositories.push(webhook.team.clone());
         }

@@ -1,4 +1,4 @@
-//! What owners may do with the kinds that are neither accounts nor rules.
+//! The permissions of owners for the resource kinds other than grants, robots, webhooks and policy rules.
 
 use access::kinds::{Disabled, Locks, Memberships, PasswordPolicy, SsoIdentities, Tokens, Users};
 use metadata::imageset::ImageSets;

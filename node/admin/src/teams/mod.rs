@@ -1,4 +1,4 @@
-//! Owners: what they may see and change within their patterns. See decision 48.
+//! Decides what repository owners may see and change within the patterns that they own. See design decision 48.
 
 mod accounts;
 mod kinds;
@@ -17,39 +17,42 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 pub(crate) use self::rules::overlapping;
 use crate::{AdminError, Principal, Result};
 
-/// What owners may do with a kind of resource. By default, nothing.
+/// Defines what repository owners may do with a resource kind. By default they have no access.
 pub(crate) trait Delegated: Kind {
-    /// The most for each owned pattern; 0: owners write none.
+    /// The maximum number of resources of this kind for each owned pattern. If 0, owners cannot write this kind.
     const OWNER_MAX: usize = 0;
     const IS_LISTED: bool = Self::OWNER_MAX > 0;
 
-    /// The pattern whose owners may change or remove it.
+    /// Returns the repository pattern whose owners may change or remove the resource, or `None` if only administrators
+    /// may.
     fn scope<'a>(_name: &'a str, _: &'a Self::Body) -> Option<&'a str> {
         None
     }
 
-    /// Whether an owner who cannot change it still sees it.
+    /// Returns true if the owner may see the resource even without being allowed to change it.
     fn concerns(_: &Authority, _name: &str, _: &Self::Body) -> bool {
         false
     }
 
-    /// Administrators and owners prune only what their own side has made.
+    /// Returns true if an owner created the resource. With `apply --prune`, administrators do not delete owners'
+    /// resources, and vice versa.
     fn is_by_owner(_: &Self::Body) -> bool {
         false
     }
 
-    /// A snapshot has brought it, so no file can bring it back.
+    /// Returns true if the resource came from a snapshot import. It is never pruned, because a document could not
+    /// recreate it.
     fn is_imported(_: &Self::Body) -> bool {
         false
     }
 
-    /// Marks a body as an owner's, or refuses it.
+    /// Checks a resource that an owner wants to write, and marks it as belonging to the owner's team.
     fn adopt(_: &dyn MetadataView, _: &Authority, _name: &str, _: &mut Self::Body) -> Result<()> {
         Ok(())
     }
 }
 
-/// The reach of an administrator or an owner.
+/// The repositories that a caller may administer: all of them for an administrator, or the owned patterns for an owner.
 #[derive(Clone, Debug)]
 pub(crate) enum Authority {
     Admin,
@@ -60,7 +63,7 @@ pub(crate) enum Authority {
 }
 
 impl Principal {
-    /// Refuses everybody but administrators and owners.
+    /// Returns what the principal may administer. Fails unless it is an administrator or an owner.
     pub(crate) fn authority(&self) -> Result<Authority> {
         let Err(refusal) = self.authorize() else {
             return Ok(Authority::Admin);
@@ -75,12 +78,12 @@ impl Principal {
         Ok(Authority::owner(self.name(), patterns))
     }
 
-    /// The patterns of an owner; empty for everybody else.
+    /// Returns the repository patterns that the principal owns. Empty for administrators and for other non-owners.
     pub fn teams(&self) -> Vec<String> {
         self.authority().iter().flat_map(Authority::teams).collect()
     }
 
-    /// Whether they administer the registry or own a part of it.
+    /// Returns true if the principal is an administrator or owns at least one repository pattern.
     pub fn is_manager(&self) -> bool {
         self.authority().is_ok()
     }
@@ -100,7 +103,7 @@ impl Authority {
         matches!(self, Authority::Admin)
     }
 
-    /// Empty for an administrator.
+    /// Returns the owned repository patterns. The list is empty for an administrator.
     pub(crate) fn patterns(&self) -> &[RepositoryPattern] {
         match self {
             Authority::Admin => &[],
@@ -108,7 +111,8 @@ impl Authority {
         }
     }
 
-    /// The repositories that a command covers: `pattern` if it is allowed, and without one all that are.
+    /// Returns the repository patterns that a command applies to. This is `pattern`, which the caller must own, or all
+    /// of the caller's patterns if `pattern` is empty.
     pub(crate) fn scope(&self, pattern: &str) -> Result<Vec<String>> {
         if !pattern.is_empty() {
             self.require(pattern)?;
@@ -143,14 +147,16 @@ impl Authority {
                 let owned =
                     Vec::from_iter(patterns.iter().map(RepositoryPattern::as_str)).join(", ");
                 Err(AdminError::Forbidden(format!(
-                    "the pattern {pattern} reaches beyond {owned}, which {name} owns"
+                    "the pattern {pattern} matches repositories outside {owned}, which {name} owns"
                 )))
             }
             _ => Ok(()),
         }
     }
 
-    /// Owners must not fill the web server's slots with calls that read whole namespaces, nor one owner those of the others.
+    /// Acquires the permits for an expensive call that reads a whole namespace. The global limit keeps owners from
+    /// occupying all of the web server's request slots, and the per-owner limit keeps one owner from blocking the
+    /// others. Administrators need no permit.
     pub(crate) fn long_call(
         &self,
     ) -> Result<Option<(OwnedSemaphorePermit, SemaphorePermit<'static>)>> {
@@ -168,7 +174,7 @@ impl Authority {
         turn.map(Some)
     }
 
-    /// Refuses owners unless `is_delegated`.
+    /// Fails if the caller is an owner and `is_delegated` is false. Administrators always pass.
     pub(crate) fn require_delegated(&self, is_delegated: bool) -> Result<()> {
         match self {
             Authority::Owner { name, .. } if !is_delegated => Err(AdminError::Denied(name.clone())),
@@ -180,7 +186,8 @@ impl Authority {
         self.owns(K::scope(&stored.name, &stored.body).unwrap_or_default())
     }
 
-    /// Whether it is of their side, the administrators' or the owners'. A team's robots count as its owners'.
+    /// Returns true if the caller manages the resource, and it was created by the caller's kind of user (administrator
+    /// or owner). A team's robots count as created by owners.
     pub(crate) fn has_made<K: Delegated>(&self, stored: &Stored<K::Body>) -> bool {
         let is_owners = K::is_by_owner(&stored.body) || !K::team(&stored.body).is_empty();
         self.manages::<K>(stored) && is_owners != self.is_admin() && !K::is_imported(&stored.body)
@@ -190,7 +197,7 @@ impl Authority {
         self.manages::<K>(stored) || K::concerns(self, &stored.name, &stored.body)
     }
 
-    /// The resources of a kind that they see, after the name `after`.
+    /// Returns up to `limit` resources of kind `K` that the caller may see, starting after the name `after`.
     pub(crate) fn list<K: Delegated>(
         &self,
         view: &dyn MetadataView,
@@ -203,7 +210,8 @@ impl Authority {
         })?)
     }
 
-    /// A resource to change or remove. Those of other teams do not exist for an owner.
+    /// Returns a resource that the caller may change or remove. For an owner, other teams' resources are reported as
+    /// not found.
     pub(crate) fn managed<K: Delegated>(
         &self,
         view: &dyn MetadataView,
@@ -220,7 +228,8 @@ impl Authority {
         }
     }
 
-    /// Decides whether they may write `body`, and marks an owner's. The write must expect the revision in `view`.
+    /// Checks that the caller may write `body`, and marks it as an owner's resource if the caller is an owner. The
+    /// check is only valid if the write is conditional on the resource's revision in `view`.
     pub(crate) fn admit<K: Delegated>(
         &self,
         view: &dyn MetadataView,
@@ -244,7 +253,8 @@ impl Authority {
         Ok(())
     }
 
-    /// Refuses to let an owner create `added` more. A team that an owner made shares the room of the one around it.
+    /// Fails if creating `added` more resources would exceed an owner's limit. A sub-team that an owner created shares
+    /// the limit of its parent team.
     pub(crate) fn check_room<K: Delegated>(
         &self,
         view: &dyn MetadataView,
@@ -266,7 +276,7 @@ impl Authority {
         })?;
         if held.len() + added > most {
             return Err(AdminError::Precondition(format!(
-                "a team has at most {} of the kind {}",
+                "resource limit reached: a team has at most {} of the kind {}",
                 K::OWNER_MAX,
                 K::NAME
             )));
@@ -274,7 +284,7 @@ impl Authority {
         Ok(())
     }
 
-    /// Refuses a document that must exceed [`Authority::check_room`], before its entries are planned.
+    /// Rejects a document early if it has so many entries that [`Authority::check_room`] is certain to fail.
     pub(crate) fn check_entries<K: Delegated>(
         &self,
         view: &dyn MetadataView,
@@ -289,7 +299,8 @@ impl Authority {
         self.check_room::<K>(view, count - stored.len())
     }
 
-    /// Without the patterns that an owner could have granted to themselves.
+    /// Returns the owned patterns that are not contained in another owned pattern. Nested patterns do not count,
+    /// because owners can grant those to themselves.
     fn outermost(&self) -> impl Iterator<Item = &RepositoryPattern> {
         let is_wider = |outer: &RepositoryPattern, inner: &RepositoryPattern| {
             outer.contains(inner.as_str())
@@ -300,7 +311,8 @@ impl Authority {
             .filter(move |inner| !self.patterns().iter().any(|outer| is_wider(outer, inner)))
     }
 
-    /// The team of a robot or webhook: `wanted`, or else the owned pattern that its name starts with.
+    /// Returns the team that a new robot or webhook belongs to. This is `wanted` or, if that is empty, an owned
+    /// pattern. In both cases `name` must start with the team's name prefix.
     fn team_named(&self, name: &str, wanted: &str) -> Result<String> {
         let owned = self.patterns().iter().map(RepositoryPattern::as_str);
         let teams: Vec<&str> = if wanted.is_empty() {
@@ -317,7 +329,7 @@ impl Authority {
         let example = || format!("{}{name}", name_prefix(teams.first().unwrap_or(&"*")));
         Ok((*team.ok_or_else(|| {
             Invalid(format!(
-                "the name must start with that of its team, as in {}",
+                "the name must start with its team's prefix, as in {}",
                 example()
             ))
         })?)
@@ -325,8 +337,8 @@ impl Authority {
     }
 }
 
-/// The start of the names of a team's robots and webhooks, such as `shop.` for `shop/*`. No team can then take a name
-/// that an administrator means to use.
+/// Returns the required name prefix for a team's robots and webhooks, such as `shop.` for `shop/*`. The prefix keeps
+/// teams from taking names that an administrator wants to use.
 pub fn name_prefix(team: &str) -> String {
     let parts = team
         .split(['/', '*'])
@@ -342,20 +354,23 @@ pub fn name_prefix(team: &str) -> String {
     }
 }
 
-/// Whether a grant or exemption on `pattern` holds a robot's name against the team that would create it. An owner's does so only
-/// within the owner's namespace, where a narrower team could otherwise take over the wider team's access.
+/// Returns true if an existing grant or exemption for `robot` on `pattern` prevents another team from creating a robot
+/// with that name.
+///
+/// An administrator's grant always does. An owner's grant only reserves names in the same top-level namespace, where a
+/// sub-team could otherwise obtain its parent team's access.
 fn reserves(by_owner: bool, pattern: &str, robot: &str) -> bool {
     !by_owner || robot.starts_with(&name_prefix(pattern.split('/').next().unwrap_or_default()))
 }
 
-/// Every grant of the role owner.
+/// Returns all grants of the role `owner`.
 pub(crate) fn owners(view: &dyn MetadataView) -> Result<Vec<Rule>> {
     Ok(Vec::from_iter(
         owner_grants(view)?.into_iter().map(|(_, rule)| rule),
     ))
 }
 
-/// Each is marked if an owner made it.
+/// Returns all grants of the role `owner`. The flag is true if the grant was created by an owner.
 fn owner_grants(view: &dyn MetadataView) -> std::result::Result<Vec<(bool, Rule)>, ViewError> {
     resource::select::<Grants, _>(view, None, usize::MAX, |grant| {
         let rule = Rule::of(&grant.body).ok()?;
@@ -363,7 +378,8 @@ fn owner_grants(view: &dyn MetadataView) -> std::result::Result<Vec<(bool, Rule)
     })
 }
 
-/// The teams that administrators have made, and the widest of those that owners have left outside them after a handover.
+/// Returns the teams that have their own resource limits. These are the teams created by administrators, and the widest
+/// owner-created teams outside them, which remain after the original owner's grant is removed.
 pub(crate) fn granted_teams(view: &dyn MetadataView) -> std::result::Result<Teams, ViewError> {
     let mut grants = owner_grants(view)?;
     grants.sort_by_cached_key(|(by_owner, rule)| {
@@ -378,7 +394,7 @@ pub(crate) fn granted_teams(view: &dyn MetadataView) -> std::result::Result<Team
     Ok(teams)
 }
 
-/// Patterns that are found by their literal start, so that a lookup does not read those of other teams.
+/// A set of team patterns, indexed by their literal prefix so that a lookup does not scan all teams.
 #[derive(Default)]
 pub(crate) struct Teams {
     pub(crate) patterns: Vec<RepositoryPattern>,
@@ -394,7 +410,7 @@ impl Teams {
         }
     }
 
-    /// [`narrowest`] for one target.
+    /// Returns the most specific team that contains `target`. See [`narrowest`].
     pub(crate) fn narrowest(&self, target: &str) -> Option<&RepositoryPattern> {
         let starts = (0..=target.len()).filter_map(|end| self.by_prefix.get(target.get(..end)?));
         let candidates = BTreeSet::from_iter(starts.flatten());
@@ -405,7 +421,7 @@ impl Teams {
     }
 }
 
-/// The narrowest of the teams that contain all `targets`. Owning everything makes no team.
+/// Returns the most specific team that contains all `targets`. The pattern `*` does not count as a team.
 pub(crate) fn narrowest<'t>(
     teams: impl IntoIterator<Item = &'t RepositoryPattern>,
     targets: &[&str],

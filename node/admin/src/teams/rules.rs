@@ -1,4 +1,5 @@
-//! A team's rules. Each adds to those of the administrators, which owners see but cannot change.
+//! Policy rules created by owners. They apply in addition to the administrators' rules, which owners can see but not
+//! change.
 
 use ::policy::retention::{Retentions, UNTAGGED};
 use ::policy::scan::Scans;
@@ -12,7 +13,7 @@ use proto::resource::ScanRule;
 use super::{Authority, Delegated};
 use crate::Result;
 
-/// All teams share the scanner.
+/// The shortest rescan interval that an owner may set. It is limited because all teams share the scanner.
 const SCAN_INTERVAL_MIN_MS: u64 = 3_600_000;
 
 macro_rules! delegated_rule {
@@ -47,12 +48,17 @@ delegated_rule!(Signatures);
 
 fn check_interval(rule: &ScanRule) -> Result<()> {
     if (1..SCAN_INTERVAL_MIN_MS).contains(&rule.interval_ms) {
-        return Err(Invalid("every: a team's rule scans at most once an hour".to_owned()).into());
+        return Err(Invalid(
+            "every: the interval is too short, because a team's rule scans at most once an hour; \
+             use 1h or more"
+                .to_owned(),
+        )
+        .into());
     }
     Ok(())
 }
 
-/// Whether a rule that the owner cannot change exempts the robot.
+/// Returns true if the robot is exempt from a scan or signature rule that the owner cannot change.
 pub(super) fn is_exempt_elsewhere(
     view: &dyn MetadataView,
     authority: &Authority,
@@ -75,7 +81,8 @@ pub(super) fn is_exempt_elsewhere(
     Ok(!scans.is_empty() || !signatures.is_empty())
 }
 
-/// The first retention or immutability rule of the kind `K`, made by the given side, that shares tags with the rule `name`.
+/// Returns the first rule of kind `K` (retention or immutability) that can match the same tags as the rule `name`.
+/// Searches owners' rules if `by_owner` is true, and administrators' rules otherwise.
 pub(crate) fn overlapping<K: Delegated>(
     view: &dyn MetadataView,
     name: &str,
