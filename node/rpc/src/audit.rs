@@ -13,19 +13,20 @@ use super::caller::open;
 use super::reply::{OPERATOR, Reply};
 use super::status::of_admin;
 
-/// How long a response waits for its event; without a quorum the attempt goes on behind it.
+/// How long a response is delayed until its audit event is committed. After that, for example without a quorum,
+/// recording continues in the background.
 const RECORD_WAIT: Duration = Duration::from_secs(2);
 
-/// Lets any admin handler record what it did outside the log.
+/// Lets admin handlers write audit events for actions that do not go through the Raft log.
 pub struct Auditor(pub Option<Admin>);
 
 impl Auditor {
-    /// From the `Admin` that the server adds to every request.
+    /// Creates an auditor from the `Admin` extension that the server adds to every request.
     pub fn of<T>(request: &Request<T>) -> Auditor {
         Auditor(request.extensions().get().cloned())
     }
 
-    /// Writes an event in the operator's name.
+    /// Records an audit event with the operator as its principal.
     pub async fn record(&self, action: &str, target: impl ToString, detail: &str) {
         if let Some(admin) = &self.0 {
             let _ =

@@ -99,7 +99,7 @@ fn failed(error: GcError) -> Status {
 fn administration<T>(request: &Request<T>) -> Result<Admin, Status> {
     Auditor::of(request)
         .0
-        .ok_or_else(|| Status::internal("administration is not mounted"))
+        .ok_or_else(|| Status::internal("this server does not provide the administration service"))
 }
 
 fn not_restored(error: RestoreError) -> Status {
@@ -340,7 +340,7 @@ impl Backup for BackupFront {
         };
         let body = parts.map(|part| match part?.part {
             Some(BlobPart::Data(bytes)) => Ok(bytes),
-            _ => Err(BodyError::from("data is missing")),
+            _ => Err(BodyError::from("expected a message with blob data")),
         });
         let digest = digest(&start.digest)?;
         let stored = self

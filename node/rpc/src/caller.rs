@@ -1,10 +1,11 @@
-//! Who makes a call, and their conditions on its plan.
+//! Identifies the caller of a gRPC request, and carries their review options, such as dry run.
 
 use admin::{Principal, Review, Reviewed};
 use tonic::{Request, Status};
 use trust::Bearer;
 
-/// An extension of every call that comes through the registry's port or through `Plans`.
+/// The caller of a request. It is attached as an extension to every request that arrives on the registry's HTTP port or
+/// through the `Plans` service.
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) principal: Principal,
@@ -12,7 +13,8 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// Without the extension, a call is an operator's if the guard has seen a certificate of the cluster.
+    /// Returns the caller of a request. A request without the `Caller` extension comes from an operator if it was
+    /// authenticated with a cluster certificate, and is rejected otherwise.
     pub(crate) fn of<T>(request: &Request<T>) -> Result<Caller, Status> {
         let extensions = request.extensions();
         let operator = || {
@@ -22,11 +24,12 @@ impl Caller {
             })
         };
         let caller = extensions.get().cloned().or_else(operator);
-        caller.ok_or_else(|| Status::unauthenticated("the caller is unknown"))
+        caller.ok_or_else(|| Status::unauthenticated("the caller is not authenticated"))
     }
 }
 
-/// The service for this call, the caller and the message.
+/// Unpacks a request. Returns the service configured with the caller's review options, the caller's principal, and the
+/// request message.
 pub(crate) fn open<S: Reviewed, T>(
     service: &S,
     request: Request<T>,

@@ -1,4 +1,4 @@
-//! The calls that have a plan, and those that a login may make, by [`proto::operations`].
+//! Looks up in [`proto::operations`] which gRPC methods support plans, and which are open to logged-in users.
 
 use admin::Principal;
 use proto::operations::Operation;
@@ -8,7 +8,7 @@ pub(crate) fn is_planned(call: &str) -> bool {
     Operation::of_call(call).is_some_and(Operation::has_plan)
 }
 
-/// Refuses everybody but operators, unless the call is open.
+/// Fails unless the principal is an operator or the method is open to logged-in users.
 pub(crate) fn admit(principal: &Principal, call: &str) -> Result<(), Status> {
     if matches!(principal, Principal::Operator)
         || Operation::of_call(call).is_some_and(Operation::is_open)

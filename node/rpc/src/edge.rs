@@ -1,4 +1,4 @@
-//! The gRPC adapter for edges.
+//! The gRPC adapter for warming the blob caches of edge nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(super) fn service(
     })
 }
 
-/// The state of this node's cache, if it has one.
+/// Returns the statistics of this node's blob cache, or `None` if it has no cache.
 pub fn cache(registry: &Registry) -> Option<EdgeCache> {
     let (cache, fetched) = (registry.cache_status()?, registry.fetched_bytes());
     Some(EdgeCache {
@@ -109,20 +109,25 @@ impl Edge for EdgeService {
             (WarmState::Ready, 0) => (State::Ready, String::new()),
             (WarmState::Ready, absent) => (
                 State::Partial,
-                format!("the cluster lacks {absent} of its platforms"),
+                format!("the image is incomplete: the cluster lacks {absent} of its platforms"),
             ),
             (WarmState::Fetching, _) => (State::Fetching, progress.error.unwrap_or_default()),
             (WarmState::Excluded, _) => (
                 State::Excluded,
-                "a placement rule keeps it out of this region".to_owned(),
+                "a placement rule keeps the image out of this region".to_owned(),
             ),
             (WarmState::TooLarge, _) => (
                 State::Failed,
-                "it is larger than storage.cache_max_bytes, or than the free disk".to_owned(),
+                "the image is larger than this edge's cache limit (storage.cache_max_bytes) or \
+                 its free disk space"
+                    .to_owned(),
             ),
             (WarmState::Incomplete, _) => (
                 State::Failed,
-                "it was deleted or its platform left out, has lost blobs, or has too many manifests".to_owned(),
+                "the image cannot be fetched completely. Possible causes: it was deleted, its \
+                 platform was not copied to this cluster, it has lost blobs, or it has too many \
+                 manifests"
+                    .to_owned(),
             ),
         };
         Ok(Response::new(WarmReply {

@@ -1,4 +1,4 @@
-//! Garbage collection, and bringing back what was deleted, as `clusterctl` asks for it.
+//! The gRPC adapter for garbage collection, and for restoring deleted tags and manifests.
 
 mod immediate;
 
@@ -25,14 +25,15 @@ use super::explain::explain_reply;
 use super::reply::{Reply, reply};
 use super::{Members, status, was_forwarded};
 
-/// A round on the leader may scan every manifest.
+/// The timeout for one round of garbage collection. It is long because a round may scan every manifest.
 const ROUND_TIME: Duration = Duration::from_secs(3600);
-/// Marks a round whose audit event the forwarding node records, under its user's name.
+/// The request header that tells the leader not to write an audit event for a GC round. The forwarding node writes the
+/// event itself, with the name of its user.
 const AUDITED: &str = "argosy-audited";
-/// Largest and usual page of a list.
+/// The default and maximum number of items in one page of a list.
 const PAGE: usize = 1_000;
 
-/// The service of this node.
+/// This node's gRPC service for garbage collection.
 pub struct GcFront {
     registry: Arc<Registry>,
     members: Members,
@@ -40,7 +41,7 @@ pub struct GcFront {
 }
 
 impl GcFront {
-    /// A service over the registry of this node.
+    /// Creates the service for this node's registry.
     pub fn new(registry: Arc<Registry>, raft: Arc<RaftNode>, dialer: Dialer) -> GcFront {
         GcFront {
             registry,
@@ -49,7 +50,7 @@ impl GcFront {
         }
     }
 
-    /// For tag histories and restores, which are the same for every door.
+    /// Adds the catalog, which implements tag histories and restores for all APIs.
     pub(crate) fn with_catalog(self, catalog: Catalog) -> GcFront {
         GcFront {
             catalog: Some(catalog),
@@ -58,18 +59,18 @@ impl GcFront {
     }
 
     fn catalog(&self) -> Result<&Catalog, Status> {
-        self.catalog
-            .as_ref()
-            .ok_or_else(|| Status::unimplemented("this server has no catalog"))
+        self.catalog.as_ref().ok_or_else(|| {
+            Status::unimplemented("this server does not provide tag histories or restores")
+        })
     }
 
-    /// To be mounted on the gRPC front.
+    /// Returns the tonic service to add to the gRPC server.
     pub fn into_service(self) -> GcServer<GcFront> {
         GcServer::new(self)
     }
 }
 
-/// Asks the leader for a round, so that an operator may ask any node.
+/// Forwards a request for a garbage collection round to the leader, so that an operator can send it to any node.
 pub async fn run_on_leader(
     members: &Members,
     is_audited: bool,
@@ -146,7 +147,7 @@ impl Gc for GcFront {
         &self,
         request: Request<wire::GcRunRequest>,
     ) -> Result<Response<wire::GcRunNowReply>, Status> {
-        // First: a round that is interrupted may have purged manifests already.
+        // Write the audit event first, because an interrupted round may already have purged manifests.
         let abandons = request.get_ref().abandon_pushes;
         let detail = if abandons {
             "now, abandoning pushes"

@@ -1,4 +1,4 @@
-//! The gRPC adapter for the health verdict.
+//! The gRPC adapter for the cluster's health check and the list of recent requests.
 
 use admin::cluster::Cluster;
 use proto::admin::health_server::{Health, HealthServer};

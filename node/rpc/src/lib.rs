@@ -1,9 +1,9 @@
-//! The gRPC adapters of administration: they translate between `clusterctl` and the services.
+//! The gRPC adapters for administration, which translate `clusterctl` requests into calls to the services.
 //!
-//! The calls that [`proto::operations`] lists as open act as their caller. The others act as the operator, so the server must let
-//! only operators and nodes reach them.
+//! The methods that [`proto::operations`] lists as open run with their caller's permissions. All other methods run as
+//! the operator, so the server must allow only operators and nodes to call them.
 //!
-//! This crate must not know listeners, configuration or certificates' files.
+//! This crate must not depend on listeners, configuration or certificate files.
 
 mod access;
 mod audit;
@@ -50,38 +50,39 @@ pub use plans::PREFIX_BYTES;
 pub use reply::{Reply, reply};
 pub use web::{WebAdapters, WebCalls};
 
-/// The services behind the adapters.
+/// The services that the gRPC adapters delegate to.
 pub struct Adapters {
-    /// Consensus.
+    /// This node's Raft instance.
     pub raft: Arc<RaftNode>,
-    /// For edges.
+    /// The registry, which is used to warm the cache of an edge node.
     pub registry: Arc<Registry>,
-    /// For warming an edge from an upstream.
+    /// The pull-through cache, which fetches an upstream image before an edge node is warmed with it.
     pub cache: Arc<mirror::cache::Cache>,
-    /// Accounts, permissions, events and the audit log.
+    /// The service for accounts, permissions, events and the audit log.
     pub admin: admin::Admin,
-    /// Repositories and tags.
+    /// The service for repositories and tags.
     pub catalog: admin::catalog::Catalog,
-    /// The health verdict.
+    /// The service that reports the cluster's health.
     pub cluster: admin::cluster::Cluster,
-    /// Air-gap snapshots.
+    /// The service for air-gap snapshots.
     pub snapshots: admin::snapshot::Snapshots,
-    /// Upstreams and sync rules.
+    /// The service for upstreams and sync rules.
     pub remotes: admin::Remotes,
-    /// Documents, policies and releases.
+    /// The service for resource documents, policies and releases.
     pub governance: admin::Governance,
-    /// Garbage collection.
+    /// The service for garbage collection.
     pub gc: GcFront,
-    /// Repair and scrubbing.
+    /// The service for blob repair and scrubbing.
     pub heal: HealFront,
-    /// Placement rules.
+    /// The service for placement rules.
     pub placement: PlacementFront,
-    /// Backup and restore.
+    /// The service for backup and restore.
     pub backup: BackupFront,
 }
 
 impl Adapters {
-    /// Not generic, so that tonic's code for these services is compiled in this crate.
+    /// Builds the routes of all services. This function is deliberately not generic, so that tonic's code for the
+    /// services is compiled in this crate.
     pub fn into_routes(self) -> Routes {
         let routes = Routes::new(snapshot::service(self.snapshots, self.raft.clone()))
             .add_service(edge::service(self.registry, self.cache))

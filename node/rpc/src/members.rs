@@ -1,4 +1,4 @@
-//! Calls to other members: to one, forwarded to the leader, or to many at once.
+//! Sends gRPC requests to other cluster members: to a single member, to the leader, or to several members in parallel.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,19 +14,22 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 use trust::{Bearer, Dialer};
 
-/// Names the operator of a forwarded call. It is believed only of nodes.
+/// The header that carries the operator's name in a forwarded request. It is trusted only if the sender is a cluster
+/// node.
 pub const OPERATOR_HEADER: &str = "argosy-operator";
 const FORWARDED_HEADER: &str = "argosy-passed-on";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A change of members may take minutes; this notices a dead leader meanwhile.
+/// The HTTP/2 keep-alive interval. It detects a dead leader during long requests, such as a membership change that
+/// takes minutes.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Whether another node forwarded the call. It must not be forwarded again.
+/// Returns true if another node forwarded the request. Such a request must not be forwarded again.
 pub fn was_forwarded<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(FORWARDED_HEADER)
 }
 
-/// The status of a call that did not reach `node`. It keeps the cause for [`refusal`].
+/// Converts a failure to connect to `node` into a gRPC status. The original error is kept as the source, for
+/// [`refusal`] to inspect.
 pub fn unreachable(node: NodeId, error: tonic::transport::Error) -> Status {
     let reason = trust::no_connection(&error);
     let mut status = Status::unavailable(format!("node {node} is unreachable: {reason}"));
@@ -34,7 +37,8 @@ pub fn unreachable(node: NodeId, error: tonic::transport::Error) -> Status {
     status
 }
 
-/// Why a member that responds is of no use; `None` if the call failed for another reason.
+/// Returns the reason if a member is reachable but the call was refused, because of a certificate or a failed
+/// precondition. Returns `None` for any other error.
 pub fn refusal(status: &Status) -> Option<String> {
     match std::error::Error::source(status) {
         Some(source) => trust::refused_certificate(source),
@@ -42,7 +46,7 @@ pub fn refusal(status: &Status) -> Option<String> {
     }
 }
 
-/// The members of the cluster, as this node reaches them.
+/// A client for sending requests from this node to the other cluster members.
 #[derive(Clone)]
 pub struct Members {
     pub(crate) raft: Arc<RaftNode>,
@@ -50,12 +54,12 @@ pub struct Members {
 }
 
 impl Members {
-    /// Addresses come from `raft` at each call.
+    /// Creates the client. Member addresses are looked up in `raft` for each call.
     pub fn new(raft: Arc<RaftNode>, dialer: Dialer) -> Members {
         Members { raft, dialer }
     }
 
-    /// A new connection to a member.
+    /// Opens a new connection to a member.
     pub async fn connect(&self, node: NodeId) -> Result<Channel, Status> {
         self.connect_within(node, CONNECT_TIMEOUT).await
     }
@@ -75,8 +79,8 @@ impl Members {
         self.dialer.connect(endpoint).await.map_err(unreachable)
     }
 
-    /// The connection and the request that forward `message` in the operator's name: to `leader`, or else to the leader that
-    /// this node knows.
+    /// Returns a connection to the leader, and a request that forwards `message` on behalf of the operator. If `leader`
+    /// is `None`, uses the leader known to this node.
     pub async fn forward<T>(
         &self,
         leader: Option<NodeId>,
@@ -95,20 +99,23 @@ impl Members {
         Ok((self.connect(leader).await?, request))
     }
 
-    /// Every member but this node.
+    /// Returns the IDs of all members except this node.
     pub fn others(&self) -> Vec<NodeId> {
         let status = self.raft.status();
         let members = status.members.iter().map(|member| member.node);
         members.filter(|node| *node != status.node).collect()
     }
 
-    /// The edges that the leader has recorded as silent.
+    /// Returns the edge nodes that the leader has recorded as not responding.
     fn silent_edges(&self) -> BTreeSet<NodeId> {
         log::read(&*self.raft, edges::silent).unwrap_or_default()
     }
 
-    /// A call to each of `nodes`, for `join_all` or `try_join_all`. `timeout` includes connecting, for which a silent edge
-    /// gets only a moment.
+    /// Returns one future for each node in `nodes`, which runs `call` on that node. Await them with `join_all` or
+    /// `try_join_all`.
+    ///
+    /// `timeout` includes the time to connect. Edge nodes that are known to be unresponsive get a much shorter connect
+    /// timeout.
     pub fn fan_out<'a, T, F: Future<Output = Result<Response<T>, Status>> + 'a>(
         &'a self,
         nodes: Vec<NodeId>,

@@ -1,4 +1,4 @@
-//! What `admin` asks of the other members.
+//! Implements `admin::Peers` with gRPC requests to the other members.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use proto::admin::{AwaitRevisionRequest, GetAuthRequest};
 
 use crate::Members;
 
-/// How long a change waits for one node.
+/// How long to wait for a node to confirm that it has applied a change.
 pub(super) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[async_trait]

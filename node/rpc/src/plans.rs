@@ -1,4 +1,4 @@
-//! The gRPC adapter that runs another call under a review, and returns its plan.
+//! The gRPC adapter that runs another call with review options, such as dry run, and returns the plan of its changes.
 
 use admin::{Held, Review, ReviewOptions};
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -15,12 +15,12 @@ use crate::calls;
 use crate::reply::Reply;
 use crate::status::of_admin;
 
-/// Before each gRPC message: a flag for compression, and the length.
+/// The size of the header before each gRPC message: a one-byte compression flag and a four-byte length.
 pub const PREFIX_BYTES: usize = 5;
 
 struct PlansService(Routes);
 
-/// `routes`, and the plans of their calls.
+/// Adds the `Plans` service to `routes`. That service dispatches its calls to the same routes.
 pub(super) fn around(routes: Routes) -> Routes {
     routes
         .clone()
@@ -65,7 +65,9 @@ impl Plans for PlansService {
         } = request.into_inner();
         calls::admit(&principal, &call)?;
         if !calls::is_planned(&call) {
-            return Err(Status::invalid_argument("this call has no plan"));
+            return Err(Status::invalid_argument(
+                "this call has no plan, so it does not support dry runs or other review options",
+            ));
         }
         let review = Review::new(ReviewOptions {
             dry_run,

@@ -1,4 +1,4 @@
-//! From a service's outcome to a gRPC reply.
+//! Converts the results of services to gRPC responses.
 
 use admin::{Change, Principal};
 use proto::admin::AccessChange;
@@ -6,7 +6,7 @@ use tonic::{Response, Status};
 
 use crate::status::of_admin;
 
-/// For the calls that are closed to logins.
+/// The principal for the methods that only operators can call.
 pub(crate) const OPERATOR: &Principal = &Principal::Operator;
 
 /// The outcome of a unary call.
@@ -16,7 +16,7 @@ pub(crate) fn changed(outcome: admin::Result<Change>) -> Reply<AccessChange> {
     reply(outcome.map(Into::into))
 }
 
-/// Maps the error by [`of_admin`].
+/// Converts a service's result to a gRPC response, mapping errors with [`of_admin`].
 pub fn reply<T>(outcome: admin::Result<T>) -> Reply<T> {
     outcome.map(Response::new).map_err(of_admin)
 }

@@ -1,4 +1,4 @@
-//! The gRPC adapter for what brings images near their users.
+//! The gRPC adapter for image sets, mirrors and routes.
 
 use admin::Governance;
 use proto::admin as wire;

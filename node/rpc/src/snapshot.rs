@@ -28,11 +28,12 @@ use super::reply::{OPERATOR, Reply, changed};
 use super::status::of_admin;
 
 const CUT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A caller that sends nothing for this long gives up its turn.
+/// An import is aborted if its client sends nothing for this long, so that it does not block other imports and exports.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// A receipt's digests, or the largest manifest with a batch of others.
+/// The maximum size of a request message. It must fit the missing digests of an import receipt, or a batch of manifests
+/// that ends with one of the maximum size.
 const MESSAGE_MAX_BYTES: usize = 32 << 20;
-/// List items in one reply.
+/// The maximum number of list items in one response message.
 const PAGE: usize = 2000;
 
 pub(super) struct SnapshotService {
@@ -155,7 +156,7 @@ impl Snapshot for SnapshotService {
         let body =
             tokio_stream::StreamExt::timeout(parts, IDLE_TIMEOUT).map(|part| match part??.part {
                 Some(Staged::Data(bytes)) => Ok(bytes),
-                _ => Err(BodyError::from("data is missing")),
+                _ => Err(BodyError::from("expected a message with blob data")),
             });
         let staged = self.snapshots.stage_blob(
             OPERATOR,
@@ -214,7 +215,7 @@ async fn next_part(parts: &mut Streaming<wire::ImportRequest>) -> admin::Result<
     }
 }
 
-/// The inventory, and the manifests that follow it.
+/// Reads the inventory from an import request, and returns it with a stream of the manifests that follow.
 async fn receive(
     mut parts: Streaming<wire::ImportRequest>,
     inventory_bytes: u64,
@@ -223,7 +224,10 @@ async fn receive(
     let mut json = Vec::with_capacity(usize::try_from(inventory_bytes).unwrap_or(0));
     while (json.len() as u64) < inventory_bytes {
         let Some(Imported::Inventory(bytes)) = next_part(&mut parts).await? else {
-            return Err(Invalid("the inventory ended early".to_owned()).into());
+            return Err(Invalid(
+                "the request ended before the snapshot's whole inventory was received".to_owned(),
+            )
+            .into());
         };
         json.extend_from_slice(&bytes);
     }
@@ -238,7 +242,8 @@ async fn receive(
     Ok((json, batches.try_flatten().boxed()))
 }
 
-/// The lists in pages, and then the rest.
+/// Splits an import report into response messages: first its lists in pages, then one message with the remaining
+/// fields.
 fn replies(report: service::ImportReport) -> impl futures::Stream<Item = wire::ImportReport> {
     let text = |digest: Option<Digest>| digest.map(|digest| digest.to_string()).unwrap_or_default();
     let tags = stream::iter(report.tags).map(move |change| wire::ImportedTag {

@@ -1,4 +1,5 @@
-//! The open calls as gRPC-Web, for the registry's port. The HTTP server checks origin, limits and login first.
+//! Serves the methods that are open to logged-in users as gRPC-Web, on the registry's HTTP port. The HTTP server has
+//! already checked the request's origin, limits and credentials.
 
 use admin::{Principal, Review};
 use bytes::Bytes;
@@ -14,31 +15,31 @@ use tower::{Layer as _, ServiceExt as _};
 use crate::caller::Caller;
 use crate::{GcFront, access, audit, calls, content, events, health, plans, policies};
 
-/// A status travels in the headers, of which proxies take as little as 4 KiB.
+/// The maximum length of an error message. The gRPC status is sent in HTTP headers, which some proxies limit to 4 KiB.
 const MESSAGE_MAX_CHARS: usize = 700;
 const GRPC_WEB: http::HeaderValue = http::HeaderValue::from_static("application/grpc-web+proto");
 
-/// The services behind the calls.
+/// The services that the gRPC-Web methods delegate to.
 pub struct WebAdapters {
-    /// Consensus.
+    /// This node's Raft instance.
     pub raft: std::sync::Arc<consensus::RaftNode>,
-    /// Accounts, permissions, webhooks and the audit log.
+    /// The service for accounts, permissions, webhooks and the audit log.
     pub admin: admin::Admin,
-    /// Repositories and tags.
+    /// The service for repositories and tags.
     pub catalog: admin::catalog::Catalog,
-    /// The health verdict.
+    /// The service that reports the cluster's health.
     pub cluster: admin::cluster::Cluster,
-    /// Documents, policies and releases.
+    /// The service for resource documents, policies and releases.
     pub governance: admin::Governance,
-    /// Tag histories and restores.
+    /// The service for tag histories and for restoring deleted images.
     pub gc: GcFront,
 }
 
-/// The calls that `clusterctl` makes with a login.
+/// The gRPC-Web routes that `clusterctl` uses when it is logged in as a user.
 pub struct WebCalls(Routes);
 
 impl WebCalls {
-    /// Mounts them.
+    /// Builds the routes for the given services.
     pub fn new(adapters: WebAdapters) -> WebCalls {
         let routes = Routes::new(access::service(adapters.admin.clone(), adapters.raft))
             .add_service(health::service(adapters.cluster))
@@ -53,7 +54,7 @@ impl WebCalls {
         WebCalls(plans::around(routes).prepare())
     }
 
-    /// The response to a request under [`proto::GRPC_WEB_PREFIX`], and why access was refused, if it was.
+    /// Handles a request under [`proto::GRPC_WEB_PREFIX`]. Returns the response and, if access was denied, the reason.
     pub async fn serve(
         &self,
         parts: &Parts,
@@ -99,7 +100,8 @@ impl WebCalls {
             path.strip_prefix(&proto::admin_path(""))
                 .unwrap_or_default(),
         )?;
-        // As HTTP/1.1, so that the layer refuses other types; and with no extension of the connection.
+        // Build a new HTTP/1.1 request, so that `GrpcWebLayer` rejects other content types instead of passing them
+        // through. The new request also has none of the connection's extensions.
         let mut request = http::Request::builder()
             .method(&parts.method)
             .uri(path)
@@ -108,7 +110,8 @@ impl WebCalls {
                 review: Review::default(),
             });
         if let Some(content_type) = parts.headers.get(http::header::CONTENT_TYPE) {
-            // Envoy's gRPC-Web filter renames the type. The frames of a request are the same in both protocols.
+            // Envoy's gRPC-Web filter changes the content type to plain gRPC, so change it back. The request framing is
+            // the same in both protocols.
             let content_type = match content_type.as_bytes() {
                 b"application/grpc" | b"application/grpc+proto" => GRPC_WEB,
                 _ => content_type.clone(),

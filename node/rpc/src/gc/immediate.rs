@@ -34,7 +34,8 @@ fn largest(unfinished: Unfinished) -> Vec<wire::UnfinishedPushes> {
 }
 
 impl GcFront {
-    /// On every member that is neither down nor `skipped`, this one included.
+    /// Runs `call` on all members, including this node, except those that are down or in `skipped`. Fails if any call
+    /// fails.
     async fn on_all<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         skipped: &BTreeSet<NodeId>,
@@ -56,7 +57,7 @@ impl GcFront {
         let replies = replies.map(|reply| async {
             let (node, reply) = reply.await;
             reply.map_err(|error| {
-                tracing::warn!(%node, %error, "failed to collect at once");
+                tracing::warn!(%node, %error, "failed to run immediate garbage collection on a node");
                 if error.code() == tonic::Code::Internal {
                     GcError::NodeFailed(node, error.message().to_owned())
                 } else {
@@ -136,7 +137,8 @@ impl GcFront {
         &self,
         abandon_pushes: bool,
     ) -> Result<wire::GcRunNowReply, GcError> {
-        // Also those that respond but are not ready: they cannot say which blobs they use.
+        // Skip the edge nodes that are recorded as absent. This includes edges that respond but are not ready, because
+        // they cannot report which blobs they use.
         let absences =
             log::read(&*self.members.raft, edges::absences).map_err(GcError::Unreadable)?;
         let skipped = &BTreeSet::from_iter(absences.iter().map(|one| NodeId(one.node_id)));
