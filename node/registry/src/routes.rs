@@ -35,8 +35,10 @@ metadata::plain_kind! {
     const FEATURE_LEVEL: u32 = SITES_LEVEL;
     fn validate(_name: &str, route: &Route) -> std::result::Result<(), Invalid> {
         if !(1..=MAX_PLACE_BYTES).contains(&route.region.len()) || route.region.contains(char::is_control) {
-            return Err(Invalid(format!("the region's name is empty, is longer than {MAX_PLACE_BYTES} bytes, or contains \
-                 a control character")));
+            return Err(Invalid(format!(
+                "the region's name is empty, is longer than {MAX_PLACE_BYTES} bytes, or contains \
+                 a control character"
+            )));
         }
         Ok(())
     }
