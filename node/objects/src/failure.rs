@@ -1,37 +1,39 @@
-//! The kinds of failure, by HTTP status and by the provider's error code.
+//! Classifies object store errors by their HTTP status and the provider's error code.
 
 use std::fmt;
 
 use http::StatusCode;
 use object_store::Error;
 
-/// MinIO's `SlowDownRead` and `SlowDownWrite` are not among them: they mean damage, or too few drives.
+/// The error codes that mean throttling. MinIO's `SlowDownRead` and `SlowDownWrite` are excluded, because they mean
+/// corrupt data or too few drives.
 const THROTTLING_CODES: [&str; 4] = [
     "SlowDown",
     "ServerBusy",
     "RequestLimitExceeded",
     "TooManyRequests",
 ];
-/// Of MinIO's disks, of its quota, and of Ceph's.
+/// The error codes for a full store: MinIO's full disk, MinIO's bucket quota, and Ceph's quota.
 const FULL_CODES: [&str; 3] = [
     "XMinioStorageFull",
     "XMinioAdminBucketQuotaExceeded",
     "QuotaExceeded",
 ];
-/// Some stores respond with a page of markup.
+/// The maximum length of an error description. Some stores respond with a whole HTML page.
 const SHOWN_CHARACTERS: usize = 600;
 const MESSAGE_CHARACTERS: usize = 200;
 
-/// Why a call failed.
+/// The category of a failed object store request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// There is no such object.
     Absent,
-    /// This object cannot be read, while others can. Only [`Client::read`](crate::Client::read) finds that out.
+    /// This object cannot be read, although other objects can. Only [`Client::read`](crate::Client::read) detects this
+    /// case.
     Unreadable,
     /// The store refuses the credentials or the request.
     Denied,
-    /// The store asks for fewer requests.
+    /// The store is rate limiting requests.
     Throttled,
     /// The store fails, or cannot be reached.
     Down,
@@ -48,12 +50,13 @@ impl Failure {
         }
     }
 
-    /// Whether it is about one object. The others say nothing about any object, and never count as loss.
+    /// Returns true if the failure concerns one object rather than the whole store. Only these failures may be treated
+    /// as data loss.
     pub fn is_of_object(self) -> bool {
         matches!(self, Failure::Absent | Failure::Unreadable)
     }
 
-    /// As a label of a metric.
+    /// Returns the name that is used as a metric label.
     pub fn name(self) -> &'static str {
         match self {
             Failure::Absent => "absent",
@@ -73,16 +76,17 @@ pub(crate) fn cause<T: std::error::Error + 'static>(error: &Error) -> Option<&T>
     causes(error).find_map(|cause| cause.downcast_ref())
 }
 
-/// Whether the store refused a write for lack of space or quota.
+/// Returns true if the store refused a write because it is out of space or quota.
 pub fn is_full(error: &Error) -> bool {
     cause::<Refusal>(error).is_some_and(Refusal::is_full)
 }
 
-/// A response that is not the store's.
+/// The error for a response that came from a proxy or another web server instead of the object store.
 #[derive(Debug, thiserror::Error)]
 #[error("a proxy or another server responds with a page of its own instead of the store")]
 pub(crate) struct Page {
-    /// A proxy may also put its page in place of the store's own 404.
+    /// True if the status was 404. The object may really be absent, because a proxy can replace the store's 404
+    /// response with its own page.
     pub(crate) is_not_found: bool,
 }
 
@@ -93,18 +97,20 @@ pub(crate) struct Unreadable {
     pub(crate) source: Error,
 }
 
-/// An error response. The library keeps the status of its own errors private.
+/// An HTTP error response from the store. This type exists because `object_store` does not expose the status code of
+/// its errors.
 #[derive(Debug, thiserror::Error)]
 pub struct Refusal {
     status: StatusCode,
     code: String,
     message: String,
-    /// It was an upload to S3 without a checksum.
+    /// True if the failed request was an upload without an S3 checksum header.
     pub(crate) lacks_checksum: bool,
 }
 
 impl Refusal {
-    /// Keeps only the code and the message of an XML body: the rest may repeat the request, with its session token.
+    /// Parses an error response. Only the code and message of an XML body are kept, because the rest may echo the
+    /// request, including its session token.
     pub fn new(status: StatusCode, body: &str) -> Refusal {
         let element = |name: &str| {
             let (_, rest) = body.split_once(&format!("<{name}>"))?;
@@ -129,7 +135,7 @@ impl Refusal {
             Failure::Throttled
         } else if self.status.is_server_error()
             || self.status == StatusCode::REQUEST_TIMEOUT
-            // S3 sends it with 400, for an upload that stalled.
+            // S3 reports a stalled upload with this code and status 400.
             || self.code == "RequestTimeout"
         {
             Failure::Down
@@ -151,14 +157,14 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// An error and its causes on one line, without repetitions.
+/// Formats an error and its causes on one line, omitting repeated text.
 pub fn describe(error: &Error) -> String {
     let mut text = match error {
         Error::Generic { source, .. } => source.to_string(),
         _ => error.to_string(),
     };
     if let Some(cause) = trust::Cause::behind(error) {
-        // First, because the line is cut.
+        // Put the TLS explanation first, because the line may be truncated.
         text = format!("{} ({text})", cause.explain(trust::web::NAME_THE_CA));
     } else {
         for cause in causes(error).map(ToString::to_string) {

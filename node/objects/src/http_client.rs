@@ -1,5 +1,5 @@
-//! The HTTP settings of `object_store`, on a client of our own. Its client cannot trust a server's own certificate, and does not
-//! show the progress of an upload.
+//! Builds a custom HTTP client from the `object_store` settings. The library's own client cannot trust a self-signed
+//! server certificate, and does not expose upload progress.
 
 use std::str::FromStr;
 use std::time::Duration;

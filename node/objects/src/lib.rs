@@ -1,7 +1,8 @@
-//! The client for S3, Google Cloud Storage and Azure that the bucket and backups share (decision 56).
+//! The client for S3, Google Cloud Storage and Azure, used both for blob storage and for backups (see design decision
+//! 56).
 //!
-//! It chooses the settings, times out on lack of progress, and tells a failure of one object from a failure of the store.
-//! This crate must not know what the objects hold.
+//! It resolves the settings, times out requests that make no progress, and distinguishes the failure of one object from
+//! a failure of the whole store. This crate must not depend on what the objects contain.
 
 mod failure;
 mod http_client;
@@ -28,13 +29,16 @@ pub use transport::{Ended, Observer};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who uses a client, which decides how long it keeps trying.
+/// The kind of program that uses the client, which determines the retries and timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// It gives up soon, since its own client gets 503 and retries. It ignores variables that configure HTTP, such as
-    /// `AWS_ALLOW_INVALID_CERTIFICATES`, which may be meant for backups.
+    /// For a registry node. Requests fail quickly, because the registry's client then gets a 503 and retries.
+    ///
+    /// Environment variables that configure HTTP, such as `AWS_ALLOW_INVALID_CERTIFICATES`, are ignored, because they
+    /// may be meant for backups.
     Node,
-    /// It rides out `503 SlowDown` for some minutes, and at least for twelve seconds.
+    /// For a command-line tool. Errors such as `503 SlowDown` are retried for up to a few minutes, and for at least
+    /// twelve seconds.
     Command,
 }
 
@@ -51,7 +55,8 @@ impl Profile {
                 base,
             },
             max_retries,
-            // Counted from the start of a request, so it would leave a late failure without a retry.
+            // Effectively disable this timeout. It counts from the start of the request, so a long transfer that fails
+            // late would not be retried.
             retry_timeout: Duration::from_secs(7 * 86_400),
         }
     }
@@ -64,30 +69,31 @@ impl Profile {
     }
 }
 
-/// Where a store is. The provider's usual variables and identities fill in what is not given.
+/// The options for connecting to an object store. Anything not set here comes from the provider's standard environment
+/// variables or machine identity.
 pub struct Options {
-    /// `s3://`, `gs://` or `az://`, the bucket, and perhaps a prefix.
+    /// The store's URL: `s3://`, `gs://` or `az://`, followed by the bucket name and an optional prefix.
     pub url: String,
-    /// By the names that `object_store` gives them.
+    /// Explicit settings as (name, value) pairs, using the configuration keys of `object_store`.
     pub settings: Vec<(String, String)>,
-    /// CAs besides the public ones; by default those of `AWS_CA_BUNDLE`, for S3.
+    /// A file of CA certificates to trust in addition to the public roots. For S3, it defaults to `AWS_CA_BUNDLE`.
     pub ca_file: Option<PathBuf>,
     /// Selects retries and timeouts.
     pub profile: Profile,
-    /// Sees every request.
+    /// Callbacks that are invoked for every request, for tracing and metrics.
     pub observer: Option<Observer>,
 }
 
 /// A client for one bucket.
 #[derive(Clone)]
 pub struct Client {
-    /// Read with [`Client::read`] instead, which diagnoses failures.
+    /// The underlying store. To read an object, use [`Client::read`] instead, which diagnoses failures.
     pub objects: Arc<dyn ObjectStore>,
-    /// Multipart uploads by their IDs.
+    /// The low-level multipart API, which addresses uploads by their IDs.
     pub multipart: Arc<dyn MultipartStore>,
     /// Presigns URLs.
     pub signer: Option<Arc<dyn Signer>>,
-    /// A folder that the credentials may list; at first the URL's prefix.
+    /// A prefix that the credentials are allowed to list. It is initialized to the prefix in the URL.
     pub root: Path,
 }
 
@@ -99,7 +105,7 @@ fn invalid(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error 
 }
 
 impl Client {
-    /// Checks the settings. Sends nothing.
+    /// Validates the settings and creates a client, without sending any request.
     pub fn open(options: &Options) -> Result<Client> {
         input::cloud::require_no_login(&options.url).map_err(invalid)?;
         let (scheme, path) = options.url.split_once("://").unwrap_or_default();
@@ -110,13 +116,13 @@ impl Client {
             profile: options.profile,
             observer: options.observer,
         };
-        // Whoever writes http:// as the endpoint means it.
+        // Allow plain HTTP, because it is only used if the configured endpoint explicitly starts with http://.
         let client = ClientOptions::new()
             .with_allow_http(true)
             .with_timeout_disabled()
             .with_connect_timeout(CONNECT_TIMEOUT)
             .with_read_timeout(options.profile.read_timeout());
-        // The three builders have the same methods and no common trait.
+        // This is a macro because the three providers' builders have the same methods but no common trait.
         macro_rules! build {
             ($builder:ty) => {{
                 let builder = <$builder>::new()

@@ -1,7 +1,8 @@
-//! Reads that tell a failure of one object from a failure of the store.
+//! Reads objects, and distinguishes a damaged object from a failure of the whole store.
 //!
-//! No status says which it is: MinIO answers bit rot with 503, and Ceph an absent key with 403. So the object is read in turn
-//! with another one, each without retries. It is unreadable only if it fails every time and the other never does.
+//! The HTTP status is not enough: MinIO reports bit rot with 503, and Ceph reports a missing key with 403. After a
+//! failure, the object and a second "control" object are therefore read alternately, without retries. The object counts
+//! as unreadable only if it fails every time and the control object never does.
 
 use std::time::Duration;
 
@@ -15,18 +16,22 @@ use crate::Client;
 use crate::failure::{Failure, Page, Unreadable, cause};
 use crate::transport::SingleAttempt;
 
-/// Attempts between two reads of the other object. They vary, or a balancer's round robin could send them all to its one bad
-/// backend. A store that fails at random makes an intact object look unreadable in at most 1 of 10,000 reads.
+/// The number of attempts to read the failing object between two reads of a control object. The numbers vary, so that a
+/// round-robin load balancer cannot send all attempts to the same bad backend.
+///
+/// A store that fails at random makes an intact object look unreadable in at most 1 of 10,000 reads.
 const ROUNDS: [usize; 5] = [1, 2, 3, 1, 2];
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
-/// Other objects may be unreadable too.
+/// The maximum number of other objects that are tried as proof that the store works. Several are needed, because they
+/// may be unreadable too.
 const CONTROLS_MAX: usize = 8;
 
 /// An object that is being read.
 pub struct Object {
-    /// Of the whole object.
+    /// The metadata of the whole object, even if the read starts at an offset.
     pub meta: ObjectMeta,
-    /// It resumes by itself, and its errors are diagnosed too.
+    /// The object's content. The stream resumes automatically after an interruption, and [`Failure::of`] can classify
+    /// its errors.
     pub bytes: BoxStream<'static, Result<Bytes>>,
 }
 
@@ -38,7 +43,7 @@ fn generic(error: impl std::error::Error + Send + Sync + 'static) -> Error {
 }
 
 impl Client {
-    /// Reads from `offset_bytes` on. [`Failure::of`] says what an error means.
+    /// Reads an object, starting at `offset_bytes`. Use [`Failure::of`] to classify an error.
     pub async fn read(&self, path: &Path, offset_bytes: u64) -> Result<Object> {
         let Object { meta, bytes } = self.open_at(path, offset_bytes).await?;
         let state = (self.clone(), meta.clone(), offset_bytes, bytes);
@@ -66,7 +71,7 @@ impl Client {
         })
     }
 
-    /// Whether the listing of its folder has the object.
+    /// Returns true if the object appears in the listing of its parent prefix.
     async fn is_listed(&self, path: &Path) -> Result<bool> {
         Ok(self.listed_size(path).await?.is_some())
     }
@@ -78,13 +83,14 @@ impl Client {
                 let found = listed.objects.iter().find(|one| one.location == *path);
                 Ok(found.map(|one| one.size))
             }
-            // The bucket is missing, or a proxy responds in its place.
+            // A 404 for a listing does not mean that the object is absent. Either the bucket is missing, or a proxy
+            // sent the response.
             Err(Error::NotFound { source, .. }) => Err(generic(std::io::Error::other(source))),
             Err(error) => Err(error),
         }
     }
 
-    /// Succeeds once the first bytes have arrived.
+    /// Starts reading the object, and returns once the first bytes have arrived.
     async fn attempt(&self, path: &Path, range: Option<GetRange>, retries: bool) -> Result<Object> {
         let mut options = GetOptions {
             range,
@@ -96,7 +102,8 @@ impl Client {
         let found = self.objects.get_opts(path, options).await?;
         let meta = found.meta.clone();
         let content_type = found.attributes.get(&Attribute::ContentType);
-        // Some stores guess the type of a blob, so this alone proves nothing.
+        // The response may be a proxy's error page. Some stores guess an HTML content type for real blobs, so confirm
+        // by comparing the size with the listing.
         let may_be_page =
             meta.e_tag.is_none() || content_type.is_some_and(|text| text.contains("html"));
         if may_be_page && self.listed_size(path).await? != Some(meta.size) {
@@ -125,7 +132,8 @@ impl Client {
             return Ok(outcome);
         }
         match self.attempt(path, range, true).await {
-            // Nothing has shown that the store works.
+            // The object is listed, and no other read has shown that the store works. Report the 404 as a store
+            // failure, not as a missing object.
             Err(Error::NotFound { source, .. }) if self.is_listed(path).await? => {
                 Err(generic(std::io::Error::other(source)))
             }
@@ -133,7 +141,8 @@ impl Client {
         }
     }
 
-    /// `None` if the store itself may be at fault, which retries can outlast.
+    /// Determines why a read failed. Returns an error if the object is absent or unreadable, and the object if another
+    /// attempt succeeds. Returns `None` if the whole store may be failing, in which case the caller should retry.
     async fn diagnose(
         &self,
         path: &Path,
@@ -160,7 +169,8 @@ impl Client {
             .map_err(generic)?;
         let is_alone = controls.is_empty();
         self.drop_unreadable(&mut controls).await;
-        // All of those may be damaged too. What lies at the top is written often, but may have other permissions.
+        // All control objects so far may be damaged too, so try the top-level objects, which are rewritten often. They
+        // prove nothing after a denial, because they may have different permissions.
         if controls.is_empty() && !is_alone && failure != Failure::Denied {
             let top = self.objects.list_with_delimiter(Some(&self.root)).await;
             controls = top.map_err(generic)?.objects;
@@ -168,7 +178,8 @@ impl Client {
             controls.truncate(CONTROLS_MAX);
             self.drop_unreadable(&mut controls).await;
         }
-        // With no other object, the listing must do as the proof. It shows nothing about the right to read.
+        // If the store has no other object, the successful listing counts as proof that the store works. That is not
+        // enough after a denial, because listing and reading need different permissions.
         if controls.is_empty() && (!is_alone || failure == Failure::Denied) {
             return Ok(None);
         }
@@ -196,7 +207,7 @@ impl Client {
         }))
     }
 
-    /// Afterwards the last one, if any is left, is readable.
+    /// Removes objects from the end of `controls` until the last one is readable or none is left.
     async fn drop_unreadable(&self, controls: &mut Vec<ObjectMeta>) {
         while let Some(control) = controls.last()
             && !self.is_readable(control).await

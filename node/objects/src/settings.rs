@@ -1,4 +1,5 @@
-//! Which settings count: explicit ones beat variables, and credentials come from one of the two.
+//! Merges explicit settings with environment variables. Explicit settings take precedence, and credentials from the two
+//! sources are never mixed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,7 +17,8 @@ const CA_BUNDLE: &str = "aws_ca_bundle";
 const SINGLE_DELETES: &str = "aws_disable_bulk_delete";
 const CHECKSUM: &str = "aws_checksum_algorithm";
 const ACCOUNT: &str = "azure_storage_account_name";
-/// Each selects a way to sign in. A role or a client ID does not: it may complete the variables of a workload identity.
+/// The settings that select an authentication method. Role and client ID settings are not listed, because they may be
+/// combined with the environment variables of a workload identity.
 const CREDENTIALS: &[&str] = &[
     "aws_access_key_id",
     "aws_secret_access_key",
@@ -46,14 +48,14 @@ const ENDPOINTS: &[&str] = &[
     "google_base_url",
 ];
 const REGIONS: &[&str] = &["aws_region", "aws_default_region"];
-/// These belong to the Azure account that is named beside them.
+/// The settings that are specific to one Azure storage account, and must not be used with a different account name.
 const OF_ACCOUNT: &[&str] = &[
     "azure_storage_account_key",
     "azure_storage_sas_key",
     "azure_storage_endpoint",
 ];
 
-/// They hold no secret, and send no request elsewhere.
+/// The settings that contain no secret and cannot redirect requests to another server.
 const HARMLESS: &[&str] = &[
     "aws_server_side_encryption",
     "aws_sse_kms_key_id",
@@ -69,7 +71,7 @@ const HARMLESS: &[&str] = &[
 
 type Settings = Vec<(String, String)>;
 
-/// A setting has several spellings.
+/// Returns the canonical name of a setting, which may have several aliases.
 fn canonical(scheme: &str, name: &str) -> Result<String> {
     Ok(match scheme {
         "gs" => name.parse::<GoogleConfigKey>()?.as_ref().to_owned(),
@@ -95,7 +97,7 @@ fn account(settings: &Settings) -> Option<&str> {
     found.map(|(_, value)| value.trim())
 }
 
-/// Whether a variable must not be combined with the explicit settings.
+/// Returns true if the environment variable `name` must be ignored because it conflicts with the explicit settings.
 fn is_overridden(name: &str, explicit: &Settings, variables: &Settings) -> bool {
     let is_other_account = account(explicit)
         .zip(account(variables))
@@ -120,7 +122,8 @@ fn merge(
         Err(_) => !is_overridden(name, &explicit, &variables),
     });
     merged.extend(explicit);
-    // Object Lock at Amazon needs it, and it is the hash of the signature. Not every other server knows it.
+    // Enable SHA-256 checksums on Amazon S3, where Object Lock requires a checksum. Request signing computes this hash
+    // anyway. Some other S3 servers do not support it.
     let is_amazon = merged
         .iter()
         .filter(|(name, _)| ENDPOINTS.contains(&&**name))
@@ -140,20 +143,21 @@ pub(crate) fn choose<K: FromStr + AsRef<str>>(
         canonical(scheme, name)?;
     }
     let mut merged = merge(scheme, options.profile, &options.settings, variables);
-    // Not every server has the bulk call, and the library reports its denials as untyped errors.
+    // Disable bulk deletes by default. Some servers do not support them, and `object_store` reports their permission
+    // errors as untyped errors.
     if scheme == "s3" && !has_any(&merged, &[SINGLE_DELETES]) {
         merged.push((SINGLE_DELETES.to_owned(), "true".to_owned()));
     }
     input::cloud::settings(merged).map_err(invalid)
 }
 
-/// Whether a setting's value may be shown, and taken from a bucket.
+/// Returns true if a setting's value is safe to display, and safe to accept from data stored in a bucket.
 pub fn is_harmless(name: &str) -> bool {
     HARMLESS.contains(&name)
 }
 
-/// What a node's client takes from these settings and this process's variables, besides its address and credentials. The value
-/// is empty unless it [`is_harmless`].
+/// Returns the settings that a node's client would use, other than its address and credentials. They come from
+/// `explicit` and from the environment. A value is left empty unless the setting [`is_harmless`].
 pub fn further_settings(url: &str, explicit: &[(String, String)]) -> BTreeMap<String, String> {
     let scheme = url.split_once("://").unwrap_or_default().0;
     further(scheme, explicit, input::cloud::variables(scheme))
@@ -173,8 +177,11 @@ fn further(
     BTreeMap::from_iter(settings)
 }
 
-/// The names of the `inherited` variables that a child process must not see beside the `given` ones. The given ones say where
-/// the store is. If they have credentials, only the machine's CAs remain.
+/// Returns the names of the `inherited` environment variables to remove when a child process is started with the
+/// `given` variables.
+///
+/// Only the given variables may set the endpoint. If they include credentials, all inherited store settings are
+/// removed, except the machine's CA bundle.
 pub fn overridden_variables(url: &str, given: Settings, inherited: Settings) -> Vec<String> {
     let scheme = url.split_once("://").unwrap_or_default().0;
     let lower = |(name, value): (String, String)| (name.to_ascii_lowercase(), value);

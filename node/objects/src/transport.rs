@@ -1,4 +1,5 @@
-//! One HTTP request: its timeouts, its typed error, and its observer. The library signs and retries it.
+//! Sends individual HTTP requests, with timeouts, typed errors and metrics. Signing and retries are done by
+//! `object_store`.
 
 use std::io;
 use std::sync::Arc;
@@ -22,33 +23,37 @@ use trust::web::CertificateDer;
 use crate::failure::{Failure, Page, Refusal};
 use crate::{Profile, http_client};
 
-/// The progress of an upload is seen in pieces of this size.
+/// Uploads are split into chunks of this size, so that their progress can be observed.
 const PIECE_BYTES: usize = 64 << 10;
-/// One of eight uploads on a link of 6.4 Mbit/s.
+/// The upload rate that timeouts normally assume. It corresponds to eight parallel uploads sharing a 6.4 Mbit/s link.
 const SLOW_BYTES_PER_SECOND: u64 = 100_000;
-/// One of eight uploads on a link of 1 Mbit/s.
+/// The upload rate that timeouts assume for slow links. It corresponds to eight parallel uploads sharing a 1 Mbit/s
+/// link.
 const SLOWEST_BYTES_PER_SECOND: u64 = 15_000;
-/// As much as the kernel and a proxy may take at once, and then send slowly.
+/// The maximum amount of an upload that the kernel and a proxy are assumed to buffer, and then forward slowly.
 const BUFFERED_MAX_BYTES: u64 = 8 << 20;
 const ERROR_MAX_BYTES: usize = 4 << 10;
-/// The library falls back to IMDSv1 by the status of this request.
+/// The header that identifies an IMDSv2 token request. Error responses to that request are passed through, because
+/// `object_store` needs their status to fall back to IMDSv1.
 const IMDS_TOKEN_HEADER: &str = "x-aws-ec2-metadata-token-ttl-seconds";
 
-/// Gets a request's failure when its response starts. A condition that did not hold is none.
+/// A callback that is invoked when a response starts or the request fails. It receives the failure, if any. A failed
+/// precondition does not count as a failure.
 pub type Ended = Box<dyn FnOnce(Option<Failure>) + Send>;
 
-/// For spans and metrics.
+/// Callbacks for recording tracing spans and metrics of requests.
 #[derive(Clone, Copy, Debug)]
 pub struct Observer {
-    /// Gets the operation (`get`, `head`, `list`, `put`, `post` or `delete`) and the path.
+    /// Called when a request starts, with the operation (`get`, `head`, `list`, `put`, `post` or `delete`) and the
+    /// path.
     pub started: fn(&'static str, &str) -> Ended,
-    /// Gets the length of each body that the store has accepted.
+    /// Called with the size in bytes of each request body that the store has accepted.
     pub sent: fn(u64),
-    /// Gets the length of each piece of a response.
+    /// Called with the size in bytes of each received chunk of a response body.
     pub received: fn(u64),
 }
 
-/// An extension of a request that must be neither retried nor resumed.
+/// A request extension that prevents the request from being retried or resumed.
 #[derive(Clone, Default)]
 pub(crate) struct SingleAttempt(Arc<AtomicBool>);
 
@@ -80,7 +85,8 @@ struct Transport {
     profile: Profile,
     observer: Option<Observer>,
     was_reached: AtomicBool,
-    /// An upload has timed out, so buffers may be hiding its progress.
+    /// True after an upload has timed out. Later uploads get a longer timeout, because buffering may hide their
+    /// progress on a slow link.
     is_slow: AtomicBool,
 }
 
@@ -96,7 +102,8 @@ fn operation(request: &HttpRequest) -> &'static str {
     }
 }
 
-/// The name of the first element, once it is complete.
+/// Returns the name of the root element of an XML or HTML document, or `None` if `start` does not contain the whole
+/// name yet.
 fn root_element(start: &str) -> Option<&str> {
     let mut tags = start.split('<').skip(1);
     let root = tags.find(|tag| !tag.starts_with('?') && !tag.starts_with("!--"))?;
@@ -121,7 +128,7 @@ fn stalled() -> HttpError {
     HttpError::new(HttpErrorKind::Timeout, error)
 }
 
-/// Notes the time whenever the connection takes a piece.
+/// Wraps a request body so that the current time is sent to `moved` whenever the connection consumes a chunk.
 fn watched(body: HttpRequestBody, moved: watch::Sender<Instant>) -> reqwest::Body {
     if let Some(bytes) = body.as_bytes() {
         return bytes.clone().into();
@@ -136,7 +143,8 @@ fn watched(body: HttpRequestBody, moved: watch::Sender<Instant>) -> reqwest::Bod
     reqwest::Body::wrap_stream(pieces.try_flatten().inspect(note))
 }
 
-/// How long buffers may take to send a body that they have swallowed at once.
+/// Returns how long the kernel and proxies may need to forward a buffered body of `length` bytes. No progress is
+/// visible during that time.
 pub(crate) fn drain_time(length: u64, is_slow: bool) -> Duration {
     let rate = if is_slow {
         SLOWEST_BYTES_PER_SECOND
@@ -146,7 +154,8 @@ pub(crate) fn drain_time(length: u64, is_slow: bool) -> Duration {
     Duration::from_secs(length.min(BUFFERED_MAX_BYTES) / rate)
 }
 
-/// `None` once nothing has moved for `limit`. Buffers drain after the last piece, so the time until then is added.
+/// Awaits `request`, and returns `None` if the upload stalls. The timeout after the last progress is `limit` plus the
+/// time spent uploading so far, which allows buffered data to drain.
 pub(crate) async fn while_moving<T>(
     request: impl Future<Output = T>,
     moved: watch::Receiver<Instant>,
@@ -187,7 +196,8 @@ impl Transport {
             self.is_slow.store(response.is_none(), Ordering::Relaxed);
         }
         match response.ok_or_else(stalled)? {
-            // Most likely a wrong address, which minutes of retries would not cure.
+            // The store has never been reached, so the address is probably wrong. Fail now instead of retrying for
+            // minutes.
             Err(error)
                 if error.is_connect()
                     && self.profile == Profile::Command
@@ -212,7 +222,7 @@ impl Transport {
         Refusal::new(response.status(), &String::from_utf8_lossy(&body))
     }
 
-    /// The first bytes of a body, as far as its first element.
+    /// Reads the start of a response body, up to the name of its root XML or HTML element.
     async fn start_of(&self, response: &mut reqwest::Response) -> Result<Bytes, HttpError> {
         let mut start = Vec::new();
         while start.len() < ERROR_MAX_BYTES
@@ -224,8 +234,8 @@ impl Transport {
         Ok(start.into())
     }
 
-    /// Fails for a page that the library would take for an empty listing, an absent object or a deleted one. Returns what it
-    /// has read of the body.
+    /// Fails if the response is a web page from a proxy, which `object_store` would mistake for an empty listing, a
+    /// missing object or a successful delete. Returns the part of the body that was read for the check.
     async fn require_no_page(
         &self,
         operation: &str,
@@ -242,7 +252,7 @@ impl Transport {
         let is_page = if is_list {
             !(root.contains("list") || root.contains("enumeration"))
         } else if operation == "get" {
-            // Every store explains its 404 in XML.
+            // A real 404 from an object store always has an XML `Error` body.
             root != "error"
         } else {
             matches!(root, "html" | "!doctype")
@@ -273,7 +283,7 @@ impl Transport {
         let operation = operation(&request);
         let mut response = self.send(request).await?;
         let status = response.status();
-        // The library acts on these itself.
+        // `object_store` handles these statuses itself, so pass the response through.
         let is_expected = matches!(status.as_u16(), ..400 | 404 | 409 | 412) || is_imds;
         if !is_expected {
             let mut refusal = self.refusal(response).await;
