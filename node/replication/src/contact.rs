@@ -1,4 +1,5 @@
-//! Who reaches whom. Every ping's response carries the responder's own contacts, so each node sees the links between the others.
+//! Tracks which nodes can reach each other. Each ping response lists the peers that the responder can reach, so every
+//! node also knows about the links between other nodes.
 
 use std::time::Duration;
 
@@ -11,19 +12,21 @@ use tokio::time::Instant;
 
 use crate::{Replication, convert, state};
 
-/// A longer silence interrupts a contact, and a contact is steady once it has lasted as long.
+/// A peer counts as steadily reachable after it has responded for this long. A gap of the same length restarts the
+/// count.
 const STEADY: Duration = Duration::from_secs(5);
-/// Longer than a report on a dead node stays around, so that a death never looks like a cut link.
+/// The time without a response after which a peer is reported as unreachable. By then other nodes have stopped
+/// reporting a dead peer as reachable, so a crash is never mistaken for a broken link.
 pub(crate) const UNREACHED: Duration = Duration::from_secs(10);
 
-/// What pings have shown of a peer.
+/// A peer's reachability and status, as learned from pings.
 #[derive(Clone, Debug)]
 pub struct Contact {
-    /// Its last response; before the first, when this node began to ask.
+    /// The time of the peer's last response. Before the first response, this is the time when pinging began.
     heard_at: Instant,
-    /// The first of its uninterrupted responses.
+    /// The time since which the peer has responded without interruption.
     since: Option<Instant>,
-    /// From then on the link has passed only small packets, which counts as silence.
+    /// The time since which the link has been dropping large packets. The peer counts as unreachable from then on.
     pub(crate) blocked_since: Option<Instant>,
     report: PingReply,
 }
@@ -49,19 +52,20 @@ impl Contact {
         };
     }
 
-    /// How long it has not responded, or only to pings.
+    /// Returns the time since the peer last responded. Responses on a link that drops large packets do not count.
     pub fn silence(&self) -> Duration {
         self.blocked_since
             .map_or(self.heard_at, |since| since.min(self.heard_at))
             .elapsed()
     }
 
-    /// Whether large probes fail on its link, although pings passed.
+    /// Returns true if the link to the peer delivers pings but drops large packets.
     pub fn is_blocked(&self) -> bool {
         self.blocked_since.is_some()
     }
 
-    /// Whether it reports that it reaches `node`. `None` if it says neither: one of them has just started, or is an edge.
+    /// Returns whether the peer reports that it can reach `node`. Returns `None` if there is no current report, for
+    /// example because either node has just started or is an edge.
     pub fn reaches(&self, node: NodeId) -> Option<bool> {
         let contacts = self
             .report
@@ -72,39 +76,40 @@ impl Contact {
         (is_reached || contacts.unreached.contains(&node.0)).then_some(is_reached)
     }
 
-    /// Whether it has rejoined with blobs that are not counted yet.
+    /// Returns true if the peer has rejoined the cluster and has not yet registered the blobs on its disk as copies.
     pub fn awaits_offer(&self) -> bool {
         self.is_current() && self.report.awaits_offer
     }
 
-    /// Whether its disk has no room for uploads.
+    /// Returns true if the peer reports that its disk has no space for uploads.
     pub fn is_full(&self) -> bool {
         self.is_current() && self.report.is_full
     }
 
-    /// Its last response, however old.
+    /// Returns the peer's last ping response, regardless of its age.
     pub(crate) fn report(&self) -> &PingReply {
         &self.report
     }
 
-    /// Whether it has responded in the last seconds.
+    /// Returns true if the peer has responded within the last five seconds, and its link is not blocked.
     pub fn is_current(&self) -> bool {
         self.since.is_some() && !self.is_blocked() && self.silence() < STEADY
     }
 
-    /// Whether it has responded throughout the last seconds.
+    /// Returns true if the peer has been responding without interruption for at least five seconds.
     pub fn is_steady(&self) -> bool {
         self.is_current() && self.since.is_some_and(|since| since.elapsed() >= STEADY)
     }
 }
 
 impl Replication {
-    /// Sets what this node's responses to pings say about redirected downloads.
+    /// Sets the status that this node reports in ping responses: whether it accepts redirected downloads, and at which
+    /// URL.
     pub fn offer_downloads(&self, downloads: Downloads) {
         *self.downloads.lock() = Some(downloads);
     }
 
-    /// This node's offer, with its state as of now.
+    /// Returns this node's status for redirected downloads, with the current applied index and time filled in.
     pub(crate) fn current_downloads(&self) -> Option<Downloads> {
         let mut offer = self.downloads(self.log.node_id())?.0;
         let applied = log::read(&*self.log, |view| Ok(view.applied())).ok()?;
@@ -114,7 +119,8 @@ impl Replication {
         Some(offer)
     }
 
-    /// What a node, this one or another, has last said about redirected downloads, and how long ago.
+    /// Returns the last status that `node` reported for redirected downloads, and the age of that report. `node` may be
+    /// this node.
     pub fn downloads(&self, node: NodeId) -> Option<(Downloads, Duration)> {
         if node == self.log.node_id() {
             let own = self.downloads.lock().clone();
@@ -128,7 +134,7 @@ impl Replication {
         offers.min_by_key(|(_, age)| *age)
     }
 
-    /// The offers of route targets, for an edge that asks.
+    /// Returns the download status of the given nodes, on behalf of an edge that does not ping them itself.
     pub(crate) async fn relay_offers(&self, node_ids: &[u64]) -> Vec<RelayedOffer> {
         let mut nodes = state::members(&*self.log);
         nodes.retain(|node| node_ids.contains(&node.0));
@@ -148,7 +154,7 @@ impl Replication {
         nodes.into_iter().filter_map(relay).collect()
     }
 
-    /// The links among the voters and spares. An edge has no report of its own in it.
+    /// Returns which non-edge nodes can reach each other. If this node is an edge, its own observations are left out.
     pub fn connectivity(&self) -> Connectivity {
         let me = self.log.node_id();
         let mut nodes = log::read(&*self.log, query::nodes).unwrap_or_default();

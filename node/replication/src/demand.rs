@@ -1,4 +1,5 @@
-//! Has the copies made that a manifest lacks, instead of waiting for repair to reach them.
+//! When a manifest references under-replicated blobs, creates the missing copies at once instead of waiting for
+//! background repair.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,30 +18,33 @@ use crate::error::{PeerError, ReplicationError};
 use crate::{Replication, placement};
 
 const BLOBS_AT_ONCE: usize = 4;
-/// Between two looks while no node can make a copy. A region may be recorded as lost meanwhile, or repair may make it.
+/// The polling interval while no node can make a missing copy. In the meantime, repair may make the copy, or its region
+/// may be marked as lost so that it is no longer required.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// A node that has failed is asked again after this many of those looks.
+/// The number of polling intervals after which a node that failed to make a copy is tried again.
 const LOOKS_BEFORE_RETRY: u32 = 10;
 
-/// What a blob lacks.
+/// A blob's current and required number of copies, and the nodes chosen to make the missing copies.
 struct Lack {
     copies: Tally,
-    /// Empty if the nodes that are left cannot make enough.
+    /// The nodes that should make a copy. This is empty if the remaining candidates cannot make enough copies.
     makers: Vec<NodeId>,
     revision: LogIndex,
 }
 
 impl Replication {
-    /// Returns once every blob has the copies that a manifest in its repository needs. An unknown blob is left to `apply`.
+    /// Replicates each blob until it has the number of copies required to accept a manifest in its repository. Unknown
+    /// blobs are skipped, since the state machine checks for those.
     ///
     /// # Errors
-    /// At once [`ReplicationError::NoSource`] or [`ReplicationError::NodesDown`], and [`ReplicationError::TooFewCopies`] after
-    /// `ReplicationOptions::copies_timeout` without progress.
+    /// Fails at once with [`ReplicationError::NoSource`] or [`ReplicationError::NodesDown`]. Fails with
+    /// [`ReplicationError::TooFewCopies`] after `ReplicationOptions::copies_timeout` without progress.
     pub async fn complete_copies(
         self: &Arc<Self>,
         blobs: BTreeSet<(RepositoryName, Digest)>,
     ) -> Result<(), ReplicationError> {
-        // Shared, because on a thin link one transfer waits for another.
+        // Progress on any blob resets the timeout for all blobs, because on a slow link one transfer may have to wait
+        // for another.
         let progress = &watch::Sender::new(());
         stream::iter(blobs)
             .map(Ok)
@@ -60,10 +64,10 @@ impl Replication {
             .await
     }
 
-    /// Fails if [`Replication::complete_copies`] would fail at once.
+    /// Checks whether [`Replication::complete_copies`] would fail immediately, without making any copy.
     ///
     /// # Errors
-    /// The same.
+    /// Returns the error that `complete_copies` would return.
     pub fn check_completable(
         &self,
         blobs: &BTreeSet<(RepositoryName, Digest)>,
@@ -83,7 +87,8 @@ impl Replication {
         copies: &mut Tally,
     ) -> Result<(), ReplicationError> {
         let (mut asked, mut idle_looks) = (Vec::new(), 0_u32);
-        // A transfer that fails and starts over makes no progress until it gets further than before.
+        // Track the highest offset that each node has reached. A restarted transfer only counts as progress once it
+        // passes that offset.
         let mut furthest_bytes = BTreeMap::new();
         while let Some(lack) = log::read(&*self.log, |view| {
             Ok(self.lack(view, repository, &digest, &asked))
@@ -108,17 +113,18 @@ impl Replication {
             let reached = futures::future::join_all(lack.makers.iter().copied().map(make)).await;
             furthest_bytes.extend(reached);
             asked.extend(lack.makers);
-            // Without it, the next look may miss the new copies.
+            // Catch up with the leader, so that the next iteration sees the new copies.
             let deadline = runtime::now() + self.options.propose_timeout;
             if self.log.barrier(deadline).await.is_err() {
-                // The manifest's proposal will say why.
+                // Ignore the error here. The caller proposes the manifest next, which reports the problem.
                 break;
             }
         }
         Ok(())
     }
 
-    /// `None` if it lacks nothing.
+    /// Determines which copies the blob is missing, and which nodes should make them. Returns `None` if the blob has
+    /// enough copies or is unknown.
     fn lack(
         &self,
         view: &dyn MetadataView,
@@ -155,7 +161,9 @@ impl Replication {
                 .copied()
                 .filter(|node| topology.may_hold(&rules, *node)),
         );
-        // A blob leaves its regions only with a client that has its bytes. During a recount it still has its former rules.
+        // Fail if the copies would have to leave the regions that the blob is restricted to: only a client that uploads
+        // the blob again may do that. While new placement rules are being applied, wait instead, since the blob may
+        // still have its old rules.
         if !is_enough(&allowed) && is_enough(&up) && topology.rules.recount.is_none() {
             let Tally { reached, wanted } = copies;
             return Err(ReplicationError::TooFewCopies { reached, wanted });
@@ -177,7 +185,8 @@ impl Replication {
         }))
     }
 
-    /// A silent node may be restarting. The record of a lost region outlasts its return by a few seconds.
+    /// Returns true if `node` is worth waiting for. A node that has only just stopped responding may be restarting. A
+    /// node marked as down or lost qualifies if it responds, because the mark is only cleared a few seconds later.
     fn may_return_soon(&self, topology: &Topology, node: NodeId) -> bool {
         match topology.presence(node) {
             Presence::Present | Presence::Silent => true,
@@ -187,23 +196,24 @@ impl Replication {
         }
     }
 
-    /// Whether a holder is recorded as lost or down, and does not respond either.
+    /// Returns true if `node` is marked as down or in a lost region, and also does not respond to this node.
     pub(crate) fn is_gone(&self, node: NodeId) -> bool {
         !self.peers.is_heard(node)
             && log::read(&*self.log, |view| Topology::of_nodes(view, &[node]))
                 .is_ok_and(|topology| !self.may_return_soon(&topology, node))
     }
 
-    /// Fails if an upload to the repository would fail at once for want of nodes.
+    /// Checks that enough nodes are up to accept an upload to the repository.
     ///
     /// # Errors
-    /// [`ReplicationError::NodesDown`].
+    /// Returns [`ReplicationError::NodesDown`] if a required node is down.
     pub fn check_storable(&self, repository: &RepositoryName) -> Result<(), ReplicationError> {
         let topology = log::read(&*self.log, Topology::load)?;
         self.check_needed_nodes(&topology, topology.rule_of(repository))
     }
 
-    /// Fails if a push under the rule needs nodes for which it makes no sense to wait.
+    /// Fails if a push under this placement rule requires nodes that are down, or that are in a lost region and do not
+    /// respond.
     pub(crate) fn check_needed_nodes(
         &self,
         topology: &Topology,

@@ -133,9 +133,11 @@ impl Replication {
                 owner.expire_partials().await
             });
         let tended = replication.clone();
-        replication.shutdown.spawn("tend the cache", async move {
-            tended.cache.tend(&tended.shutdown).await;
-        });
+        replication
+            .shutdown
+            .spawn("maintain the blob cache", async move {
+                tended.cache.tend(&tended.shutdown).await;
+            });
         replication
     }
 

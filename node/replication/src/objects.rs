@@ -1,4 +1,4 @@
-//! Object storage as a holder.
+//! The interface through which replication treats object storage like another node that holds blobs.
 
 use std::sync::Arc;
 
@@ -14,25 +14,28 @@ use crate::Replication;
 use crate::error::{PeerError, ReplicationError};
 use crate::peers::{Fetched, Flow};
 
-/// An object that is written while its bytes arrive. Dropping it abandons it.
+/// An upload to object storage that runs while the client is still sending the blob. Dropping it cancels the upload.
 #[async_trait]
 pub trait ObjectUpload: Send + Sync {
-    /// Waits while the store lags far behind.
+    /// Applies backpressure: waits until the upload to the store is no longer far behind `received_bytes`.
     async fn keep_up(&mut self, received_bytes: u64);
-    /// Does what [`ObjectHolder::put`] does. If it returns false, that is still to be called.
+    /// Completes the upload, with the same effect as [`ObjectHolder::put`]. If this returns false, the caller must
+    /// upload the blob with `put` instead.
     async fn finish(self: Box<Self>, blob: &BlobReader) -> bool;
 }
 
-/// The holder [`NodeId::BUCKET`].
+/// Access to the blobs in object storage. The metadata lists the bucket as a holder with the node ID
+/// [`NodeId::BUCKET`].
 #[async_trait]
 pub trait ObjectHolder: Send + Sync + 'static {
-    /// Whether the cluster sends its pushes there.
+    /// Returns true if the cluster stores pushed blobs in the bucket.
     fn is_in_use(&self) -> bool;
-    /// Whether this node has seen that its store is the cluster's.
+    /// Returns true if this node has verified that its configured bucket belongs to this cluster.
     fn is_verified(&self) -> bool;
-    /// Makes a blob durable under a ticket, by which the log can then count it.
+    /// Uploads a blob durably. The caller can then record the copy in the Raft log, using the same `ticket`.
     async fn put(&self, blob: &BlobReader, ticket: TicketId) -> Result<(), PeerError>;
-    /// Follows staged bytes; `None` while they are too few for that.
+    /// Starts uploading a blob that is still being received. Returns `None` if too few bytes have arrived for a
+    /// multipart upload.
     fn follow(
         self: Arc<Self>,
         _staged: &StagedBlob,
@@ -43,28 +46,29 @@ pub trait ObjectHolder: Send + Sync + 'static {
     }
     /// As [`BlobPeers::fetch`](crate::peers::BlobPeers::fetch), but the bytes are unverified.
     async fn fetch(&self, digest: &Digest, offset_bytes: u64) -> Result<Fetched, PeerError>;
-    /// A read got wrong bytes, so the object is to be checked.
+    /// Schedules a check of the blob's object, after a read of it returned corrupt data.
     fn suspect(&self, _digest: Digest) {}
-    /// Starts a scrub, if this node leads.
+    /// Starts a scrub of the bucket if this node is the leader.
     fn start_scrub(&self) {}
     /// Replaces a damaged object with this node's copy.
     async fn repair(&self, _digest: &Digest) -> Result<(), PeerError> {
         Ok(())
     }
-    /// Where a client can read the blob by itself, if redirects are on.
+    /// Returns a presigned URL from which a client can download the blob, or `None` if redirects are disabled.
     async fn url(&self, digest: &Digest) -> Option<String>;
 }
 
 impl Replication {
-    /// This node's access to object storage.
+    /// Returns this node's client for object storage, if a bucket is configured.
     pub fn objects(&self) -> Option<&Arc<dyn ObjectHolder>> {
         self.objects.as_ref()
     }
 
-    /// The same, if pushes to the repository go there. A placement rule with regions keeps them on the nodes.
+    /// Returns the client for object storage if blobs pushed to `repository` are stored there. They are not if a
+    /// placement rule restricts the repository to certain regions.
     ///
     /// # Errors
-    /// The state cannot be read.
+    /// Fails if the state cannot be read.
     pub fn objects_for(
         &self,
         repository: &RepositoryName,
@@ -78,10 +82,11 @@ impl Replication {
             .then_some(objects))
     }
 
-    /// Reads from a node or from the bucket.
+    /// Reads a blob from a node or from the bucket.
     ///
     /// # Errors
-    /// [`PeerError`]; `Absent` also for an object that was read and found corrupt, so that a push replaces it.
+    /// Returns a [`PeerError`]. An object that is known to be corrupt is reported as `Absent`, so that a push replaces
+    /// it.
     pub async fn fetch(
         &self,
         holder: NodeId,

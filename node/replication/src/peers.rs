@@ -256,7 +256,7 @@ pub trait BlobPeers: Send + Sync + 'static {
         _digest: &Digest,
         _revision: LogIndex,
     ) -> Result<CopyProgress, PeerError> {
-        let reason = "it makes no copies on demand".to_owned();
+        let reason = "the node does not support copying a blob on request".to_owned();
         Err(PeerError::Refused { node, reason })
     }
 

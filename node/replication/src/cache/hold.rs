@@ -1,4 +1,4 @@
-//! What the cache is told about its blobs: which must stay, and which are worth least.
+//! Lets other modules control eviction from the cache, by protecting blobs or changing their priority.
 
 use oci::Digest;
 use parking_lot::Mutex;
@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use super::Cache;
 use super::order::{Order, Rank};
 
-/// Keeps blobs from eviction until it is dropped.
+/// A guard that protects blobs from eviction until it is dropped.
 pub struct Hold<'a> {
     order: &'a Mutex<Order>,
     blobs: Vec<Digest>,
@@ -20,7 +20,8 @@ impl Drop for Hold<'_> {
 }
 
 impl Cache {
-    /// Covers those that arrive later too. `None` until the cache is open.
+    /// Protects `blobs` from eviction, including those that are not cached yet. Returns `None` if the cache is not open
+    /// yet.
     pub fn hold(&self, blobs: Vec<Digest>) -> Option<Hold<'_>> {
         let order = self.order.get()?;
         let mut locked = order.lock();
@@ -28,21 +29,22 @@ impl Cache {
         Some(Hold { order, blobs })
     }
 
-    /// For the time between the start and the first holds.
+    /// Pauses eviction. This is used at startup, until the blobs that must stay have been protected with
+    /// [`Cache::hold`].
     pub async fn pause(&self) -> Pause<'_> {
         Pause {
             _turn: self.turn.lock().await,
         }
     }
 
-    /// Makes a blob the last of a rank to be evicted.
+    /// Sets a blob's eviction priority to `rank`. Among the blobs of that rank, this blob is evicted last.
     pub fn set_rank(&self, digest: &Digest, rank: Rank) {
         self.order
             .get()
             .inspect(|order| order.lock().set_rank(digest, rank));
     }
 
-    /// [`Cache::set_rank`], unless that would lower it.
+    /// Like [`Cache::set_rank`], but does nothing if the blob already has a higher rank.
     pub fn raise(&self, digest: &Digest, rank: Rank) {
         self.order
             .get()
@@ -50,7 +52,7 @@ impl Cache {
     }
 }
 
-/// No blob is evicted while it exists.
+/// A guard that pauses all eviction until it is dropped.
 pub struct Pause<'a> {
     _turn: tokio::sync::MutexGuard<'a, ()>,
 }

@@ -10,7 +10,8 @@ use crate::contact::UNREACHED;
 use crate::error::PeerError;
 
 impl GrpcPeers {
-    /// The connection for calls to `node`.
+    /// Returns the connection to use for `node`: the direct connection, or one through a relay if the node is not
+    /// directly reachable.
     pub(super) fn route(&self, node: NodeId) -> Result<Arc<Connection>, PeerError> {
         let direct = self.connection(node)?;
         self.demand().note_use(node);
@@ -21,7 +22,7 @@ impl GrpcPeers {
         Ok(detour.unwrap_or(direct))
     }
 
-    /// After a round of pings.
+    /// Chooses a relay for each peer that is not directly reachable. This runs after each round of pings.
     pub(super) fn review_detours(&self) {
         let all = Vec::from_iter(self.connections.lock().values().cloned());
         for direct in &all {

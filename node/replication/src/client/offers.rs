@@ -1,4 +1,5 @@
-//! Gets the offers of route targets that this node does not ping all the time. An edge has them from the leader.
+//! Fetches the *offers* of nodes that this node does not ping regularly. An offer says whether a node accepts
+//! redirected downloads, and at which URL. An edge gets the offers from the leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,17 +16,18 @@ use tokio::time::{Instant, timeout};
 use super::GrpcPeers;
 use super::pace::Pace;
 
-/// The leader is asked about a node at most this often.
+/// The minimum interval between two requests to the leader for the same node's download status.
 const RELAY_INTERVAL: Duration = Duration::from_secs(1);
-/// A download waits no longer for its redirect.
+/// The longest time that a download waits for the leader to report the status of the redirect targets.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// When the leader was asked, and the offer with its age at that time.
+/// The time of the request to the leader, and the node's download status that the leader returned, with its age at that
+/// time.
 type Relayed = (Instant, Option<(Downloads, Duration)>);
 
 #[derive(Default)]
 pub(super) struct RelayedOffers {
-    /// The layers of a pull come at once, and share one call.
+    /// Serializes requests to the leader, so that the concurrent layer downloads of a pull share one request.
     turn: tokio::sync::Mutex<()>,
     known: Mutex<BTreeMap<NodeId, Relayed>>,
 }
@@ -72,7 +74,8 @@ impl GrpcPeers {
         if nodes.is_empty() {
             return None;
         }
-        // Also if the call fails, so that the next downloads do not wait for it again.
+        // Record the attempt before sending the request. If the request fails, the next downloads then do not wait for
+        // it again.
         let unknown = nodes.iter().map(|node| (*node, (asked_at, None)));
         self.offers.known().extend(unknown);
         let request = PingRequest {

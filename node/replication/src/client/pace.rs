@@ -14,22 +14,22 @@ const WATCHED_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pace {
-    /// A ping every second, and open connections for blobs.
+    /// Ping the peer every second, and keep the connections for blob transfers open.
     Full,
-    /// A ping every second.
+    /// Ping the peer every second, but close the connections for blob transfers.
     Watch,
-    /// A brief ping every few seconds.
+    /// Ping the peer every few seconds, asking only for a short response.
     Idle,
-    /// No connection.
+    /// Do not ping the peer, and close all connections to it.
     Off,
 }
 
-/// The peers that this node has needed lately.
+/// Tracks the peers that this node has recently sent requests to, or has been asked to monitor.
 #[derive(Default)]
 pub(super) struct Demand {
     used_at: BTreeMap<NodeId, Instant>,
     watched_at: BTreeMap<NodeId, Instant>,
-    /// Those whose pace was [`Pace::Off`] in the last round.
+    /// The peers that were not pinged at all ([`Pace::Off`]) in the last round.
     pub(super) off: BTreeSet<NodeId>,
 }
 
@@ -42,7 +42,8 @@ impl Demand {
         self.watched_at.insert(node, Instant::now());
     }
 
-    /// The pace of each of `nodes` for the node `me`, which may not have registered yet.
+    /// Returns how often the node `me` should ping each of `nodes`. `me` may be missing from `nodes` if it has not
+    /// registered yet.
     pub(super) fn paces(
         &mut self,
         me: NodeId,
@@ -53,7 +54,8 @@ impl Demand {
         self.watched_at.retain(|_, at| at.elapsed() < WATCHED_FOR);
         let own = nodes.get(&me).cloned().unwrap_or_default();
         let is_far = |peer: &NodeProfile| is_remote_edge(peer, &own);
-        // An edge that fetches from one holder compares it with the others.
+        // While an edge fetches from one remote node, it pings the other storage nodes too, so that it can choose the
+        // best source.
         let is_busy = self
             .used_at
             .keys()

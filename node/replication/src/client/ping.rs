@@ -1,4 +1,4 @@
-//! Pings the members, each at its pace.
+//! Pings the other members, each at the rate chosen for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +19,15 @@ use super::pace::Pace;
 /// How often round trips are measured.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// With the rounds of pings this makes 3 to 4 s, so that a contact stays steady.
+/// The minimum time between pings to an idle peer. Since pings are sent in rounds, the actual interval is 3 to 4
+/// seconds, which is short enough for the peer to count as continuously reachable.
 const IDLE_PING_AFTER: Duration = Duration::from_millis(2500);
 
-/// A ping that takes longer has failed.
+/// The time after which an unanswered ping counts as failed.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// For this much longer, its response still shows that the peer is there: a slow link is no loss.
+/// How long to keep waiting for a ping that has timed out. A late response still proves that the peer is alive, so a
+/// slow link is not mistaken for an outage.
 const LATE_PING_TIMEOUT: Duration = Duration::from_secs(12);
 
 impl GrpcPeers {
@@ -44,7 +46,8 @@ impl GrpcPeers {
         });
     }
 
-    /// Every member is pinged while older versions may be among them, or if their roles are not known.
+    /// Returns how often to ping each peer. All peers are pinged at the full rate if some may run an older version, or
+    /// if their roles are unknown.
     fn paces(&self) -> BTreeMap<NodeId, Pace> {
         let by_role = self.log.as_ref().and_then(|log| {
             let state = log::read(&**log, |view| {
@@ -110,7 +113,8 @@ impl GrpcPeers {
                     connection.preconnect();
                 }
                 connection.answered(started.elapsed());
-                // Only voters and spares report on each other.
+                // Routinely check only the links that a quorum may need. Those are the links between non-edge nodes,
+                // which are the only nodes that report whether they reach each other.
                 let is_needed = connection.contact().reaches(self.this).is_some();
                 connection.check_link(is_needed);
             }

@@ -1,7 +1,7 @@
-//! Finds links that pass pings but no data, as a tunnel with the wrong MTU does (decision 63).
+//! Detects links that deliver pings but drop large packets, such as a tunnel with the wrong MTU (decision 63).
 //!
-//! A failed transfer or a lost full packet makes a link suspect. That alone changes nothing: two failed probes in a row block
-//! the link, and only a probe that passes clears it.
+//! A failed transfer or a lost full-size packet makes a link suspect, which only starts probing. After two failed
+//! probes in a row the link is marked as blocked, and it stays blocked until a probe succeeds.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,16 +15,19 @@ use crate::convert;
 use crate::error::PeerError;
 use crate::transport::Client;
 
-/// More than a packet of an ordinary link.
+/// The padding of a routine link check. It exceeds a typical MTU, so that at least one full-size packet is sent.
 const FULL_PACKET_BYTES: usize = 2 << 10;
 const FULL_PACKET_INTERVAL: Duration = Duration::from_secs(10);
-/// More than a jumbo frame, and within TCP's first window, so that a thin link delays it no more than a ping.
+/// The size of a probe. It exceeds a jumbo frame, but fits in TCP's initial congestion window, so that it needs no more
+/// round trips than a ping.
 const PROBE_BYTES: u32 = 10 << 10;
 const FAILURES_TO_BLOCK: u32 = 2;
-/// TCP ends a connection sooner if its bytes are not acknowledged, so this only ends the wait for a stopped process.
+/// The timeout for sending a probe. It only matters if the peer's process is frozen, because TCP closes the connection
+/// sooner if packets are not acknowledged.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(8);
-/// A response may be queued behind transfers, for this many timeouts.
+/// The maximum number of `RECEIVE_TIMEOUT` periods to wait for a probe's response, which may be queued behind blob
+/// transfers.
 const RECEIVE_TIMEOUTS_MAX: u32 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +36,7 @@ enum Check {
     Probe,
 }
 
-/// What one node suspects of its link to a peer.
+/// Tracks whether the link to a peer is suspected of dropping large packets.
 #[derive(Debug, Default)]
 pub(super) struct Suspicion {
     since: Option<Instant>,
@@ -47,7 +50,8 @@ impl Suspicion {
         self.since.get_or_insert_with(Instant::now);
     }
 
-    /// The check to start, if any. Only a link that `is_needed` for a quorum is checked without a cause.
+    /// Returns the check to start now, if any. A link that is not suspect is checked only if a quorum may depend on it
+    /// (`is_needed`).
     fn begin(&mut self, is_needed: bool) -> Option<Check> {
         let is_due = self
             .checked_at
@@ -62,7 +66,7 @@ impl Suspicion {
         Some(check)
     }
 
-    /// Returns since when the link is blocked, if it is.
+    /// Records the result of a check. If the link now counts as blocked, returns the time at which it became suspect.
     fn end(&mut self, check: Check, has_passed: bool) -> Option<Instant> {
         (self.is_running, self.checked_at) = (false, Some(Instant::now()));
         match (check, has_passed) {
@@ -76,7 +80,8 @@ impl Suspicion {
 }
 
 impl Connection {
-    /// To be called when a ping has passed: a peer that does not respond at all needs no probe.
+    /// Starts a check of the link if one is due. Call this only after a successful ping, since there is no point in
+    /// probing an unreachable peer.
     pub(super) fn check_link(self: &Arc<Self>, is_needed: bool) {
         let Some(check) = self.suspicion().begin(is_needed) else {
             return;
@@ -103,7 +108,8 @@ impl Connection {
         });
     }
 
-    /// On a new connection, so that no earlier loss holds it up.
+    /// Returns true if a large message gets through in both directions. It uses a new connection, so that
+    /// retransmissions of earlier lost packets cannot delay it.
     async fn probe(&self) -> bool {
         let client = self.fresh();
         let sent = timeout(
@@ -125,7 +131,8 @@ impl Connection {
         false
     }
 
-    /// Whether the link carried the call. A refusal shows that it did.
+    /// Sends a padded ping, and returns true if it reached the peer. An error response from the peer also counts as
+    /// success.
     async fn padded(
         &self,
         mut client: Client,

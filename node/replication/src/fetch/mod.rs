@@ -354,7 +354,10 @@ impl Replication {
             return Ok(Box::pin(fetched.bytes.inspect_ok(count)));
         }
         self.suspect(node, *digest);
-        let reason = format!("it has {} bytes, not {size_bytes}", fetched.size_bytes);
+        let reason = format!(
+            "its copy of the blob has {} bytes, but {size_bytes} were expected",
+            fetched.size_bytes
+        );
         Err(PeerError::Refused { node, reason })
     }
 

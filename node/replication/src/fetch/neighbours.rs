@@ -1,7 +1,8 @@
-//! Fetching a blob once for a region that has no copy of it (decision 46).
+//! Ensures that a region without a copy of a blob fetches it from other regions only once (decision 46).
 //!
-//! The nodes there that want it are ranked by rendezvous hashing. Each reads from any that has it, or else has the first one
-//! fetch it. A node waits only for nodes before itself, so none wait in a circle.
+//! The nodes of the region, called *neighbours*, are ranked by rendezvous hashing. A node reads from any neighbour that
+//! has the blob, or else asks the highest-ranked neighbour to fetch it. A node only waits for nodes that rank higher
+//! than itself, so there is no deadlock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,21 +22,24 @@ use crate::error::PeerError;
 use crate::peers::{BlobPart, Flow, OnMiss};
 use crate::{Replication, placement};
 
-/// What a hung neighbour costs, until pings have marked it unreachable.
+/// The timeout for asking a node in the same region whether it has a blob. A hung node delays each fetch by this long,
+/// until pings mark it as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Two edges get the same log entry at slightly different times.
+/// How long to wait for a log entry that the requesting node has already applied. Nodes receive the same entry at
+/// slightly different times.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBED_MAX: usize = 16;
 
 #[derive(Clone, Copy)]
 pub(super) struct Neighbour {
     pub(super) node: NodeId,
-    /// `None` if it has the blob; otherwise a log index at which it knows of it.
+    /// `None` if the neighbour already has the blob. Otherwise the neighbour must fetch the blob, and this is a log
+    /// index at which the blob exists.
     pub(super) fills_at: Option<LogIndex>,
 }
 
-/// The nodes that share a fetch with `me`, which may be among them: those that repair gives a copy, the other holders, and then
-/// the edges. `usable` includes `me`.
+/// Returns the nodes in the region of `me` that could fetch the blob for the region, best first: the nodes that repair
+/// would copy it to, then other storage nodes, then edges. `usable` must include `me`, and the result may too.
 fn ranked(
     topology: &Topology,
     me: NodeId,
@@ -66,14 +70,16 @@ fn ranked(
         .iter()
         .copied()
         .filter(|node| is_near(node) && (is_edge(node) || makers.contains(node)));
-    // Without weights, two nodes have the same order whoever else is in the list.
+    // Ignore the capacity weights, so that the relative order of two nodes does not depend on which other nodes are in
+    // the list.
     let mut nodes = placement::order(key, &Topology::default(), &Vec::from_iter(nodes));
     nodes.sort_by_key(|node| (!repairs.contains(node), is_edge(node)));
     nodes
 }
 
 impl Replication {
-    /// `None` if this node has to go to the holders.
+    /// Returns a node in this region that has the blob or will fetch it. Returns `None` if this node must fetch the
+    /// blob from its holders directly.
     pub(super) async fn neighbour(
         &self,
         digest: &Digest,
@@ -133,7 +139,8 @@ impl Replication {
             })
     }
 
-    /// `None` if the neighbour is better off without this node.
+    /// Starts or joins a fetch of the blob on behalf of another node in this region. Returns `None` if that node should
+    /// use another source.
     pub(crate) async fn open_for_neighbour(
         self: &Arc<Self>,
         digest: &Digest,
@@ -148,7 +155,8 @@ impl Replication {
                 .ok()?;
             keep_of(self, digest)?;
         }
-        // A new transfer would bring again what the neighbour has.
+        // The other node is resuming a download. Do not start a new transfer for it, which would fetch the bytes that
+        // it already has again.
         if offset_bytes > 0 && self.received_bytes(digest).is_none() {
             return None;
         }

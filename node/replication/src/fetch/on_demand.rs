@@ -1,4 +1,5 @@
-//! The copy of this node for which a manifest waits. It keeps to no rate, and does not queue behind repairs.
+//! Copies a blob to this node while a manifest push is waiting for that copy. The transfer is not rate limited, and
+//! does not queue behind repairs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::peers::CopyProgress;
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Replication {
-    /// Makes the copy in a task of its own, which goes on when nobody follows its progress.
+    /// Copies the blob to this node in a separate task, and returns a stream of its progress. The copy continues if the
+    /// stream is dropped.
     pub(crate) fn copy_on_demand(
         self: &Arc<Self>,
         digest: Digest,
@@ -25,7 +27,9 @@ impl Replication {
     ) -> CopyProgress {
         let (replication, node) = (self.clone(), self.log.node_id());
         let copy = async move { replication.copy_now(digest, revision).await };
-        let task = self.shutdown.spawn("copy on demand", copy);
+        let task = self
+            .shutdown
+            .spawn("copy a blob that a manifest push needs", copy);
         Box::pin(stream::try_unfold(
             (self.clone(), task),
             move |(replication, mut task)| async move {
@@ -68,13 +72,15 @@ impl Replication {
             reader.for_client().kept()
         };
         match fetch().await {
-            // It may have joined a transfer that was meant only for a reader.
+            // Retry once. The first attempt may have joined a transfer that only served a client's read and did not
+            // keep the blob.
             Err(ReplicationError::Interrupted(_)) => fetch().await,
             fetched => fetched,
         }
     }
 
-    /// False unless an intact file is here already, as in the cache, and counts now.
+    /// Records a file that is already on this node, such as a cached blob, as a replica. Returns false if there is no
+    /// intact file or it could not be recorded.
     async fn count_own_file(&self, node: NodeId, digest: Digest) -> Result<bool, ReplicationError> {
         if self.blobs.stat(&digest).await?.is_none() {
             return Ok(false);

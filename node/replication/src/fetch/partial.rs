@@ -1,4 +1,5 @@
-//! The first bytes of transfers that an outage has ended. The next transfer of the blob continues from them.
+//! Keeps the partial data of transfers that an outage interrupted, so that the next transfer of the same blob can
+//! resume.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,13 +12,13 @@ use tokio::time::Instant;
 
 use crate::Replication;
 
-/// Less is fetched again.
+/// The minimum size of a partial download that is worth keeping. Smaller ones are discarded and fetched again.
 const WORTH_BYTES: u64 = 1 << 20;
 const PARTIALS_MAX: usize = 16;
 const TTL: Duration = Duration::from_secs(24 * 3600);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The oldest first.
+/// The partial downloads that are kept for resuming, oldest first.
 #[derive(Default)]
 pub(super) struct Partials(Mutex<VecDeque<(Digest, StagedBlob, Instant)>>);
 
@@ -26,7 +27,8 @@ impl Partials {
         self.0.lock()
     }
 
-    /// Returns what is to be discarded.
+    /// Keeps a partial download. Returns a download that the caller must discard: `staged` if it is too small, or the
+    /// oldest one if the list is full.
     pub(super) fn keep(&self, digest: Digest, staged: StagedBlob) -> Option<StagedBlob> {
         if staged.len_bytes() < WORTH_BYTES {
             return Some(staged);

@@ -1,4 +1,4 @@
-//! Timeouts that tell a stalled link from a busy one.
+//! Timeouts that distinguish a stalled link from a link that is only busy.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -8,10 +8,12 @@ use metadata::ids::NodeId;
 use crate::Replication;
 use crate::error::PeerError;
 
-/// No queue is longer: a transfer that this much has overtaken is stuck by itself.
+/// An upper bound on the data queued on a link. If this many bytes arrive for other transfers while one transfer gets
+/// nothing, that transfer is stuck and not just queued.
 const QUEUE_MAX_BYTES: u64 = 64 << 20;
 
-/// `None` once `received` has not changed for `period`.
+/// Waits for `step`. Returns `None` if the byte counter `received` stays unchanged for `period`, or grows by more than
+/// `QUEUE_MAX_BYTES`.
 async fn while_receiving<T>(
     period: Duration,
     received: impl Fn() -> u64,
@@ -32,7 +34,8 @@ async fn while_receiving<T>(
 }
 
 impl Replication {
-    /// Waits for `step` while any transfer from `node` makes progress, since it may be queued behind those.
+    /// Waits for `step`, extending the timeout while any transfer from `node` makes progress, because `step` may be
+    /// queued behind those transfers.
     pub(super) async fn while_link_moves<T>(
         &self,
         node: NodeId,

@@ -309,7 +309,7 @@ impl Transfer {
             .unlink_if_unneeded(&self.digest, log)
             .await
         {
-            tracing::warn!(digest = %self.digest, %error, "failed to remove an uncounted copy; the sweeper will retry");
+            tracing::warn!(digest = %self.digest, %error, "failed to remove an unrecorded copy of a blob; will retry");
         }
         false
     }

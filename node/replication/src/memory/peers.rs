@@ -1,4 +1,4 @@
-//! One node's calls over a [`MemoryNetwork`].
+//! Implements the requests between nodes over a [`MemoryNetwork`], for tests.
 
 use std::sync::{Arc, Weak};
 
@@ -16,7 +16,7 @@ use crate::error::PeerError;
 use crate::follow::{Follower, Step};
 use crate::peers::{BlobPeers, CopyProgress, Fetched, Flow, PushEnd, UploadAnswer, UploadRequest};
 
-/// How one node sees the others.
+/// One node's client for the other nodes of a [`MemoryNetwork`].
 pub struct MemoryPeers {
     pub(super) network: Arc<MemoryNetwork>,
     pub(super) this: NodeId,
@@ -251,7 +251,7 @@ struct Source {
     link: Link,
     reader: BlobReader,
     offset_bytes: u64,
-    /// Where the fetch breaks off.
+    /// The offset at which the fetch fails with an injected error, if any.
     stop_bytes: Option<u64>,
     falsify: bool,
 }
@@ -267,7 +267,7 @@ impl Source {
         if limit_bytes == 0 && self.offset_bytes < self.reader.size_bytes() {
             return Err(PeerError::Unreachable {
                 node,
-                reason: "the fetch broke off".into(),
+                reason: "the fetch was interrupted".into(),
             });
         }
         if self.offset_bytes >= self.reader.size_bytes() {
@@ -309,7 +309,7 @@ async fn commit(
     }
 }
 
-/// What cannot be discarded is left to the store's own start.
+/// Discards a staged blob. Errors are ignored, because leftover files are cleaned up at the next startup.
 async fn discard(blobs: &dyn BlobStore, staged: StagedBlob) {
     let _ = blobs.discard(staged).await;
 }

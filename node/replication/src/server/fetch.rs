@@ -53,7 +53,7 @@ pub(super) fn stream(
                 } else {
                     shared.unreadable(&reader.digest());
                     Err(Status::data_loss(
-                        "the stored blob is shorter than its size",
+                        "the stored blob is shorter than its recorded size",
                     ))
                 }
             }

@@ -200,7 +200,7 @@ impl Push {
                 Some(Some(Request::Data(data))) => {
                     if data.offset_bytes != received_bytes {
                         return Err(Stop::Failed(Status::failed_precondition(
-                            "bytes out of order",
+                            "the blob's data arrived out of order",
                         )));
                     }
                     self.shared
@@ -216,13 +216,15 @@ impl Push {
                     let end = convert::push_end(&end).map_err(Stop::Failed)?;
                     if end.size_bytes != received_bytes {
                         return Err(Stop::Failed(Status::failed_precondition(
-                            "bytes are missing",
+                            "the number of bytes received does not match the blob's size",
                         )));
                     }
                     return Ok(end);
                 }
                 Some(Some(Request::Start(_)) | None) => {
-                    return Err(Stop::Failed(malformed("data or end")));
+                    return Err(Stop::Failed(malformed(
+                        "expected a data message or an end message",
+                    )));
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! Passes a push on to other nodes of this region while it arrives.
+//! Forwards an incoming blob to other nodes in this region while it is still being received.
 
 use metadata::ids::NodeId;
 use oci::Algorithm;
@@ -9,7 +9,8 @@ use tokio::task::JoinSet;
 use super::Shared;
 use crate::peers::PushEnd;
 
-/// Dropping it abandons the copies. The sender makes those that it hears nothing of.
+/// The transfers that forward one blob to other nodes. Dropping this cancels them. The original sender then sends the
+/// blob directly to each node whose copy was not confirmed.
 pub(super) struct Relay {
     end: watch::Sender<Option<PushEnd>>,
     copies: JoinSet<Option<NodeId>>,
@@ -46,7 +47,8 @@ impl Relay {
         self.end.send_replace(Some(end));
     }
 
-    /// The next node whose copy is durable and pinned.
+    /// Waits for the next node to store its copy durably, and returns that node. Returns `None` when all transfers have
+    /// ended.
     pub(super) async fn next(&mut self) -> Option<NodeId> {
         loop {
             if let Ok(Some(node)) = self.copies.join_next().await? {

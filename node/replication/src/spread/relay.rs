@@ -1,4 +1,4 @@
-//! Sends a blob once to each other region, where the first node passes it on.
+//! Sends a blob to only one node in each remote region. That node forwards the blob to the other nodes of its region.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -12,11 +12,12 @@ use tokio::time::{Instant, sleep};
 use super::copy::Copy;
 use crate::error::PeerError;
 
-/// Leaves time to empty a window on a slow link, and most of the default copies timeout for the direct way.
+/// How long a relay may make no progress before the blob is sent directly. This is enough to drain a flow control
+/// window on a slow link, and leaves most of the default `copies_timeout` for the direct transfer.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Each node that gets the blob from `me`, with those that get it from that node.
+/// Returns the nodes that `me` sends the blob to directly, each with the nodes that it should forward the blob to.
 pub(super) fn routes(
     topology: &Topology,
     me: NodeId,
@@ -37,7 +38,8 @@ pub(super) fn routes(
 }
 
 impl Copy {
-    /// Leaves the copy to `first`, whose progress `mark` shows, unless that node fails or stalls.
+    /// Waits for the relay node `first` to forward the blob, and sends it directly if the relay fails or stalls. `mark`
+    /// shows how much has been sent to the relay.
     pub(super) async fn run_through(
         self,
         first: NodeId,
@@ -51,7 +53,7 @@ impl Copy {
                 outcome = &mut relayed => if outcome.is_ok() { return Ok(()) } else { break },
                 () = sleep(POLL_INTERVAL) => {}
             }
-            // Before the end, it may be the client that pauses.
+            // Do not count a pause as a stall while the upload is unfinished, because the client may be the cause.
             if self.end.borrow().is_none() || mark.offset_bytes() > offset_bytes {
                 (offset_bytes, moved) = (mark.offset_bytes(), Instant::now());
             }

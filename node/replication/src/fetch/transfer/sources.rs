@@ -1,4 +1,5 @@
-//! Where the bytes of a transfer come from: a neighbour, or else the nearest holder.
+//! Chooses the source of a transfer: a node in the same region if possible, or else the nearest node that holds the
+//! blob.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ pub(super) async fn until(holds: impl Fn() -> bool) {
 }
 
 impl Transfer {
-    /// Asks every source once, until the blob is complete.
+    /// Tries each source in turn until the whole blob has been received.
     pub(super) async fn receive_round(&mut self, staged: &mut StagedBlob) -> Result<(), Failure> {
         while !self.is_complete()
             && self.failed_neighbours.len() < FAILED_NEIGHBOURS_MAX
@@ -53,7 +54,8 @@ impl Transfer {
             if self.is_complete() {
                 break;
             } else if self.replication.is_gone(node) {
-                // Its timeouts would only delay the 503.
+                // Skip a node that is known to be down. Waiting for it to time out would only delay the client's 503
+                // response.
                 self.is_cut_off = true;
             } else {
                 self.try_source(node, OnMiss::Report, staged).await?;
@@ -62,7 +64,7 @@ impl Transfer {
         Ok(())
     }
 
-    /// False if the source failed.
+    /// Continues the transfer from `node`. Returns false if that node failed, and an error if this node failed.
     async fn try_source(
         &mut self,
         node: NodeId,
@@ -92,7 +94,8 @@ impl Transfer {
         }
     }
 
-    /// Continues the transfer from one source. Returns early if that has to be told of a client.
+    /// Receives the rest of the blob from `node`. Returns early if a client starts waiting while `node` is fetching at
+    /// the background rate, so that the caller can repeat the request without the rate limit.
     async fn receive_from(
         &mut self,
         node: NodeId,
@@ -146,7 +149,8 @@ impl Transfer {
         on_miss: OnMiss,
         bytes: &mut ByteStream,
     ) -> Result<Bytes, PeerError> {
-        // A neighbour that fills needs time to change holders, and to keep to its rate. Pings tell sooner that it hangs.
+        // Allow more time if the source is itself still fetching the blob, since it may switch sources or be rate
+        // limited. If it hangs, pings detect that sooner.
         let stalls = match on_miss {
             OnMiss::Report | OnMiss::Refuse => 1,
             OnMiss::Fill {
@@ -165,7 +169,7 @@ impl Transfer {
             Some(piece) if piece.len() as u64 <= self.size_bytes - self.received_bytes => {
                 return Ok(piece);
             }
-            Some(_) => "it sent too many bytes",
+            Some(_) => "it sent more bytes than the blob's size",
             None => "the blob stream ended early",
         };
         Err(PeerError::Refused {
@@ -196,7 +200,7 @@ impl Transfer {
     }
 }
 
-/// A source failed, or this node did.
+/// The reason why a transfer stopped: a failure of the source node, or of this node.
 enum Interruption {
     Peer(PeerError),
     Local(BlobError),
