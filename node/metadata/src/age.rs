@@ -1,4 +1,5 @@
-//! Ages that something may be deleted for. A wall clock can jump, so log time has to agree with it.
+//! Computes the ages on which deletions are based. A wall clock can jump, so an item only counts as old if both the
+//! wall clock and log time say so.
 
 use proto::resource::ClockOffset;
 
@@ -13,28 +14,30 @@ crate::plain_kind! {
     Offset(ClockOffset) = "clock-offset", const IS_BOOKKEEPING: bool = true;
 }
 
-/// When something happened.
+/// The time at which something happened, as both wall-clock time and log time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
-    /// By the clock of one node.
+    /// The Unix time in milliseconds, from the clock of the node that recorded it.
     pub unix_ms: u64,
-    /// Absent from what older versions and levels have stored.
+    /// The log time, or `None` if the record was written by an older version or at a lower feature level.
     pub log_time: Option<LogTime>,
 }
 
-/// The present by both clocks.
+/// The current time, as both wall-clock time and log time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Now {
-    /// By this node's clock.
+    /// The Unix time in milliseconds, from this node's clock.
     pub unix_ms: u64,
-    /// Up to one tick late.
+    /// The current log time. The leader advances it in ticks, so it can be up to one tick late.
     pub log_time: LogTime,
-    /// Unix time less log time, for stamps without a log time. It only falls, so a clock that jumps ahead later ages nothing.
+    /// Unix time minus log time, in milliseconds, used to date stamps that have no log time. The offset never
+    /// increases, so a clock that later jumps ahead does not make those stamps look older.
     pub offset_ms: u64,
 }
 
 impl Now {
-    /// As this node sees it. Before a deletion, propose [`Now::record`].
+    /// Returns the current time as this node sees it. Before deleting anything by age, propose the command from
+    /// [`Now::record`].
     pub fn read(view: &dyn MetadataView, unix_ms: u64) -> Result<Now, ViewError> {
         let (log_time, stored) = (
             query::time(view)?.0,
@@ -49,7 +52,8 @@ impl Now {
         })
     }
 
-    /// The command that stores this offset, if it is the first, or lower than the stored one by more than a tick.
+    /// Returns the command that stores this clock offset. Returns `None` if an offset is already stored, unless this
+    /// one is lower by more than one tick.
     pub fn record(&self, view: &dyn MetadataView) -> Result<Option<Command>, ViewError> {
         let stored = resource::get::<Offset>(view, SINGLETON)?;
         let is_news = stored.as_ref().is_none_or(|stored| {
@@ -59,13 +63,13 @@ impl Now {
         let offset = ClockOffset {
             offset_ms: self.offset_ms,
         };
-        // One number under a fixed name is always valid.
+        // `put` cannot fail here, because the name is fixed and the body is a single number.
         Ok(resource::put::<Offset>(SINGLETON, offset, Some(expected))
             .ok()
             .filter(|_| is_news))
     }
 
-    /// The age in milliseconds that both clocks vouch for.
+    /// Returns the age of `then` in milliseconds: the smaller of its age by the wall clock and its age by log time.
     pub fn age_ms(&self, then: Stamp) -> u64 {
         let now_ms = self.log_time.0.saturating_add(MAX_TICK_MS);
         let logged_ms = match then.log_time {

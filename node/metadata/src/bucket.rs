@@ -1,4 +1,4 @@
-//! What the state records about object storage, from feature level 4 on. None of it is in backups.
+//! The resources that track the object storage bucket. They need feature level 4, and are not included in backups.
 
 use oci::Digest;
 use proto::resource::{
@@ -19,19 +19,22 @@ macro_rules! kind {
 }
 
 kind! {
-    /// The heartbeats by which this history knows that the bucket is its own.
+    /// The heartbeats that this cluster has written to the bucket, which it uses to verify that it still owns the
+    /// bucket.
     History(BucketHistory) = "bucket-history"
 }
 kind! {
-    /// Garbage that waits out the trash period, by key.
+    /// Unneeded objects that will be deleted after the trash period, keyed by object key.
     Trash(TrashedObject) = "bucket-trash"
 }
 kind! {
-    /// Objects whose keys have no digest, by ticket.
+    /// Objects whose upload began before their digest was known, so that their object key contains no digest. Keyed by
+    /// upload ticket.
     Streamed(StreamedObject) = "bucket-object"
 }
 kind! {
-    /// Missing and corrupt objects. They stay recorded as holders, so that one that comes back is not garbage.
+    /// Missing and corrupt objects. The bucket stays recorded as a holder of their blobs, so that an object that
+    /// reappears is not deleted as garbage.
     Damaged(DamagedObject) = "bucket-damage"
 }
 kind! {
@@ -39,11 +42,11 @@ kind! {
     Scrub(BucketScrub) = "bucket-scrub"
 }
 kind! {
-    /// What is known of the bucket's versioning.
+    /// Records that the bucket keeps old versions of objects, and whether those versions expire.
     Versions(BucketVersions) = "bucket-versions"
 }
 
-/// Whether the blob's present object is missing or corrupt.
+/// Returns true if the blob's current object in the bucket is marked as missing or corrupt.
 pub fn is_damaged(view: &dyn MetadataView, digest: &Digest) -> Result<bool, ViewError> {
     let Some(mark) = resource::get::<Damaged>(view, &digest.to_string())? else {
         return Ok(false);
@@ -52,7 +55,7 @@ pub fn is_damaged(view: &dyn MetadataView, digest: &Digest) -> Result<bool, View
         .is_some_and(|ticket| ticket.as_u64() == mark.body.ticket))
 }
 
-/// Up to `limit` such blobs, by digest.
+/// Returns up to `limit` blobs whose objects are missing or corrupt, in digest order.
 pub fn damaged(
     view: &dyn MetadataView,
     after: Option<&Digest>,
@@ -70,5 +73,5 @@ pub fn damaged(
     Ok(found)
 }
 
-/// Counting them is a scan, which every status makes.
+/// The maximum number of damaged objects that are counted. Counting needs a scan, which runs for every status request.
 pub const DAMAGED_COUNTED_MAX: usize = 10_000;

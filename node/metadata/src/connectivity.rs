@@ -1,10 +1,12 @@
-//! Which voters and spares reach each other, as one node has heard. It is not replicated state, and `apply` never sees it.
+//! One node's view of which voters and spare nodes can reach each other. It is not replicated state, and `apply` never
+//! sees it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::NodeId;
 
-/// One node's report. A peer that has just come or gone is in neither set.
+/// One node's report of the peers that it can reach. A peer that has only just become reachable or unreachable is in
+/// neither set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contacts {
     /// Peers that respond steadily.
@@ -18,12 +20,13 @@ pub struct Contacts {
 pub struct Connectivity(pub BTreeMap<NodeId, Contacts>);
 
 impl Connectivity {
-    /// Whether the node has reported, or anybody who has reaches it.
+    /// Returns true if the node has sent a report, or if another node reports that it can reach it.
     pub fn is_alive(&self, node: NodeId) -> bool {
         self.0.contains_key(&node) || self.0.values().any(|report| report.reached.contains(&node))
     }
 
-    /// The same, where a link counts only if neither end reports it as cut.
+    /// Returns a copy in which a connection counts as working only if neither of its two nodes reports the other as
+    /// unreachable.
     #[must_use]
     pub fn both_ways(&self) -> Connectivity {
         let mut both = self.clone();
@@ -39,11 +42,12 @@ impl Connectivity {
         both
     }
 
-    /// The pairs of living nodes of which one cannot reach the other, the lower ID first.
+    /// Returns the pairs of running nodes in which one node cannot reach the other. Each pair has the lower ID first.
     pub fn cut_pairs(&self) -> BTreeSet<(NodeId, NodeId)> {
         let mut pairs = BTreeSet::new();
         for (&node, report) in &self.0 {
-            // A peer that has just restarted reports at once, but nobody reaches it steadily yet.
+            // Only count peers that some node reaches steadily. A peer that has just restarted already sends reports,
+            // but the others do not list it as reached yet.
             let is_reached =
                 |peer: &&NodeId| self.0.values().any(|other| other.reached.contains(peer));
             let peers = report.unreached.iter().filter(is_reached);

@@ -1,4 +1,4 @@
-//! The tags and manifests that differ once a trial's changes are made.
+//! Finds the tags and manifests that a set of uncommitted changes would affect.
 
 use oci::{Digest, Reference, RepositoryName};
 
@@ -8,7 +8,7 @@ use crate::key::{self, Reader, Table};
 use crate::view::{MetadataView, ViewError};
 use crate::{codec, query};
 
-/// The digest that a reference names in a repository.
+/// Returns the digest that a tag or digest reference resolves to, or `None` if the repository does not have it.
 pub fn resolve(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -20,7 +20,8 @@ pub fn resolve(
     })
 }
 
-/// Visits each tag that is created, moved or deleted, and then each manifest that comes or goes, with its digests before and after.
+/// Visits each tag that `changes` creates, moves or deletes, and then each manifest that it adds or removes. `visit`
+/// receives the digests before and after the change.
 pub fn each<E: From<ViewError>>(
     before: &dyn MetadataView,
     changes: &Changes,
@@ -56,8 +57,8 @@ fn parse(table: Table, key: &[u8]) -> Result<(RepositoryId, Reference), codec::C
     Ok((repository, reference))
 }
 
-/// Changes after which these tags and manifests are not found. They only serve to ask about the others, where a trial of the real
-/// deletes would need too much memory.
+/// Returns changes that hide these tags and manifests from lookups, without updating any related records. Use them only
+/// to query the remaining images, when simulating the real deletes would need too much memory.
 pub fn without(
     view: &dyn MetadataView,
     images: impl IntoIterator<Item = (RepositoryName, Reference)>,

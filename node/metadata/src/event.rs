@@ -19,7 +19,8 @@ use crate::view::{MetadataView, ViewError};
 
 pub use proto::record::{Event, EventChain, EventRetention};
 
-/// Applies until an operator sets another. `apply` uses it, so a change needs a feature level.
+/// The event retention that applies until an operator changes it. `apply` uses this value, so changing it needs a new
+/// feature level.
 pub const DEFAULT_RETENTION: EventRetention = EventRetention {
     max_events: 250_000,
     max_age_ms: 400 * 86_400_000,
@@ -28,16 +29,16 @@ pub const DEFAULT_RETENTION: EventRetention = EventRetention {
 const MAX_EVENTS: u64 = 100_000_000;
 const SCANNED_MAX: usize = 5000;
 pub(crate) const TAG_EVENTS_MAX: usize = 1000;
-/// Precedes the name of a sync rule in the principal of its events.
+/// The prefix of a sync rule's principal. The name of the rule follows it.
 pub const SYNC_SUBJECT_PREFIX: &str = "sync:";
 
-/// Precedes the name of the trusted key in the subject of an import.
+/// The prefix of a snapshot import's principal. The name of the trusted key follows it.
 pub const SNAPSHOT_SUBJECT_PREFIX: &str = "snapshot:";
 
-/// Precedes the name of the upstream in the subject of the pull-through cache.
+/// The prefix of the pull-through cache's principal. The name of the upstream follows it.
 pub const CACHE_SUBJECT_PREFIX: &str = "upstream:";
 
-/// The detail of the deletes that retention makes.
+/// The `detail` text of the delete events that retention rules cause.
 pub const BY_RETENTION: &str = "by retention";
 
 impl Kind for EventRetention {
@@ -62,23 +63,24 @@ impl Kind for EventRetention {
     }
 }
 
-/// The active retention.
+/// Returns the configured event retention, or the default if none is set.
 pub fn retention(view: &dyn MetadataView) -> Result<EventRetention, ViewError> {
     let stored = resource::get::<EventRetention>(view, SINGLETON)?;
     Ok(stored.map_or(DEFAULT_RETENTION, |stored| stored.body))
 }
 
-/// Both ends of the table.
+/// Returns the sequence numbers and hashes at the start and the end of the event table.
 pub fn chain(view: &dyn MetadataView) -> Result<EventChain, ViewError> {
     Ok(scan::load(view, &key::single(Table::EventChain))?.unwrap_or_default())
 }
 
-/// One event, unless retention removed it.
+/// Returns the event with this sequence number, or `None` if it is not in the table.
 pub fn get(view: &dyn MetadataView, sequence: u64) -> Result<Option<Event>, ViewError> {
     scan::load(view, &key::event(sequence))
 }
 
-/// The sequence after which the events of entries after `revision` begin, as far as retention has kept them.
+/// Returns the sequence number after which the events of log entries newer than `revision` begin. Retention may already
+/// have removed some of those events.
 pub fn cursor_at(view: &dyn MetadataView, revision: LogIndex) -> Result<u64, ViewError> {
     let chain = chain(view)?;
     let (mut low, mut high) = (chain.removed, chain.last);
@@ -93,7 +95,7 @@ pub fn cursor_at(view: &dyn MetadataView, revision: LogIndex) -> Result<u64, Vie
     Ok(low)
 }
 
-/// Who proposed an entry, if it has an event that is still kept.
+/// Returns the principal that proposed the log entry at `revision`, or `None` if the table has no event for that entry.
 pub fn principal_at(
     view: &dyn MetadataView,
     revision: LogIndex,
@@ -104,7 +106,7 @@ pub fn principal_at(
         .map(|event| event.principal))
 }
 
-/// The repository that an event is about; `None` for administration.
+/// Returns the repository of a blob, manifest or tag event, or `None` for any other event.
 pub fn repository(event: &Event) -> Option<RepositoryName> {
     let (object, _) = event.action.split_once('.')?;
     RepositoryName::parse(&event.target)
@@ -112,24 +114,25 @@ pub fn repository(event: &Event) -> Option<RepositoryName> {
         .filter(|_| matches!(object, "blob" | "manifest" | "tag"))
 }
 
-/// Removes the source of a mount, which may be another team's repository.
+/// Removes the source repository from a `blob.mount` event, because it may belong to another team.
 pub fn hide_source(event: &mut Event) {
     if event.action == "blob.mount" {
         event.detail.clear();
     }
 }
 
-/// Events in order, and where the next read continues.
+/// A page of events in sequence order, with the cursor for the next page.
 pub struct Selection {
-    /// Those that were wanted.
+    /// The events that matched the filter.
     pub events: Vec<Event>,
-    /// The sequence of the last event that was looked at.
+    /// The sequence number of the last event that was scanned, whether or not it matched.
     pub cursor: u64,
-    /// An import or release among those may have changed more tags than it has events for.
+    /// True if a scanned import or release may have changed more tags than it created events for.
     pub omits_tags: bool,
 }
 
-/// Up to `limit` wanted events after the sequence `cursor`, out of a bounded number.
+/// Returns up to `limit` events after the sequence number `cursor` that match `is_wanted`. One call scans at most
+/// `SCANNED_MAX` events.
 pub fn after(
     view: &dyn MetadataView,
     mut cursor: u64,
@@ -167,7 +170,10 @@ pub fn after(
 }
 
 /// Returns once this node has an event after the sequence `cursor`, or at `deadline`.
-#[allow(clippy::disallowed_types, reason = "the deadline is handed through")]
+#[allow(
+    clippy::disallowed_types,
+    reason = "the deadline is only passed on; no clock is read here"
+)]
 pub async fn wait(log: &dyn MetadataLog, cursor: u64, deadline: std::time::Instant) {
     while let Ok((last, applied)) = log::read(log, |view| Ok((chain(view)?.last, view.applied())))
         && last <= cursor
@@ -178,7 +184,7 @@ pub async fn wait(log: &dyn MetadataLog, cursor: u64, deadline: std::time::Insta
     {}
 }
 
-/// The hash that `event` must have after an event with the hash `previous`.
+/// Computes the chained hash of `event`, given the hash of the previous event.
 pub(crate) fn hash(previous: &[u8], event: &Event) -> Bytes {
     let unhashed = Event {
         hash: Bytes::new(),
@@ -199,7 +205,7 @@ pub enum ChainFault {
     Altered(u64),
 }
 
-/// Recomputes every hash, also those of the kept events.
+/// Recomputes the hash chains of the event table and of the older administrative events. Returns the first fault found.
 pub fn verify(view: &dyn MetadataView) -> Result<Option<ChainFault>, ViewError> {
     if let Some(fault) = kept::verify(view)? {
         return Ok(Some(fault));

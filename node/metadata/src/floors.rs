@@ -1,7 +1,7 @@
-//! Where the live keys under a prefix begin, so that a scan does not step over the same deleted keys again and again.
+//! Caches the first live key under a prefix (its *floor*), so that scans do not skip the same tombstones repeatedly.
 //!
-//! "Does anything still name this layer?" is asked once for each deleted image, and each answer would cost as much as all
-//! deletes before it. A floor is only a shortcut: no result depends on whether it is known.
+//! Each image deletion scans for the remaining references to its layers. Without this cache, each scan would have to
+//! skip the tombstones of all earlier deletions. The cache only saves time, and never changes a result.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -10,17 +10,19 @@ use parking_lot::RwLock;
 
 use crate::view::{MetadataView, ViewError};
 
-/// Stepping over fewer deleted keys is cheaper than remembering them.
+/// The number of tombstones that a scan must skip before its starting key is cached. Skipping fewer is cheaper than
+/// caching.
 const SKIPPED_MIN: u64 = 8;
-/// With more, all are forgotten, and those in use are found again.
+/// The maximum number of cached prefixes. A full cache is cleared, and later scans fill it again.
 const FLOORS_MAX: usize = 1024;
 
-/// Sees a key and its value, and says whether to go on.
+/// A scan callback that receives a key and its value, and returns whether to continue.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// A view in which deleted keys cost time.
+/// A view whose scans are slowed down by the tombstones of deleted keys.
 pub trait Stepping: MetadataView {
-    /// [`MetadataView::scan`] without floors. Returns how many deleted keys it stepped over, at least before the first live one.
+    /// Scans like [`MetadataView::scan`], but without the cache. Returns the number of tombstones skipped, which
+    /// includes at least all those before the first live key.
     fn step(
         &self,
         prefix: &[u8],
@@ -29,12 +31,13 @@ pub trait Stepping: MetadataView {
     ) -> Result<u64, ViewError>;
 }
 
-/// For each prefix, a key below which none is live; `None` if none is at all.
+/// Maps each prefix to a lower bound on its live keys, or to `None` if the prefix has no live keys.
 #[derive(Debug, Default)]
 pub struct Floors(RwLock<BTreeMap<Vec<u8>, Option<Vec<u8>>>>);
 
 impl Floors {
-    /// [`MetadataView::scan`] of the view that these floors belong to.
+    /// Scans like [`MetadataView::scan`], but starts at the cached lower bound. `view` must be the view that this cache
+    /// belongs to.
     pub fn scan(
         &self,
         view: &dyn Stepping,
@@ -68,10 +71,11 @@ impl Floors {
         Ok(())
     }
 
-    /// Must be called for every key that is written.
+    /// Lowers the cached bounds so that scans find `key`. It must be called for every key that is written.
     pub fn lower(&mut self, key: &[u8]) {
         let floors = self.0.get_mut();
-        // Every prefix of `key` is also a prefix of the entry just before it, so each step shortens the search key.
+        // Any cached prefix of `key` is also a prefix of the nearest map entry before `key`. Each step can therefore
+        // shorten the search key to the part that the two have in common.
         let mut end = Bound::Included(key);
         while let Some((prefix, floor)) = floors
             .range_mut::<[u8], _>((Bound::Unbounded, end))
@@ -89,7 +93,7 @@ impl Floors {
         }
     }
 
-    /// Moves the floors out, for the next version of the view.
+    /// Moves the cached bounds out, so that the next version of the view can reuse them.
     pub fn take(&self) -> Floors {
         let mut floors = self.0.write();
         Floors(RwLock::new(std::mem::take(&mut floors)))

@@ -1,4 +1,5 @@
-//! The members that a recovery left behind. Their addresses outlast their removal, because one may have been recovered too.
+//! Remembers the addresses of the members that a recovery removed. One of them may have been recovered separately, and
+//! would then run a rival cluster.
 
 use proto::resource::{FormerMember, FormerMembers};
 
@@ -7,15 +8,17 @@ use crate::query;
 use crate::resource::{self, SINGLETON};
 use crate::view::{MetadataView, ViewError};
 
-/// Thirty days of log time. By then, the addresses may belong to somebody else.
+/// How long the addresses of former members are watched: 30 days of log time. After that, they may have been
+/// reassigned.
 const WATCHED_MS: u64 = 30 * 24 * 3600 * 1000;
 
 crate::plain_kind! {
-    /// Written by each recovery.
+    /// The members that the cluster had before its last recovery.
     pub Former(FormerMembers) = "former-members", const IS_BOOKKEEPING: bool = true;
 }
 
-/// The record for a recovery from this state. It leaves out edges, from which no cluster is recovered.
+/// Returns the member list to store when a cluster is recovered from this state. Edge nodes are left out, because no
+/// cluster is recovered from an edge.
 pub fn record(view: &dyn MetadataView) -> Result<FormerMembers, ViewError> {
     let mut nodes = query::nodes(view)?;
     nodes.retain(|node| node.profile.blobs != BlobDuty::Cache);
@@ -29,7 +32,8 @@ pub fn record(view: &dyn MetadataView) -> Result<FormerMembers, ViewError> {
     })
 }
 
-/// Those of a recent recovery at whose addresses no node is registered.
+/// Returns the former members to watch after a recent recovery, except for those whose address a registered node now
+/// uses.
 pub fn to_watch(view: &dyn MetadataView) -> Result<Vec<FormerMember>, ViewError> {
     let Some(stored) = resource::get::<Former>(view, SINGLETON)? else {
         return Ok(Vec::new());

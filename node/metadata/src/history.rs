@@ -1,7 +1,8 @@
-//! A running checksum of the applied commands. Two nodes that have the same one at an index have the same history.
+//! A running checksum of the applied commands. Two nodes with the same checksum at a log index have the same history.
 //!
-//! A leader that sends a snapshot no longer has the checksum at the follower's index. But a history can fork only at an election, which
-//! leaves a gap between two commands, so the checksums on both sides of each gap are kept.
+//! A leader that sends a snapshot no longer has the checksum at the follower's index. However, a history can only fork
+//! at an election, and an election leaves a gap between the indexes of two commands. The state therefore keeps the
+//! checksums on both sides of each gap.
 
 pub use proto::record::{HistoryChecksum as Checksum, HistoryGaps as Gaps};
 use proto::record::{HistoryGap, Resource};
@@ -22,14 +23,16 @@ crate::plain_kind! {
     StoredGaps(Gaps) = "history-gaps", const IS_BOOKKEEPING: bool = true;
 }
 
-/// Empty below feature level 6.
+/// Returns the checksums recorded around each gap between commands, such as an election. The list is empty below
+/// feature level 6.
 pub fn gaps(view: &dyn MetadataView) -> Result<Gaps, ViewError> {
     Ok(resource::get::<StoredGaps>(view, SINGLETON)?
         .map(|stored| stored.body)
         .unwrap_or_default())
 }
 
-/// An index at which the history of this state differs from a longer one that has the gaps `theirs`.
+/// Compares this state's history with a longer one, described by the checksums in `theirs`. Returns a log index at
+/// which they differ, or `None` if no divergence is found.
 pub fn fork(view: &dyn MetadataView, theirs: &Gaps) -> Result<Option<u64>, ViewError> {
     let (Some(own), own_gap) = (checksum(view)?, gaps(view)?.gaps.pop()) else {
         return Ok(None);
@@ -65,12 +68,12 @@ fn add_gap(state: &mut Overlay<'_>, before: Checksum, after: Checksum) -> Result
     Ok(())
 }
 
-/// `None` below feature level 5.
+/// Returns the running checksum of the applied commands, or `None` below feature level 5.
 pub fn checksum(view: &dyn MetadataView) -> Result<Option<Checksum>, ViewError> {
     scan::load(view, &key::single(Table::History))
 }
 
-/// Adds an encoded entry that was just applied.
+/// Adds an encoded log entry that was just applied to the running checksum, and returns the new checksum.
 pub fn extend(
     state: &mut Overlay<'_>,
     at: LogIndex,

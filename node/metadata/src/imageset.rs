@@ -1,6 +1,7 @@
-//! Image sets: named lists of images that no automatic delete may take. See decision 57.
+//! Image sets: named lists of images that are protected from automatic deletion. See decision 57.
 //!
-//! A set is one resource. Each of its images has a member, and each member has the keeps that `apply` looks up.
+//! A set is one resource. Each of its images has a *member* record. Each member has *keep* records for its tag and
+//! digests, which `apply` looks up before it deletes anything.
 
 mod keeps;
 
@@ -14,9 +15,9 @@ use crate::query::{self, Attachments};
 use crate::resource::{self, ABSENT, Invalid, Stored};
 use crate::view::{MetadataView, ViewError};
 
-/// In one set.
+/// The maximum number of images in one set.
 pub const IMAGES_MAX: usize = 10_000;
-/// Members that one entry changes.
+/// The maximum number of set members that one log entry changes.
 pub const MEMBERS_PER_ENTRY: usize = 256;
 
 crate::plain_kind! {
@@ -29,9 +30,11 @@ crate::plain_kind! {
     }
     fn validate(name: &str, set: &ImageSet) -> Result<(), Invalid> {
         if name.contains(' ') || !(1..=IMAGES_MAX).contains(&set.images.len()) {
-            return Err(Invalid(format!("an image set has a name without spaces, and 1 to {IMAGES_MAX} images")));
+            return Err(Invalid(format!("image set {name:?} is invalid: its name must not contain spaces, and it must \
+                 list 1 to {IMAGES_MAX} images")));
         } else if !set.team.is_empty() && !set.regions.is_empty() {
-            return Err(Invalid("an owner's image set takes no region; only administrators fill the edges".to_owned()));
+            return Err(Invalid("an owner's image set cannot list regions; only administrators may send images to \
+                 edge nodes".to_owned()));
         }
         Platforms::parse(&set.platforms).map(drop).map_err(|error| Invalid(error.to_string()))
     }
@@ -41,7 +44,7 @@ crate::plain_kind! {
 }
 
 crate::plain_kind! {
-    /// [`ImageSets`] for a reader that needs only names and revisions.
+    /// Reads [`ImageSets`] without decoding their bodies, for callers that need only names and revisions.
     pub SetVersions(()) = "imageset"
 }
 
@@ -57,7 +60,7 @@ macro_rules! bookkeeping {
 }
 
 bookkeeping! {
-    /// By [`member_name`].
+    /// The state of each image in a set, keyed by [`member_name`].
     pub Members(SetMember) = "imageset-member"
 }
 bookkeeping! { pub(crate) Keeps(SetKeep) = "imageset-keep" }
@@ -66,24 +69,24 @@ bookkeeping! {
     pub Origins(SetOrigin) = "imageset-origin"
 }
 bookkeeping! {
-    /// By the name of the set. It is deleted last.
+    /// The fetch progress of each set, keyed by set name. When a set is removed, this record is deleted last.
     pub Progress(SetProgress) = "imageset-progress"
 }
 
 crate::plain_kind! {
-    /// By [`member_name`] with the ID of an edge.
+    /// Each edge node's report on a set, keyed by the [`member_name`] of the set and the node ID.
     pub Reports(SetReport) = "imageset-report",
     const FEATURE_LEVEL: u32 = SITES_LEVEL;
     const IS_BOOKKEEPING: bool = true;
     const IN_BACKUPS: bool = false;
 }
 
-/// The name of something within a set.
+/// Returns the resource name for an image, or an edge's report, within a set.
 pub fn member_name(set: &str, image: &str) -> String {
     format!("{set} {image}")
 }
 
-/// The members of a set, each named by its image alone.
+/// Returns the members of a set, with the set's name stripped from their names.
 pub fn members(view: &dyn MetadataView, set: &str) -> Result<Vec<Stored<SetMember>>, ViewError> {
     let prefix = member_name(set, "");
     let mut members = resource::list::<Members>(view, &prefix, None, usize::MAX)?;
@@ -93,7 +96,7 @@ pub fn members(view: &dyn MetadataView, set: &str) -> Result<Vec<Stored<SetMembe
     Ok(members)
 }
 
-/// The repository that an imported set serves under a name such as `docker.io/library/nginx`.
+/// Returns the local repository that an imported set serves under an original name such as `docker.io/library/nginx`.
 pub fn origin(
     view: &dyn MetadataView,
     original: &str,
@@ -104,14 +107,14 @@ pub fn origin(
     Ok(found.and_then(|found| RepositoryName::parse(&found.body.repository).ok()))
 }
 
-/// The imported members of a repository such as `docker.io/library/nginx`.
+/// Returns the imported set members that came from an original repository such as `docker.io/library/nginx`.
 pub fn origins(view: &dyn MetadataView, original: &str) -> Result<Vec<SetOrigin>, ViewError> {
     let prefix = format!("{} ", oci::host_prefix(original));
     let found = resource::list::<Origins>(view, &prefix, None, usize::MAX)?;
     Ok(found.into_iter().map(|found| found.body).collect())
 }
 
-/// Whether an imported set has images of this registry. Origins are stored under `HOST/REPOSITORY`.
+/// Returns true if an imported set has images from the registry `host`. Origins are stored under `HOST/REPOSITORY`.
 pub fn is_imported_host(view: &dyn MetadataView, host: &str) -> Result<bool, ViewError> {
     let first = resource::list::<Origins>(view, &format!("{host}/"), None, 1)?;
     Ok(!first.is_empty())
@@ -128,7 +131,8 @@ fn origin_of(member: &SetMember) -> SetOrigin {
     }
 }
 
-/// Whether version 0.4.0 wrote the member's origin, which then stands for every tag of its repository.
+/// Returns true if version 0.4.0 wrote the member's origin record. Such a record has no digest, and applies to every
+/// tag of its repository.
 fn has_old_origin(
     view: &dyn MetadataView,
     name: &str,
@@ -147,7 +151,7 @@ fn has_old_origin(
     )
 }
 
-/// The names of a member's keeps, and of its origin.
+/// Returns the resource names of a member's `Keeps` records and of its `Origins` record.
 fn derived(name: &str, member: &SetMember) -> (Vec<String>, Option<String>) {
     let id = format!(
         "{:.32}",
@@ -166,7 +170,8 @@ fn derived(name: &str, member: &SetMember) -> (Vec<String>, Option<String>) {
     )
 }
 
-/// Adds to `change` what replaces or deletes a member. It is rejected if the member has changed since `view`.
+/// Adds to `change` the writes that replace or delete a set member and its derived records. The command will be
+/// rejected if the member has changed since `view`.
 pub fn change_member(
     view: &dyn MetadataView,
     (set, image): (&str, &str),
@@ -222,7 +227,8 @@ pub fn change_member(
     Ok(())
 }
 
-/// The manifests that an image lacks, itself included. Without a choice of platforms, a filtered index is whole.
+/// Returns the manifests of an image that are missing from the repository, possibly including `digest` itself. If
+/// `platforms` selects all, manifests that a platform filter deliberately left out do not count as missing.
 pub fn lacking(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -249,34 +255,35 @@ pub fn lacking(
     Ok(image.absent)
 }
 
-/// Where an image of a set stands.
+/// The status of an image in a set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It is whole.
+    /// The image is completely stored.
     Ready,
-    /// It was not tried yet, or is on its way.
+    /// The fetch has not started yet, or is in progress.
     Fetching,
-    /// It is whole at its last digest, and could not be resolved again for this reason.
+    /// The image is complete at its last known digest, but could not be resolved again, for the given reason.
     Stale(String),
-    /// For this reason.
+    /// The image is absent or incomplete, for the given reason.
     Missing(String),
-    /// An owner's set does not cover it.
+    /// The set belongs to a team, and the image is outside that team's repositories.
     Outside,
 }
 
-/// Whether an optional image has turned out to be in no registry. It then neither fails its set nor stops an export.
+/// Returns true if the image is optional and no registry has it. Such an image neither fails its set nor stops an
+/// export.
 pub fn is_skipped(member: &SetMember) -> bool {
     member.is_skipped && member.digest.is_empty() && !member.error.is_empty()
 }
 
-/// The repository and digest of a member that has one.
+/// Returns the repository and digest of a member, or `None` if the member has not been resolved.
 pub fn image_of(member: &SetMember) -> Option<(RepositoryName, Digest)> {
     RepositoryName::parse(&member.repository)
         .ok()
         .zip(Digest::parse(&member.digest).ok())
 }
 
-/// Where a member's tag points, if a push or a pull has moved it since it was resolved.
+/// Returns the current digest of a member's tag, if a push or a pull has moved the tag since the member was resolved.
 pub fn moved_to(view: &dyn MetadataView, member: &SetMember) -> Result<Option<Digest>, ViewError> {
     let (Some((name, digest)), Ok(tag)) = (image_of(member), oci::Tag::parse(&member.tag)) else {
         return Ok(None);
@@ -286,7 +293,7 @@ pub fn moved_to(view: &dyn MetadataView, member: &SetMember) -> Result<Option<Di
         .filter(|current| *current != digest))
 }
 
-/// Judges a member by what the repository has now.
+/// Returns the status of a set member, based on the current content of its repository.
 pub fn standing(
     view: &dyn MetadataView,
     member: &SetMember,
@@ -309,7 +316,9 @@ pub fn standing(
         _ if !is_failed && !member.fetching.is_empty() => Standing::Fetching,
         Some(_) if is_failed => Standing::Missing(error),
         Some(lacking) if *lacking == digest => Standing::Missing("it was deleted".to_owned()),
-        Some(lacking) => Standing::Missing(format!("its index lists {lacking}, which is not here")),
+        Some(lacking) => Standing::Missing(format!(
+            "the image's index lists manifest {lacking}, which is not in the repository"
+        )),
         None if is_failed => Standing::Stale(error),
         None if !has_tag => Standing::Stale("its tag was deleted".to_owned()),
         None => Standing::Ready,

@@ -1,5 +1,5 @@
-//! What keeps a tag or a manifest, and from whom. `apply`, each deleter, their dry runs and the plans all ask here.
-//! See decision 64.
+//! Decides whether a tag or a manifest is protected from deletion, and from which kinds of deletion. `apply`, the jobs
+//! that delete images, their dry runs and the plans all use this module. See decision 64.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,22 +20,22 @@ type Read<T> = Result<T, ViewError>;
 /// Who deletes a tag or a manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deleter {
-    /// A client or an operator, on request.
+    /// A client or an operator who explicitly requests the delete.
     Person,
     /// An administrator's retention rule.
     AdminRetention,
     /// An owner's retention rule.
     OwnerRetention,
-    /// A sync rule, an import or the scanner, which removes what its source no longer has.
+    /// A sync rule, an import or the scanner, when it removes content that its source no longer has.
     Pruning,
-    /// A pull-through cache that makes room.
+    /// The pull-through cache, when it evicts images to free space.
     Eviction,
     /// Garbage collection of untagged manifests.
     Collection,
 }
 
 impl Deleter {
-    /// Each of them.
+    /// All variants.
     pub const ALL: [Deleter; 6] = [
         Deleter::Person,
         Deleter::AdminRetention,
@@ -45,7 +45,7 @@ impl Deleter {
         Deleter::Collection,
     ];
 
-    /// The retention rules of one side.
+    /// Returns the variant for an administrator's or an owner's retention rule.
     pub fn retention(is_administrators: bool) -> Deleter {
         if is_administrators {
             Deleter::AdminRetention
@@ -54,7 +54,7 @@ impl Deleter {
         }
     }
 
-    /// Its name in replies.
+    /// Returns the name that API responses use for this deleter.
     pub fn name(self) -> &'static str {
         match self {
             Deleter::Person => "person",
@@ -66,59 +66,62 @@ impl Deleter {
         }
     }
 
-    /// The others delete a manifest only after all tags above it have gone.
+    /// Returns true if this deleter may delete a manifest that still has tags. The other deleters wait until the
+    /// manifest and its parent indexes are untagged.
     fn deletes_tagged_manifests(self) -> bool {
         matches!(self, Deleter::Person | Deleter::Pruning | Deleter::Eviction)
     }
 }
 
-/// Why a tag or a manifest stays.
+/// A reason why a tag or a manifest is not deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// This tag points to it.
+    /// This tag points to the manifest.
     Tag(Tag),
-    /// This index lists it.
+    /// This index lists the manifest.
     Index(Digest),
-    /// It is a signature or another attachment of this manifest, which exists or can be restored.
+    /// The manifest is a signature or another attachment of this subject, which exists or can be restored.
     Subject(Digest),
-    /// An immutability rule covers it, or a tag above it.
+    /// An immutability rule covers the tag, or a tag that points to the manifest or to one of its parent indexes.
     Immutable {
         /// The name of the rule.
         rule: String,
         /// The tag that the rule covers.
         tag: Tag,
-        /// An owner made the rule.
+        /// True if a repository owner created the rule, rather than an administrator.
         by_owner: bool,
     },
-    /// An image set names it, or an index above it.
+    /// An image set lists the tag, the manifest or one of its parent indexes.
     Set {
         /// The name of the set.
         name: String,
-        /// The set belongs to a team.
+        /// True if the set belongs to a team.
         by_owner: bool,
-        /// The set only names the image that this is attached to.
+        /// True if the set does not list this manifest itself, but the image that it is attached to.
         is_attached: bool,
     },
-    /// A retention rule covers it and keeps it. Only the crate `policy` knows the ages that decide this.
+    /// A retention rule covers the image and has decided to keep it. This reason comes from the `policy` crate, which
+    /// knows the ages of images.
     Retention {
         /// The name of the rule.
         rule: String,
-        /// An owner made the rule.
+        /// True if a repository owner created the rule, rather than an administrator.
         by_owner: bool,
-        /// Such as "among the last 5".
+        /// The condition of the rule that the image meets, such as "among the last 5".
         condition: String,
     },
 }
 
 impl Reason {
-    /// Whether `deleter` leaves it alone for as long as this reason holds.
+    /// Returns true if this reason prevents `deleter` from deleting the tag or manifest.
     pub fn stops(&self, deleter: Deleter) -> bool {
         use Deleter::{AdminRetention, Collection, Eviction, OwnerRetention, Person, Pruning};
         match (self, deleter) {
-            // The other deleters also delete tags, so the reasons of the tag decide.
+            // A tag only stops garbage collection. The other deleters can delete the tag too, unless the tag itself is
+            // protected.
             (Reason::Tag(_), _) => deleter == Collection,
             (Reason::Index(_), _) => !matches!(deleter, Person | Eviction),
-            // Pruning must be able to withdraw a signature.
+            // Pruning must be able to delete a signature that the source has withdrawn.
             (Reason::Subject(_), _) => !matches!(deleter, Person | Pruning | Eviction),
             (
                 Reason::Set {
@@ -160,10 +163,10 @@ impl fmt::Display for Reason {
     }
 }
 
-/// The reasons in one repository.
+/// Looks up why the tags and manifests of one repository must not be deleted.
 ///
-/// A *protection* is an immutability rule or an image set. A tag, an index or a subject only lasts until it is deleted itself,
-/// so each deleter checks those in the order of its own deletes.
+/// A *protection* is an immutability rule or an image set. A tag, an index or a subject also keeps a manifest, but can
+/// be deleted itself, so each deleter checks those as it works through its own deletes.
 pub struct Reasons<'a> {
     view: &'a dyn MetadataView,
     name: &'a RepositoryName,
@@ -172,7 +175,7 @@ pub struct Reasons<'a> {
 }
 
 impl<'a> Reasons<'a> {
-    /// Takes a few seeks, however many rules and sets there are.
+    /// Prepares the lookups for a repository. This takes only a few seeks, however many rules and sets there are.
     pub fn of(view: &'a dyn MetadataView, name: &'a RepositoryName) -> Read<Reasons<'a>> {
         Ok(Reasons {
             view,
@@ -182,7 +185,7 @@ impl<'a> Reasons<'a> {
         })
     }
 
-    /// Without a set that is being replaced.
+    /// Ignores the given image set, for use while that set is being replaced.
     #[must_use]
     pub fn except_set(self, set: &'a str) -> Self {
         Reasons {
@@ -191,7 +194,7 @@ impl<'a> Reasons<'a> {
         }
     }
 
-    /// Whether an image set names anything here.
+    /// Returns true if an image set protects anything in this repository.
     pub fn has_sets(&self) -> bool {
         !self.sets.is_empty()
     }
@@ -204,7 +207,7 @@ impl<'a> Reasons<'a> {
         })
     }
 
-    /// The sets that name this very tag or digest.
+    /// Returns the image sets that list this tag or digest directly.
     pub fn sets_naming(&self, reference: &Reference) -> Read<Vec<Reason>> {
         let keeps = self.sets.naming(reference)?;
         Ok(keeps
@@ -213,14 +216,14 @@ impl<'a> Reasons<'a> {
             .collect())
     }
 
-    /// All protections of a tag, wherever it points.
+    /// Returns all immutability rules and image sets that protect a tag, whichever manifest it points to.
     pub fn of_tag(&self, tag: &Tag) -> Read<Vec<Reason>> {
         let keeps = self.sets.naming(tag)?;
         let sets = keeps.iter().map(|keep| Reason::of_set(keep, false));
         Ok(self.immutable(tag).chain(sets).collect())
     }
 
-    /// The first protection that keeps `deleter` from deleting a tag.
+    /// Returns the first immutability rule or image set that prevents `deleter` from deleting the tag.
     pub fn protecting_tag(&self, tag: &Tag, deleter: Deleter) -> Read<Option<Reason>> {
         Ok(self
             .of_tag(tag)?
@@ -228,7 +231,7 @@ impl<'a> Reasons<'a> {
             .find(|reason| reason.stops(deleter)))
     }
 
-    /// The first protection that keeps `deleter` from deleting a manifest.
+    /// Returns the first immutability rule or image set that prevents `deleter` from deleting the manifest.
     pub fn protecting_manifest(&self, digest: Digest, deleter: Deleter) -> Read<Option<Reason>> {
         let by_tags = deleter.deletes_tagged_manifests();
         if by_tags && !self.immutable.is_empty() {
@@ -248,14 +251,15 @@ impl<'a> Reasons<'a> {
         })
     }
 
-    /// The set that keeps a manifest from `deleter` after the tags above it have gone.
+    /// Returns an image set that would protect the manifest from `deleter` even if the manifest and its parent indexes
+    /// had no tags.
     pub fn protecting_digest(&self, digest: Digest, deleter: Deleter) -> Read<Option<Reason>> {
         self.sets.search(digest, false, |keep| {
             Some(Reason::of_set(keep, false)).filter(|reason| reason.stops(deleter))
         })
     }
 
-    /// The reasons of a manifest, but for those of retention rules: at most `limit` of each type.
+    /// Returns the reasons to keep a manifest, at most `limit` of each type. Retention rules are not included.
     pub fn of_manifest(&self, digest: Digest, limit: usize) -> Read<Vec<Reason>> {
         let (view, name) = (self.view, self.name);
         let mut immutable = Vec::new();
@@ -289,14 +293,15 @@ impl<'a> Reasons<'a> {
         Ok(reasons)
     }
 
-    /// The reason of an attachment. While its image can be restored, so must its signature be.
+    /// Returns a reason to keep an attachment if its subject exists or can be restored. A restored image must still
+    /// have its signatures.
     pub fn subject(&self, subject: Digest) -> Read<Option<Reason>> {
         let found = query::references(self.view, self.name, &subject)?;
         Ok(found.map(|_| Reason::Subject(subject)))
     }
 }
 
-/// The first result of `find` for the tags of a manifest and of the indexes above it.
+/// Calls `find` for each tag of a manifest and of its parent indexes, and returns the first `Some` result.
 pub fn find_tag_above<T>(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -319,7 +324,8 @@ pub fn find_tag_above<T>(
 }
 
 impl Command {
-    /// The same command with the cause of its deletes, once every node understands that.
+    /// Wraps the command to record which deleter caused it. Returns it unchanged if the active feature level does not
+    /// support that yet.
     pub fn caused_by(self, deleter: Deleter, view: &dyn MetadataView) -> Read<Command> {
         Ok(if feature_level::is_active(view, CAUSES_LEVEL)? {
             Command::Caused(deleter, Box::new(self))

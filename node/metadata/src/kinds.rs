@@ -12,50 +12,54 @@ pub enum Backup {
     Settings,
     /// Records of past activity.
     Records,
-    /// Not in backups, but a cluster that is loaded from its bucket keeps it. Its name must start with `bucket`.
+    /// The kind is not in backups, but is kept when a cluster is loaded from its bucket. The kind's name must start
+    /// with `bucket`.
     BucketOnly,
-    /// Not in backups.
+    /// The kind is not included in backups.
     No,
 }
 
-/// The effect of restoring a backup.
+/// The effect that restoring a backup has on a kind of resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restore {
-    /// Unchanged and active.
+    /// The resource is restored unchanged, and is active.
     Kept,
-    /// Unchanged, but inactive until an operator resumes it.
+    /// The resource is restored unchanged, but is inactive until an operator resumes it.
     Paused,
-    /// The restore adds to it.
+    /// The resource is restored, and the restore adds an entry to it.
     Extended,
-    /// Absent from the restored cluster.
+    /// The resource is absent from the restored cluster.
     Dropped,
 }
 
-/// The readers of stored resources. A command that shows something derived from them, such as `scan show`, checks rights itself.
+/// Who may read the stored resources of a kind. A command that shows derived data, such as `scan show`, checks
+/// permissions itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Readers {
-    /// Bookkeeping, which is neither in `get` nor in the audit log.
+    /// The kind is internal. It appears neither in `clusterctl get` nor in the audit log.
     Cluster,
-    /// Not in `get`, but its changes are audit events.
+    /// Changes appear in the audit log, but `clusterctl get` does not list the kind.
     AuditLog,
-    /// Also in `get`, for administrators.
+    /// Changes appear in the audit log, and administrators can list the kind with `clusterctl get`.
     Admins,
-    /// Also in `get` for owners, as far as it concerns their patterns.
+    /// Like `Admins`, but owners can also list the resources that concern their own repositories.
     Owners,
 }
 
 /// One entry of [`KINDS`].
 #[derive(Clone, Copy, Debug)]
 pub struct Declaration {
-    /// [`crate::resource::Kind::NAME`].
+    /// The name of the kind, equal to [`crate::resource::Kind::NAME`].
     pub name: &'static str,
-    /// Decides [`crate::resource::Kind::IN_BACKUPS`].
+    /// The part of a backup that holds the kind. It determines [`crate::resource::Kind::IN_BACKUPS`].
     pub backup: Backup,
-    /// Must agree with the restore code.
+    /// The effect of a restore on the kind. This only describes the restore code, and must be kept consistent with it.
     pub restore: Restore,
-    /// Must agree with `get` and with [`crate::resource::Kind::IS_BOOKKEEPING`].
+    /// Who may read the kind. This must be consistent with `clusterctl get` and with
+    /// [`crate::resource::Kind::IS_BOOKKEEPING`].
     pub readers: Readers,
-    /// The words for it in the tables of `deploy/docs/backup.md` and `restore.md`, without a comma. Related kinds share them.
+    /// The phrase that describes the kind in the tables of `deploy/docs/backup.md` and `restore.md`. It must not
+    /// contain a comma. Related kinds share a phrase.
     pub topic: &'static str,
 }
 
@@ -71,7 +75,7 @@ impl Declaration {
     }
 }
 
-/// `None` for a kind that a test or another program has defined.
+/// Returns the declaration of a kind, or `None` if the kind is defined by a test or another program.
 pub(crate) const fn find(name: &str) -> Option<&'static Declaration> {
     let mut rest = KINDS;
     while let [first, others @ ..] = rest {
@@ -119,7 +123,7 @@ pub const KINDS: &[Declaration] = &[
     kind("quota", Backup::Settings, Restore::Kept, Readers::Owners, "quotas"),
     kind("quota-usage", Backup::Settings, Restore::Kept, Readers::Cluster, "quotas"),
     kind("quota-blob", Backup::Settings, Restore::Kept, Readers::Cluster, "quotas"),
-    // Only `init --restore` pauses them.
+    // Retention rules are paused only by `argosy init --restore`, not by other ways of restoring.
     kind("retention", Backup::Settings, Restore::Paused, Readers::Owners, "retention rules"),
     kind("retention-pause", Backup::Settings, Restore::Kept, Readers::AuditLog, "retention rules"),
     kind("scan", Backup::Settings, Restore::Kept, Readers::Owners, "scan and signature rules"),
@@ -136,7 +140,7 @@ pub const KINDS: &[Declaration] = &[
     kind("upstream", Backup::Settings, Restore::Kept, Readers::Admins, "upstreams"),
     kind("sync", Backup::Settings, Restore::Paused, Readers::Admins, "sync rules"),
     kind("backup-schedule", Backup::Settings, Restore::Paused, Readers::AuditLog, "the backup schedule"),
-    // These keep their regions, as image sets do, although the placement rules are dropped.
+    // A restore keeps the region names in routes, as it does in image sets and placement rules.
     kind("route", Backup::Settings, Restore::Kept, Readers::Admins, "routes"),
     kind("edge-policy", Backup::Settings, Restore::Kept, Readers::Admins, "how long edges may be absent"),
     kind("survival-goal", Backup::Settings, Restore::Kept, Readers::AuditLog, "the survival goal"),
@@ -162,7 +166,8 @@ pub const KINDS: &[Declaration] = &[
     kind("kept-chain", Backup::Records, Restore::Kept, Readers::Cluster, "the audit log with its limits"),
     kind("lineage", Backup::Records, Restore::Extended, Readers::Cluster, "the clusters that this one came from"),
 
-    // Without it a rule is paused, so a restored or recovered cluster does not push old tags over newer ones.
+    // A sync rule without a progress record is paused. Dropping the record keeps a restored or recovered cluster from
+    // pushing old tags over newer ones.
     kind("sync-progress", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of sync rules and scheduled backups"),
     kind("backup-progress", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of sync rules and scheduled backups"),
     kind("pulls-since", Backup::No, Restore::Dropped, Readers::Cluster, "since when pulls are recorded"),

@@ -1,4 +1,5 @@
-//! A registry outlives its clusters: each restore, recovery and load from a bucket makes a successor with a new cluster ID.
+//! Records which clusters a cluster descends from. Each restore, recovery or load from a bucket creates a successor
+//! with a new cluster ID, but with the same registry ID.
 
 use prost::Message as _;
 use proto::record::Resource;
@@ -10,15 +11,16 @@ use crate::resource::{self, Kind as _, SINGLETON};
 use crate::view::{MetadataView, ViewError};
 use crate::{key, query};
 
-/// A single node on a bucket gets a successor at each start. Older ancestors are forgotten.
+/// The maximum number of ancestors to remember; the oldest are dropped. A single node that loads its state from a
+/// bucket gains an ancestor at each start.
 const ANCESTORS_MAX: usize = 1000;
 
 crate::plain_kind! {
-    /// A resource, so that it needs no feature level beyond that of resources.
+    /// The cluster's lineage. It is stored as a resource, so that it needs no feature level of its own.
     pub Lineages(Lineage) = "lineage", const IS_BOOKKEEPING: bool = true;
 }
 
-/// The lineage of this state's cluster; `None` until there is one.
+/// Returns the lineage of this state's cluster, or `None` if the cluster is not initialised yet.
 pub fn of(view: &dyn MetadataView) -> Result<Option<Lineage>, ViewError> {
     let stored = resource::get::<Lineages>(view, SINGLETON)?.map(|stored| stored.body);
     Ok(query::cluster(view)?.map(|cluster| resolve(cluster.cluster_id, stored)))
@@ -40,7 +42,7 @@ fn resolve(cluster_id: String, stored: Option<Lineage>) -> Lineage {
                 ..stored
             }
         }
-        // The first cluster, or one that an older version restored without noting from where.
+        // This is the registry's first cluster, or an older version restored it without recording its parent.
         _ => Lineage {
             registry_id: cluster_id.clone(),
             cluster_id,
@@ -49,7 +51,7 @@ fn resolve(cluster_id: String, stored: Option<Lineage>) -> Lineage {
     }
 }
 
-/// The lineage of a new cluster that has its parent's history through `fork`.
+/// Returns the lineage of a new cluster that shares its parent's history up to and including the log index `fork`.
 pub fn successor(
     mut parent: Lineage,
     cluster_id: String,
@@ -74,14 +76,15 @@ pub fn successor(
 pub struct Rewriter {
     key: Vec<u8>,
     cluster_id: String,
-    /// The index of the restored state, and what the new cluster has of its parent.
+    /// The last applied log index of the restored state.
     applied: LogIndex,
     fork: (LogIndex, Option<u64>),
     is_written: bool,
 }
 
 impl Rewriter {
-    /// For the new cluster `cluster_id`, whose state has the index `applied`.
+    /// Creates a rewriter for the new cluster `cluster_id`, whose state has the log index `applied`. `fork` holds the
+    /// last log index and the last event that it shares with its parent.
     pub fn new(cluster_id: String, applied: LogIndex, fork: (LogIndex, Option<u64>)) -> Rewriter {
         Rewriter {
             key: key::resource(Lineages::NAME, SINGLETON),
@@ -92,12 +95,14 @@ impl Rewriter {
         }
     }
 
-    /// The key of the lineage. The restored state leaves its old value out.
+    /// Returns the key of the lineage record. The caller must not copy the old value of this key into the restored
+    /// state.
     pub fn key(&self) -> &[u8] {
         &self.key
     }
 
-    /// The new value, once it is due: before the record `next`, or at the end.
+    /// Returns the new lineage record if it must be written before the record `next` to keep the keys in order. Pass
+    /// `None` for `next` after the last record. The lineage is returned only once.
     pub fn due(
         &mut self,
         parent_id: &str,

@@ -25,15 +25,18 @@ pub enum LogError {
     QuorumLost,
     /// The command is newer than what the cluster may use yet. Nothing was proposed.
     #[error(
-        "feature level {needed} is required but not active until every node is upgraded and no hold is set; see \
-         `clusterctl upgrade status`"
+        "feature level {needed} is required but not active. It stays inactive until every node is \
+         upgraded and any upgrade hold is released; see `clusterctl upgrade status`"
     )]
     NotInForce {
         /// The level that the command needs.
         needed: u32,
     },
     /// The request is a dry run, or its plan is not admitted yet. Nothing was proposed.
-    #[error("refused to make a change before its plan was admitted")]
+    #[error(
+        "refused to make a change during a dry run, or before the request's plan had passed its \
+         checks"
+    )]
     DryRun,
     /// The command was proposed and may or may not be applied; the deadline passed.
     #[error("the outcome is unknown")]
@@ -230,5 +233,7 @@ pub fn read<T>(
         }
         Ok(())
     })?;
-    result.ok_or_else(|| ViewError("the reader was not run".into()))
+    result.ok_or_else(|| {
+        ViewError("internal error: the callback that reads the state was never called".into())
+    })
 }

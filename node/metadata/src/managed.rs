@@ -1,4 +1,4 @@
-//! What autopilot notes about a node.
+//! The records that autopilot keeps about nodes.
 
 use proto::resource::ManagedNode;
 
@@ -8,13 +8,13 @@ use crate::resource::{self, ABSENT};
 use crate::view::{MetadataView, ViewError};
 
 crate::plain_kind! {
-    /// By node ID.
+    /// Autopilot's record of each node, keyed by node ID.
     pub Managed(ManagedNode) = "autopilot-node",
     const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
     const IS_BOOKKEEPING: bool = true;
 }
 
-/// The note with its revision; an empty one if there is none.
+/// Returns autopilot's record of a node with its revision, or an empty record if none is stored.
 pub fn managed(
     view: &dyn MetadataView,
     node: NodeId,

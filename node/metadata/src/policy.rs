@@ -1,4 +1,4 @@
-//! Rules by repository pattern, and the kinds of resources that apply itself reads or writes.
+//! Looks up rules by repository pattern, and declares the kinds of resources that `apply` itself reads or writes.
 
 mod copies;
 
@@ -15,7 +15,7 @@ use crate::{key, scan};
 
 const DESCRIPTION_MAX_CHARS: usize = 500;
 
-/// Declares a kind whose body has no secret.
+/// Declares a kind of resource whose body contains no secrets, and so needs no redaction.
 #[macro_export]
 macro_rules! plain_kind {
     ($(#[$doc:meta])* $visibility:vis $kind:ident($body:ty) = $name:literal $(, $($item:item)+)?) => {
@@ -49,14 +49,14 @@ plain_kind! {
     }
 }
 plain_kind! {
-    /// What each quota has counted, by [`quota_id`].
+    /// The usage of each quota, keyed by [`quota_id`].
     pub QuotaUsages(QuotaUsage) = "quota-usage", const IS_BOOKKEEPING: bool = true;
 }
 plain_kind! {
     pub(crate) QuotaBlobs(QuotaBlob) = "quota-blob", const IS_BOOKKEEPING: bool = true;
 }
 plain_kind! {
-    /// When a manifest was last pulled, by [`image_name`].
+    /// The time at which each manifest was last pulled, keyed by [`image_name`].
     pub Pulls(LastPull) = "pull", const IS_BOOKKEEPING: bool = true;
 }
 plain_kind! {
@@ -64,13 +64,15 @@ plain_kind! {
     pub ScanResults(ScanResult) = "scan-result", const IS_BOOKKEEPING: bool = true;
 }
 plain_kind! {
-    /// By repository name; each is collected with its repository.
+    /// Repository descriptions, keyed by repository name. Garbage collection removes a description together with its
+    /// repository.
     pub Descriptions(Description) = "description",
     const FEATURE_LEVEL: u32 = crate::feature_level::GUARDS_LEVEL;
     fn validate(name: &str, body: &Description) -> Result<(), Invalid> {
         RepositoryName::parse(name).map_err(|error| Invalid(error.to_string()))?;
         if body.text.chars().count() > DESCRIPTION_MAX_CHARS || body.text.contains(char::is_control) {
-            return Err(Invalid(format!("a description is one line of at most {DESCRIPTION_MAX_CHARS} characters")));
+            return Err(Invalid(format!("the description is too long or contains a control character; use one line of at \
+                 most {DESCRIPTION_MAX_CHARS} characters")));
         }
         Ok(())
     }
@@ -90,7 +92,8 @@ plain_kind! {
     }
 }
 
-/// The name of a resource about one manifest. The digest comes first, so that its copies in other repositories are next to it.
+/// Returns the name for a resource that describes one manifest. The digest comes first, so that the records of the same
+/// manifest in different repositories sort together.
 pub fn image_name(repository: &RepositoryName, digest: &Digest) -> String {
     format!("{digest} {repository}")
 }
@@ -104,12 +107,14 @@ pub fn parse_image_name(name: &str) -> Option<(RepositoryName, Digest)> {
     ))
 }
 
-/// A quota that is removed and set again counts anew.
+/// Returns the ID of a quota's usage record. It includes the log index of the quota's creation, so a quota that is
+/// removed and set again is counted from scratch.
 pub fn quota_id(quota: &Stored<Quota>) -> String {
     quota_id_of(quota.created, &quota.name)
 }
 
-/// One entry may create several quotas. A pattern has no space, and so neither has the ID.
+/// Builds a quota ID. It includes the pattern, because one log entry may create several quotas. The ID never contains a
+/// space.
 pub(crate) fn quota_id_of(created: LogIndex, repositories: &str) -> String {
     format!("{created}:{repositories}")
 }
@@ -123,15 +128,16 @@ pub fn is_counted(view: &dyn MetadataView, id: &str, digest: &Digest) -> Result<
     .is_some())
 }
 
-/// The repository pattern and the tag pattern in a rule's name.
+/// Splits a rule's name into its repository pattern and its tag pattern.
 pub fn patterns(rule: &str) -> (&str, &str) {
     rule.split_once(' ').unwrap_or((rule, "*"))
 }
 
-/// The rules of a kind that cover a repository.
+/// Returns the rules of kind `K` whose patterns match a repository.
 ///
-/// A space and `*` sort before every character of a name. So the first rule that shares a prefix with the name shows up to
-/// where no other can branch off, and a lookup takes a few seeks however many rules there are.
+/// A lookup takes a few seeks, however many rules there are. A space and `*` sort before every character of a
+/// repository name. So if the first rule under a prefix shares more characters with the name, no rule has a wildcard
+/// within those characters, and the search skips them.
 pub fn matching<K: Kind>(
     view: &dyn MetadataView,
     repository: &RepositoryName,
@@ -174,7 +180,7 @@ pub fn matching<K: Kind>(
     Ok(found)
 }
 
-/// The subject of a fallback or cosign tag, and what follows it.
+/// Splits a referrers fallback tag or a cosign tag into the subject's digest and the suffix.
 pub fn attachment(tag: &Tag) -> Option<(Digest, &str)> {
     tag.attachment()
 }
@@ -196,8 +202,10 @@ pub fn immutable_by<'r>(rules: &'r [Stored<ImmutableRule>], tag: &Tag) -> Option
     Some(&rule.name)
 }
 
-/// The first rule of a kind that `is_wanted`, among those that may share a repository with `pattern`. The literal start of one of two
-/// such patterns begins the other's, so the rules of other teams are not read.
+/// Returns the first rule of kind `K` that overlaps `pattern` and matches `is_wanted`.
+///
+/// Two patterns can only overlap if the literal prefix of one starts with that of the other, so unrelated rules are not
+/// read.
 pub fn find_overlapping<K: Kind>(
     view: &dyn MetadataView,
     pattern: &str,

@@ -1,6 +1,6 @@
 //! Typed, named resources: users, grants, secrets and other settings of the cluster.
 //!
-//! `apply` stores their bodies unread, so a new [`Kind`] needs no new command, table or codec.
+//! `apply` stores their bodies without decoding them, so a new [`Kind`] needs no new command, table or codec.
 
 use prost::Message;
 use proto::record as pb;
@@ -18,16 +18,16 @@ use crate::view::{MetadataView, ViewError};
 
 pub use pb::LoginRequired;
 
-/// The longest name of a resource.
+/// The maximum length of a resource's name, in bytes.
 pub const MAX_NAME_BYTES: usize = 1024;
-/// The largest body of a resource.
+/// The default maximum size of a resource's encoded body, in bytes.
 pub const MAX_BODY_BYTES: usize = 256 * 1024;
-/// The name of the only resource of a kind that has one for the whole cluster.
+/// The resource name used by kinds that have only one resource in the whole cluster.
 pub const SINGLETON: &str = "cluster";
 /// The revision of a resource that does not exist.
 pub const ABSENT: LogIndex = LogIndex(0);
 
-/// Why a resource is refused, in words for whoever wrote it.
+/// A validation error for a resource, with a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub String);
@@ -37,32 +37,36 @@ pub struct Invalid(pub String);
 pub trait Kind {
     /// The stored message.
     type Body: Message + Default;
-    /// Part of every key and event; never changes.
+    /// The name of the kind. It is part of stored keys and events, so it must never change.
     const NAME: &'static str;
     /// The feature level at which every node acts on this kind.
     const FEATURE_LEVEL: u32 = RESOURCES_LEVEL;
-    /// Whether backups contain it. [`kinds::KINDS`] decides, and a kind that it lacks is backed up.
+    /// True if backups include this kind. The value comes from [`kinds::KINDS`], and is true for a kind that is not
+    /// listed there.
     const IN_BACKUPS: bool = match kinds::find(Self::NAME) {
         Some(declared) => declared.is_in_backups(),
         None => true,
     };
-    /// Progress that the cluster notes for itself: writing it makes no event and leaves [`revision`] as it is.
+    /// True if the kind only records the cluster's internal progress. Writing it creates no event and does not change
+    /// [`revision`].
     const IS_BOOKKEEPING: bool = false;
 
-    /// The largest body.
+    /// The maximum size of the encoded body, in bytes.
     const MAX_BYTES: usize = MAX_BODY_BYTES;
 
-    /// The level that this body needs: a higher one if it sets a field that a released version would ignore.
+    /// Returns the feature level that this body needs. Override it if a body can set a field that an older release
+    /// would ignore.
     fn feature_level(_body: &Self::Body) -> u32 {
         Self::FEATURE_LEVEL
     }
 
-    /// The pattern of the team that it belongs to, where its name does not tell. Needs feature level 4.
+    /// Returns the repository pattern of the team that owns the resource, for kinds whose names do not show the team.
+    /// Needs feature level 4.
     fn team(_body: &Self::Body) -> &str {
         ""
     }
 
-    /// Runs before a resource is proposed.
+    /// Validates a resource before it is proposed.
     fn validate(_name: &str, _body: &Self::Body) -> Result<(), Invalid> {
         Ok(())
     }
@@ -88,17 +92,17 @@ impl Kind for LoginRequired {
 /// A resource as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored<B> {
-    /// Unique within its kind.
+    /// The name of the resource, unique within its kind.
     pub name: String,
-    /// The entry that created it.
+    /// The index of the log entry that created the resource.
     pub created: LogIndex,
-    /// The entry that last wrote it.
+    /// The index of the log entry that last wrote the resource.
     pub revision: LogIndex,
-    /// Its content.
+    /// The decoded content of the resource.
     pub body: B,
 }
 
-/// The command that writes a resource, if its revision is still `expected`.
+/// Returns the command that writes a resource. If `expected` is given, the resource must still have that revision.
 pub fn put<K: Kind>(
     name: &str,
     body: K::Body,
@@ -107,7 +111,7 @@ pub fn put<K: Kind>(
     put_command::<K>(name, body, expected).map(Command::PutResource)
 }
 
-/// [`put`] as a part of another command.
+/// Like [`put`], but returns the bare `PutResource` for use inside another command.
 pub fn put_command<K: Kind>(
     name: &str,
     body: K::Body,
@@ -125,7 +129,8 @@ pub fn put_command<K: Kind>(
     K::validate(name, &body)?;
     if name.is_empty() || name.len() > MAX_NAME_BYTES || body.encoded_len() > K::MAX_BYTES {
         return Err(Invalid(format!(
-            "a {} needs a name of 1 to {MAX_NAME_BYTES} bytes and may have {} bytes",
+            "invalid {} resource: its name must have 1 to {MAX_NAME_BYTES} bytes, and its content \
+             at most {} bytes",
             K::NAME,
             K::MAX_BYTES
         )));
@@ -143,12 +148,12 @@ pub fn put_command<K: Kind>(
     })
 }
 
-/// The command that deletes a resource, if its revision is still `expected`.
+/// Returns the command that deletes a resource. If `expected` is given, the resource must still have that revision.
 pub fn delete<K: Kind>(name: &str, expected: Option<LogIndex>) -> Command {
     Command::DeleteResource(delete_command::<K>(name, expected))
 }
 
-/// [`delete`] as a part of another command.
+/// Like [`delete`], but returns the bare `DeleteResource` for use inside another command.
 pub fn delete_command<K: Kind>(name: &str, expected: Option<LogIndex>) -> DeleteResource {
     DeleteResource {
         kind: K::NAME.to_owned(),
@@ -159,7 +164,7 @@ pub fn delete_command<K: Kind>(name: &str, expected: Option<LogIndex>) -> Delete
     }
 }
 
-/// [`delete`] with an event that the resource's team may read.
+/// Like [`delete`], but lets the team that owns the resource read the audit event.
 pub fn delete_stored<K: Kind>(stored: &Stored<K::Body>) -> Command {
     Command::DeleteResource(DeleteResource {
         team: K::team(&stored.body).to_owned(),
@@ -167,7 +172,7 @@ pub fn delete_stored<K: Kind>(stored: &Stored<K::Body>) -> Command {
     })
 }
 
-/// One resource.
+/// Returns the resource with this name, or `None` if it does not exist.
 pub fn get<K: Kind>(
     view: &dyn MetadataView,
     name: &str,
@@ -177,7 +182,7 @@ pub fn get<K: Kind>(
     Ok(value.map(|value| decode(&key, &value)).transpose()?)
 }
 
-/// Up to `limit` resources whose names start with `prefix`, in byte order, after the name `after`.
+/// Returns up to `limit` resources whose names start with `prefix`, in byte order, starting after the name `after`.
 pub fn list<K: Kind>(
     view: &dyn MetadataView,
     prefix: &str,
@@ -191,7 +196,8 @@ pub fn list<K: Kind>(
     })
 }
 
-/// Up to `limit` items that `make` derives from the resources after the name `after`. It holds one body at a time.
+/// Calls `make` for each resource after the name `after`, and returns up to `limit` of its `Some` results. Only one
+/// resource body is in memory at a time.
 pub fn select<K: Kind, T>(
     view: &dyn MetadataView,
     after: Option<&str>,
@@ -208,11 +214,14 @@ pub fn select<K: Kind, T>(
     )
 }
 
-/// A name with a revision: a changed resource has another.
+/// A resource's name and revision, which together identify one version of it.
 pub type Version = (String, LogIndex);
 
-/// All resources of a kind while this node leads with a quorum, and otherwise none.
-#[allow(clippy::type_complexity, reason = "pairs for a supervisor")]
+/// Returns all resources of a kind if this node is the leader and has a quorum. Otherwise it returns an empty list.
+#[allow(
+    clippy::type_complexity,
+    reason = "`runtime::supervise` takes pairs of a key and an item"
+)]
 pub fn while_leading<K: Kind>(
     log: &dyn MetadataLog,
 ) -> Result<Vec<(Version, Stored<K::Body>)>, ViewError> {
@@ -225,7 +234,8 @@ pub fn while_leading<K: Kind>(
         .collect())
 }
 
-/// The last entry that changed any resource. Whatever was derived from resources holds while this stays the same.
+/// Returns the index of the last log entry that changed a resource, other than internal bookkeeping. Data derived from
+/// resources stays valid while this index is unchanged.
 pub fn revision(view: &dyn MetadataView) -> Result<LogIndex, ViewError> {
     let record: Option<RevisionRecord> = scan::load(view, &key::single(Table::ResourceRevision))?;
     Ok(record.map_or(ABSENT, |record| record.changed_at))

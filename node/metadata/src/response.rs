@@ -168,13 +168,13 @@ pub enum Rejection {
     #[error("node {0} holds no counted copy")]
     NotAHolder(NodeId),
     /// The counts cannot be fulfilled, or too many items were given.
-    #[error("the command is out of bounds")]
+    #[error("the command has too many items, or a value outside the allowed range")]
     OutOfBounds,
     /// The request is older than the answers still remembered for its node.
     #[error("the request is too old to be retried")]
     RequestTooOld,
     /// The step belongs to another epoch of garbage collection.
-    #[error("garbage collection is in epoch {current}")]
+    #[error("the garbage collection command is outdated: the current epoch is {current}")]
     StaleEpoch {
         /// The one in force.
         current: u64,
@@ -227,7 +227,7 @@ pub enum Rejection {
         rule: String,
     },
     /// An automatic delete would take what this image set names.
-    #[error("the image set {0} keeps it")]
+    #[error("the image set {0} protects the image from automatic deletion")]
     Kept(String),
     /// It would take a repository over a quota.
     #[error(

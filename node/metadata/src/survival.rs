@@ -1,4 +1,5 @@
-//! What the loss of a region would do, by the same counting that acknowledges pushes and places copies. Pure.
+//! Predicts the effect of losing a region, using the same logic that acknowledges pushes and places copies. It does no
+//! I/O.
 
 use std::collections::BTreeSet;
 
@@ -9,46 +10,47 @@ use crate::placement::{
 use crate::profile::BlobDuty;
 use crate::query::BlobGroup;
 
-/// A cluster with everything that decides its survival.
+/// The facts about a cluster that determine which failures it survives.
 pub struct Layout<'a> {
-    /// The nodes and the rules.
+    /// The nodes and the placement rules.
     pub topology: &'a Topology,
     /// The Raft voters.
     pub voters: &'a [NodeId],
-    /// Where the blobs are.
+    /// The blobs, grouped by their placement rules and the nodes that hold them.
     pub groups: &'a [BlobGroup],
-    /// Nodes that cannot reach each other, the lower ID first.
+    /// The pairs of nodes that cannot reach each other, each with the lower ID first.
     pub cut_pairs: &'a BTreeSet<(NodeId, NodeId)>,
-    /// Holders whose disks take no copies.
+    /// The nodes whose disks cannot accept new copies.
     pub unwritable: &'a [NodeId],
-    /// Pushes go to a bucket.
+    /// True if pushed blobs are stored in a bucket.
     pub has_bucket: bool,
 }
 
-/// What does not remain without a failure domain.
+/// The consequences of losing a failure domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Impact {
-    /// No voter would reach a majority.
+    /// True if no remaining voter could reach a majority.
     pub stops_quorum: bool,
-    /// Rules whose pushes would find too few holders.
+    /// The placement rules under which pushes would fail, because too few nodes would be left.
     pub stops_pushes: Vec<RuleId>,
-    /// Rules whose pushes may be acknowledged with no copy elsewhere.
+    /// The placement rules under which a push may be acknowledged with no copy outside the failure domain.
     pub loses_pushes: Vec<RuleId>,
-    /// Blobs that have no copy elsewhere, although their rules ask for one.
+    /// The number of blobs that have no copy outside the failure domain, although their rules require one.
     pub loses_blobs: u64,
 }
 
-/// A reason why the cluster cannot lose just any region.
+/// A reason why the cluster would not survive the loss of some region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Risk {
-    /// With its remedy.
+    /// A description of the risk and its remedy.
     pub text: String,
-    /// It follows from a setting, such as a rule with one region, and not from a fault.
+    /// True if the risk results from the operator's settings, such as a rule with only one region, rather than from a
+    /// fault.
     pub is_chosen: bool,
 }
 
 impl Layout<'_> {
-    /// What the loss of a node, zone or region would do, on top of what is lost already.
+    /// Returns the consequences of losing a node, zone or region, in addition to any current failures.
     pub fn impact(&self, lost: Domain<'_>) -> Impact {
         let topology = self.topology;
         let mut after = topology.clone();
@@ -95,7 +97,7 @@ impl Layout<'_> {
         self.topology.acknowledged(rule, &self.writable()).is_met()
     }
 
-    /// Whether repair is to give the rule's blobs a copy in a second region.
+    /// Returns true if repair should give the rule's blobs a copy in a second region.
     fn spreads(&self, rule: RuleId) -> bool {
         self.home(rule).is_none()
             && self
@@ -120,7 +122,7 @@ impl Layout<'_> {
         rules.map(|rule| rule.id).chain([RuleId::DEFAULT])
     }
 
-    /// The region of a rule that allows only one.
+    /// Returns the rule's region, if the rule allows exactly one.
     fn home(&self, rule: RuleId) -> Option<&str> {
         match self.topology.terms(rule)? {
             PlacementTerms { regions, .. } if regions.len() == 1 => Some(&regions[0]),
@@ -128,12 +130,13 @@ impl Layout<'_> {
         }
     }
 
-    /// Why the cluster cannot lose just any region, each with its remedy. Empty if it can.
+    /// Returns the reasons why the cluster would not survive the loss of some region, each with its remedy. The list is
+    /// empty if it would survive the loss of any one region.
     pub fn risks(&self) -> Vec<String> {
         self.assess().into_iter().map(|risk| risk.text).collect()
     }
 
-    /// [`Layout::risks`], and which of them the operator has chosen.
+    /// Like [`Layout::risks`], but also says which risks result from the operator's settings.
     pub fn assess(&self) -> Vec<Risk> {
         let topology = self.topology;
         let risk = |text: String, is_chosen: bool| Risk { text, is_chosen };
@@ -141,7 +144,8 @@ impl Layout<'_> {
         for region in topology.regions() {
             if topology.lost_regions.iter().any(|lost| lost == region) {
                 let text = format!(
-                    "region {region} is lost: the leader has reached none of its holders for 15 s, so pushes no longer wait for its copies"
+                    "region {region} is lost: the leader has not reached any of its storage nodes \
+                     for 15 seconds, so pushes no longer wait for copies there"
                 );
                 risks.push(risk(text, false));
             } else {
@@ -155,12 +159,16 @@ impl Layout<'_> {
         let unlabelled = members.filter(|(_, node)| node.profile.region.is_empty());
         risks.extend(unlabelled.map(|(id, _)| {
             risk(
-                format!("node {id} has no region, and could be lost with any; set node.region"),
+                format!(
+                    "node {id} has no region, so it is unknown which region's outage would affect \
+                     it; set node.region"
+                ),
                 false,
             )
         }));
         risks.extend(self.has_bucket.then(|| {
-            let text = "pushes are acknowledged by the bucket, whose region is unknown; its provider has to replicate it";
+            let text = "pushes are acknowledged by the bucket, whose region is unknown; make sure that \
+                 the storage provider replicates the bucket to another region";
             risk(text.to_owned(), true)
         }));
         for risk in &mut risks {
@@ -169,7 +177,8 @@ impl Layout<'_> {
         let stopped = Vec::from_iter(self.rules().filter(|rule| !self.takes_pushes(*rule)));
         if !stopped.is_empty() {
             let text = format!(
-                "pushes to {} fail now: too many of their holders are unreachable, down or full",
+                "pushes to {} fail now: too many of the nodes that store their blobs are \
+                 unreachable, down or full",
                 self.names(&stopped)
             );
             risks.insert(0, risk(text, false));
@@ -199,7 +208,9 @@ impl Layout<'_> {
         if impact.stops_quorum {
             note("stops the quorum", &self.quorum_remedy(region), false);
         }
-        let more_holders = self.remedy("they need more holders with free space in the other regions, or a weaker placement rule");
+        let more_holders = self.remedy(
+            "add storage nodes with free space in the other regions, or relax the placement rule",
+        );
         let (stops, loses) = ("stops pushes to", "can lose the latest pushes to");
         for (effect, rules, remedy, is_chosen) in [
             (stops, short, more_holders, false),
@@ -210,11 +221,11 @@ impl Layout<'_> {
                 "a placement rule allows no other region, so keep backups",
                 true,
             ),
-            (loses, single, "they wait for a single copy", true),
+            (loses, single, "these pushes wait for a single copy", true),
             (
                 loses,
                 local,
-                self.remedy("add holders in another region"),
+                self.remedy("add storage nodes in another region"),
                 false,
             ),
         ] {
@@ -228,18 +239,14 @@ impl Layout<'_> {
         }
         if impact.loses_blobs > 0 {
             let remedy = if self.topology.goal == Some(Goal::Region) {
-                "repair will copy them to another region, once one has a holder with free space"
+                "repair will copy these blobs as soon as another region has a storage node with \
+                 free space"
             } else {
                 CHOOSE_REGION
             };
-            note(
-                &format!(
-                    "loses the blobs that are only there ({})",
-                    impact.loses_blobs
-                ),
-                remedy,
-                false,
-            );
+            let count = impact.loses_blobs;
+            let effect = format!("loses the blobs that have no copy in another region ({count})");
+            note(&effect, remedy, false);
         }
     }
 
@@ -253,7 +260,10 @@ impl Layout<'_> {
         match remaining.find(|voter| !present.contains(voter)) {
             Some(voter) => format!("voter {voter} does not respond, so start or replace it"),
             None => self
-                .remedy("autopilot spreads the votes, if it is on and every region has a node that all others reach")
+                .remedy(
+                    "autopilot spreads the voters over the regions, provided that it is enabled \
+                     and each region has a node that all other nodes can reach",
+                )
                 .to_owned(),
         }
     }
@@ -281,14 +291,18 @@ impl Layout<'_> {
 
 const CHOOSE_REGION: &str = "run `clusterctl placement goal region`";
 
-/// Rules that the registered nodes cannot satisfy, and misplaced copies that have nowhere to go.
+/// Returns a message for each placement rule that the registered nodes cannot satisfy, and one for the misplaced copies
+/// that no node can take.
 pub fn unsatisfiable(topology: &Topology, groups: &[BlobGroup]) -> Vec<String> {
     let rules = topology.rules.rules.iter();
     let mut problems = Vec::from_iter(rules.filter_map(|rule| {
         let (name, why) = (rule.repositories.as_str(), topology.obstacle(&rule.terms)?);
-        Some(format!("the placement rule for {name} cannot be satisfied: {why}; add holders, or change it with `clusterctl placement set`"))
+        Some(format!(
+            "the placement rule for {name} cannot be satisfied: {why}; add storage nodes, or \
+             change the rule with `clusterctl placement set`"
+        ))
     }));
-    // Nodes that are down may return, and are reported by themselves.
+    // Treat all nodes as up. Nodes that are down may return, and are reported separately.
     let mut whole = topology.clone();
     whole.lost_regions.clear();
     whole
@@ -306,7 +320,10 @@ pub fn unsatisfiable(topology: &Topology, groups: &[BlobGroup]) -> Vec<String> {
     };
     let copies: u64 = groups.iter().map(stuck).sum();
     problems.extend((copies > 0).then(|| {
-        format!("{copies} misplaced copies cannot move, because their rules find too few holders; see `clusterctl placement status`")
+        format!(
+            "{copies} misplaced copies cannot move, because too few storage nodes match their \
+             placement rules; see `clusterctl placement status`"
+        )
     }));
     problems
 }

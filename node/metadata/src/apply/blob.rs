@@ -16,7 +16,7 @@ use crate::scan;
 /// milliseconds.
 pub const REPAIR_TTL_MS: u64 = 10 * 60 * 1000;
 
-const EVERY_LINK_HAS_A_BLOB: &str = "every link has a blob";
+const EVERY_LINK_HAS_A_BLOB: &str = "a repository links a blob that has no record";
 
 /// Holders are recorded whatever their state: each has pinned the bytes under the open ticket, so its copy is a safe one,
 /// and leaving it out would only make it garbage. Those that are down do not count for the push. Where the rules of the blob

@@ -264,11 +264,11 @@ impl Step {
             self.spend(1);
             let before: BlobRecord = scope.load_promised(
                 &key::blob(&digest),
-                "every blob on the unlinked list exists",
+                "the list of unlinked blobs contains a blob that has no record",
             )?;
             if scan::first_key(scope.state, &key::links_of(&digest))?.is_some() {
                 return Err(ApplyError::Broken {
-                    law: "a blob on the unlinked list has no link",
+                    law: "the list of unlinked blobs contains a blob that a repository still links",
                 });
             }
             let after = BlobRecord {
@@ -320,7 +320,7 @@ impl Step {
             self.spend(1);
             let before: RepositoryStateRecord = scope.load_promised(
                 &key::repository_state(repository),
-                "every repository on the empty list has a state",
+                "the list of empty repositories contains a repository that has no state record",
             )?;
             if !review::is_empty(scope, repository)? {
                 let after = RepositoryStateRecord {
@@ -367,11 +367,11 @@ fn remove_link(
 ) -> Result<(), ApplyError> {
     let link: LinkRecord = scope.load_promised(
         &key::link(repository, &digest),
-        "every link on the unreferenced list exists",
+        "the list of unreferenced blob links contains a link that does not exist",
     )?;
     if index::is_needed(scope, repository, &digest)? {
         return Err(ApplyError::Broken {
-            law: "a link on the unreferenced list is needed by nothing",
+            law: "the list of unreferenced blob links contains a link that a manifest still needs",
         });
     }
     index::put_link(scope, repository, &digest, Some(link), None);

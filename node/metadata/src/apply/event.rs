@@ -1,4 +1,4 @@
-//! Appends the events of an accepted command, and applies retention.
+//! Appends the events of an accepted command to the event table, and removes old events.
 
 use std::collections::BTreeSet;
 
@@ -16,9 +16,11 @@ use crate::record::RepositoryStateRecord;
 use crate::resource::{Kind as _, SINGLETON};
 use crate::response::{CollectedManifest, Response};
 
-/// How many events one tick may remove. Other entries remove at most one more than they add.
+/// The maximum number of old events that one `Tick` entry removes. Any other log entry removes at most one event more
+/// than it adds.
 const REMOVED_PER_TICK: usize = 1000;
-/// Tags in the event of a deleted manifest. A page of 1,000 such events must fit in a gRPC message.
+/// The maximum number of tags listed in a `manifest.delete` event. A page of 1,000 such events must fit in a gRPC
+/// message.
 const DELETED_TAGS_MAX: usize = 20;
 
 pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(), ApplyError> {
@@ -45,7 +47,7 @@ pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(
     if events.is_empty() && !is_tick {
         return Ok(());
     }
-    // Below this level some node would not write them, and the states would differ.
+    // Below this feature level, some nodes may not write events, so writing them here would make the replicas diverge.
     let level = scope.level()?;
     if level < RESOURCES_LEVEL {
         return Ok(());
@@ -77,7 +79,7 @@ pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(
     Ok(())
 }
 
-/// Adds to a `manifest.delete` the tags that went with the manifest.
+/// If the event is a `manifest.delete`, adds the tags that were deleted along with the manifest.
 fn name_deleted_tags(scope: &Scope<'_, '_>, event: &mut Event) -> Result<(), ApplyError> {
     if event.action != "manifest.delete" {
         return Ok(());
@@ -117,7 +119,8 @@ fn is_expired(scope: &Scope<'_, '_>, event: &Event, retention: &EventRetention) 
     LogTime(event.log_time_ms).plus_ms(retention.max_age_ms) < scope.now
 }
 
-/// Returns the removed events that had not expired.
+/// Removes up to `budget` of the oldest events that exceed the age limit or the count limit. Returns the events that
+/// were removed only because of the count limit.
 fn trim(
     scope: &mut Scope<'_, '_>,
     chain: &mut EventChain,
@@ -130,7 +133,7 @@ fn trim(
             break;
         }
         let key = key::event(chain.removed + 1);
-        let oldest: Event = scope.load_promised(&key, "the event chain has no gaps")?;
+        let oldest: Event = scope.load_promised(&key, "an event is missing from the audit log")?;
         let is_expired = is_expired(scope, &oldest, retention);
         if !is_expired && chain.last - chain.removed <= retention.max_events {
             break;
@@ -143,7 +146,7 @@ fn trim(
     Ok(displaced)
 }
 
-/// Appends to the kept events, and applies retention to them.
+/// Appends `events` to the separate chain of administrative events, and trims that chain to the retention limits.
 fn keep(
     scope: &mut Scope<'_, '_>,
     events: Vec<Event>,
@@ -161,7 +164,7 @@ fn keep(
         resource::save::<kept::Events>(scope, &kept::name(chain.last), &body);
     }
     for number in (chain.removed + 1..=chain.last).take(budget) {
-        let law = "the kept events have no gaps";
+        let law = "an administrative event is missing from the audit log";
         let (oldest, hash) = kept::get(scope.state, number)?.ok_or(ApplyError::Broken { law })?;
         if !is_expired(scope, &oldest, retention)
             && chain.last - chain.removed <= retention.max_events
@@ -225,7 +228,7 @@ fn collected(
     let event = |manifest: &CollectedManifest| {
         let repository: RepositoryStateRecord = scope.load_promised(
             &key::repository_state(manifest.repository),
-            "every repository with content has a state",
+            "a repository has content but no state record",
         )?;
         let digest = Some(&manifest.digest);
         Ok(content("manifest.collect", &repository.name, digest, &[]))
@@ -233,7 +236,8 @@ fn collected(
     manifests.iter().map(event).collect()
 }
 
-/// Beyond [`TAG_EVENTS_MAX`] tags, only their histories name them: one import must not push out the rest of the log.
+/// Returns the events for a `Publish` command. Only the first [`TAG_EVENTS_MAX`] tags get an event, so that one large
+/// import cannot push all other events out of the table. The other tag changes appear only in the tag histories.
 fn published(command: &Publish, names_manifests: bool) -> Vec<Event> {
     let updates = command.repositories.iter().flat_map(|updates| {
         updates
@@ -286,7 +290,8 @@ fn published(command: &Publish, names_manifests: bool) -> Vec<Event> {
         .collect()
 }
 
-/// The manifests that no tag's event leads to: referrers, and untagged images that arrive with the tags.
+/// Returns `manifest.push` events for the published manifests that cannot be found through a tag event: referrers, and
+/// untagged images that arrive together with the tags.
 fn pushed(command: &Publish) -> Vec<Event> {
     if command.manifests.is_empty() {
         return Vec::new();
@@ -356,7 +361,8 @@ fn of_content(command: &Command, response: &Response) -> Option<Event> {
     })
 }
 
-/// Lists every command, so that a new one does not compile until it is audited or declared bookkeeping.
+/// Returns the audit event for an administrative command. The match lists every command, so that a new command does not
+/// compile until its author has decided whether to audit it.
 fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
     Some(match command {
         Command::PutResource(c) if c.is_bookkeeping => return None,
@@ -384,7 +390,7 @@ fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
         Command::RemoveNode(c) => about("node.remove", c.node, ""),
         Command::RedeemToken(c) => about("node.join", &c.address, ""),
         Command::RecoverCluster(c) => about("cluster.recover", c.survivor, ""),
-        // Audited by `record` and `of_content`.
+        // The events for these commands are created by `record` and `of_content`.
         Command::Publish(_)
         | Command::Authorized(..)
         | Command::Caused(..)
@@ -399,7 +405,7 @@ fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
         | Command::RestoreManifest(_)
         | Command::RestoreTag(_)
         | Command::CollectManifests(_)
-        // Bookkeeping.
+        // These commands only record the cluster's internal progress, and create no event.
         | Command::InitializeCluster(_)
         | Command::RegisterNode(_)
         | Command::RaiseFeatureLevel(_)

@@ -1,4 +1,5 @@
-//! Retention's deletes. What they take can be restored like any other delete.
+//! Applies the deletes that retention rules request. The deleted tags and manifests can be restored, as after any other
+//! delete.
 
 use oci::{Digest, Tag};
 
@@ -44,7 +45,7 @@ pub(super) fn expire(scope: &mut Scope<'_, '_>, command: &ExpireTags) -> Result<
     }
     for name in &command.tags {
         if let Some(record) = tag::load(scope, repository, name)? {
-            // The manifest takes its last tag along, so that restoring it brings the tag back.
+            // Delete the manifest together with its last tag, so that restoring the manifest also restores the tag.
             delete_unneeded(
                 scope,
                 repository,
@@ -63,8 +64,8 @@ fn deleter(scope: &Scope<'_, '_>, command: &ExpireTags) -> Deleter {
     cause.unwrap_or(Deleter::retention(command.overrides_owners))
 }
 
-/// A manifest and its children, as far as no tag, index, subject or image set needs them. Referrers go with their subject
-/// when that can no longer be restored.
+/// Deletes a manifest and its children, except for any that another tag, an index, a subject or an image set still
+/// needs. Referrers are deleted later, once their subject can no longer be restored.
 fn delete_unneeded(
     scope: &mut Scope<'_, '_>,
     repository: RepositoryId,

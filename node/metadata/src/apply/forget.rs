@@ -1,4 +1,5 @@
-//! The histories of tags that were deleted long ago. A pipeline that tags each build would leave one for every build.
+//! Removes the histories of tags that were deleted long ago. Otherwise a pipeline that tags each build would leave a
+//! history behind for every build.
 
 use super::resource::save;
 use super::{MAX_GC_BUDGET, Refusal, Scope, collect};
@@ -9,7 +10,7 @@ use crate::record::TagChange;
 use crate::response::{Rejection, Response};
 use crate::{key, resource, scan};
 
-/// How many tags one command may name.
+/// The maximum number of tags in one `ForgetTags` command.
 pub const MAX_FORGOTTEN_PER_COMMAND: usize = 1000;
 
 pub(super) fn tags(scope: &mut Scope<'_, '_>, command: &ForgetTags) -> Result<Response, Refusal> {

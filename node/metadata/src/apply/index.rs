@@ -107,7 +107,8 @@ fn count_blob(
         (Some(blobs @ 1..), Some(bytes)) => scope.save(key, &BlobGroupRecord { blobs, bytes }),
         _ => {
             return Err(ApplyError::Broken {
-                law: "every blob is counted with those of the same rules and holders",
+                law: "the stored totals for a group of blobs with the same placement rules and \
+                     holders are wrong",
             });
         }
     }

@@ -1,4 +1,4 @@
-//! Refuses the deletes and moves that a protection stops.
+//! Rejects deletes and tag moves that an immutability rule or an image set forbids.
 
 use oci::{Digest, RepositoryName, Tag};
 
@@ -10,7 +10,8 @@ use crate::keep::{Deleter, Reason, Reasons};
 use crate::query;
 use crate::response::Rejection;
 
-/// Below feature level 6, only the subject of an entry shows that no person asked for it.
+/// Returns who is deleting in this log entry. Below feature level 6, commands do not carry their cause, so an automatic
+/// delete is recognized by the prefix of the entry's `subject`.
 pub(super) fn deleter(entry: &Entry) -> Deleter {
     let has_prefix = |prefix| entry.subject.starts_with(prefix);
     match entry.command.cause() {
@@ -28,14 +29,14 @@ pub(super) fn refuse(protection: Option<Reason>) -> Result<(), Refusal> {
         Some(Reason::Immutable { rule, tag, .. }) => Err(Rejection::Immutable { tag, rule }.into()),
         Some(Reason::Set { name, .. }) => Err(Rejection::Kept(name).into()),
         Some(_) => Err(ApplyError::Broken {
-            law: "a protection is a rule or a set",
+            law: "a change was blocked by something other than an immutability rule or an image set",
         }
         .into()),
         None => Ok(()),
     }
 }
 
-/// Sets let a tag move, whoever asks.
+/// Rejects the move if the tag is immutable. Image sets never prevent a tag from moving.
 pub(super) fn check_move(
     scope: &Scope<'_, '_>,
     name: &RepositoryName,
@@ -44,7 +45,8 @@ pub(super) fn check_move(
     refuse(Reasons::of(scope.state, name)?.protecting_tag(tag, Deleter::Person)?)
 }
 
-/// Before a manifest loses a blob, or gets another media type.
+/// Rejects the change if an immutable tag needs the manifest. Call it before removing one of the manifest's blobs or
+/// changing its media type.
 pub(super) fn check_change(
     scope: &Scope<'_, '_>,
     name: &RepositoryName,
@@ -69,7 +71,8 @@ pub(super) fn check_manifest(
     refuse(Reasons::of(scope.state, name)?.protecting_manifest(digest, deleter(scope.entry))?)
 }
 
-/// Starts the time of an untagged manifest again if a set keeps it, so that it does not block the work list.
+/// Returns true if an image set protects this untagged manifest. In that case it also restarts the manifest's waiting
+/// period, so that the manifest does not block the garbage collection queue.
 pub(super) fn postpones(
     scope: &mut Scope<'_, '_>,
     repository: RepositoryId,

@@ -113,7 +113,10 @@ fn linked_blob(
     let Some(link) = scope.load(&key::link(repository, digest))? else {
         return Ok(None);
     };
-    let blob = scope.load_promised(&key::blob(digest), "every link has a blob")?;
+    let blob = scope.load_promised(
+        &key::blob(digest),
+        "a repository links a blob that has no record",
+    )?;
     Ok(Some((link, blob)))
 }
 
@@ -224,7 +227,7 @@ pub(super) fn load_stored(
     };
     let references = scope.load_promised(
         &key::references(repository, digest),
-        "every manifest has references",
+        "a manifest has no record of its references",
     )?;
     let referrer = match &record.subject {
         Some(subject) => scope.load(&key::referrer(repository, subject, digest))?,
@@ -358,8 +361,10 @@ pub(super) fn hide(
     }
     quota::recount(scope, repository, &stored.references.blobs)?;
     for tag in &tags {
-        let before: TagRecord =
-            scope.load_promised(&key::tag(repository, tag), "every tag of a manifest exists")?;
+        let before: TagRecord = scope.load_promised(
+            &key::tag(repository, tag),
+            "a tag is listed for a manifest, but the tag does not exist",
+        )?;
         index::put_tag(scope, repository, tag, Some(before), None)?;
     }
     let deleted = DeletedManifestRecord {

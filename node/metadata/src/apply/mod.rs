@@ -69,7 +69,7 @@ pub enum ApplyError {
     /// The state contradicts itself; `invariants::check` says where.
     #[error("replicated state violates an invariant: {law}")]
     Broken {
-        /// The law that does not hold.
+        /// A description of the inconsistency.
         law: &'static str,
     },
 }

@@ -22,7 +22,8 @@ fn run(scope: &mut Scope<'_, '_>, command: &Publish) -> Result<(), Refusal> {
     }
     if let Some(record) = &command.record {
         let current = crate::resource::revision(scope.state)?;
-        // An import depends on the trusted keys; a release only on its own record and tags.
+        // An import depends on the trusted keys, so it is rejected if any resource has changed since it was planned. A
+        // release depends only on its own record and tags.
         if current > command.planned_at && record.kind != Releases::NAME {
             return Err(Rejection::StaleResource { current }.into());
         }
@@ -101,7 +102,8 @@ fn update_tags(
         if update.digest.is_none() {
             let reasons = Reasons::of(scope.state, &updates.repository)?;
             let deleter = keep::deleter(scope.entry);
-            // An absent tag is not immutable.
+            // Check only image sets here. Immutability was checked above, and does not apply to a tag that does not
+            // exist.
             let sets = reasons.sets_naming(&Reference::Tag(update.tag.clone()))?;
             keep::refuse(sets.into_iter().find(|set| set.stops(deleter)))?;
         }

@@ -1,7 +1,8 @@
-//! Quotas count the blobs that live manifests name, each once, so a delete makes room at once.
+//! Tracks and enforces quotas. A quota counts each blob once, and only while a live manifest references it, so deleting
+//! an image frees quota immediately.
 //!
-//! A marker for each quota, blob and repository makes counting idempotent. That lets a new quota count what exists in
-//! bounded steps while pushes and deletes go on.
+//! A marker is stored for each combination of quota, blob and repository, which makes counting idempotent. A new quota
+//! can therefore count the existing blobs in bounded steps while pushes and deletes continue.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,9 +21,9 @@ use crate::response::{Rejection, Response};
 use crate::scan;
 use crate::view::MetadataView;
 
-/// The scanner's reports are stored even over quota.
+/// The principal of the vulnerability scanner. Its reports are stored even if they exceed a quota.
 pub const SCANNER: &str = "scanner";
-/// Links, repositories or markers in one step.
+/// The maximum number of links, repositories or markers that one counting step processes.
 const STEP: usize = 500;
 
 /// Refuses blobs that would take the repository over a quota.
@@ -37,10 +38,11 @@ pub(super) fn check(
     check_in(scope.state, name, blobs)
 }
 
-/// The rejection that any new blob would get in a repository.
+/// Returns the rejection that any new blob would get because a quota of the repository is full, or `None` if there is
+/// room.
 ///
 /// # Errors
-/// The state cannot be read.
+/// Fails if the state cannot be read.
 pub fn full_quota(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -92,7 +94,7 @@ fn require_room(quota: Stored<Quota>, used_bytes: u64, needed_bytes: u64) -> Res
     Ok(())
 }
 
-/// [`check`] for blobs that the cluster has.
+/// Like [`check`], but for blobs that are already stored, whose sizes are read from the state.
 pub(super) fn check_stored(
     scope: &Scope<'_, '_>,
     name: &RepositoryName,
@@ -116,7 +118,8 @@ pub(super) fn check_stored(
     )
 }
 
-/// Refuses `change` if all that it adds exceeds a quota of these repositories. The caller must then discard its writes.
+/// Runs `change`, and rejects it if the bytes that it adds in total exceed a quota of these repositories. After a
+/// rejection, the caller must discard the writes of `change`.
 pub(super) fn check_total(
     scope: &mut Scope<'_, '_>,
     names: BTreeSet<&RepositoryName>,
@@ -140,7 +143,7 @@ pub(super) fn check_total(
     Ok(())
 }
 
-/// Call it after a manifest's edges to `blobs` have changed.
+/// Updates the quota usage for `blobs`. Call it after adding or removing a manifest's references to them.
 pub(super) fn recount(
     scope: &mut Scope<'_, '_>,
     repository: RepositoryId,
@@ -151,7 +154,7 @@ pub(super) fn recount(
     }
     let state: RepositoryStateRecord = scope.load_promised(
         &key::repository_state(repository),
-        "every repository has a state",
+        "a repository has no state record",
     )?;
     for quota in policy::matching::<Quotas>(scope.state, &state.name)? {
         let id = policy::quota_id(&quota);
@@ -165,7 +168,7 @@ pub(super) fn recount(
     Ok(())
 }
 
-/// A quota was created by this entry.
+/// Stores an empty usage record for a quota that the current log entry creates.
 pub(super) fn created(scope: &mut Scope<'_, '_>, repositories: &str) {
     let usage = QuotaUsage {
         repositories: repositories.to_owned(),
@@ -174,7 +177,7 @@ pub(super) fn created(scope: &mut Scope<'_, '_>, repositories: &str) {
     save::<QuotaUsages>(scope, &policy::quota_id_of(scope.at, repositories), &usage);
 }
 
-/// One step of counting for a new quota, or of forgetting a removed one.
+/// Counts the next batch of existing blobs for a new quota, or deletes the next batch of markers of a removed quota.
 pub(super) fn step(scope: &mut Scope<'_, '_>, id: &str) -> Result<Response, Refusal> {
     let Some(mut counted) =
         resource::get::<QuotaUsages>(scope.state, id)?.map(|stored| stored.body)
@@ -270,7 +273,8 @@ fn count(
     Ok(())
 }
 
-/// The same bytes may also be a manifest that an index names.
+/// Returns true if a manifest of the repository references `digest` as a blob. An index may list the same digest as a
+/// child manifest, which does not count.
 fn is_named_as_blob(
     scope: &Scope<'_, '_>,
     repository: RepositoryId,
@@ -286,6 +290,6 @@ fn is_named_as_blob(
 fn usage(view: &dyn MetadataView, id: &str) -> Result<QuotaUsage, ApplyError> {
     let stored = resource::get::<QuotaUsages>(view, id)?;
     stored.map(|stored| stored.body).ok_or(ApplyError::Broken {
-        law: "every quota has a usage",
+        law: "a quota has no usage record",
     })
 }

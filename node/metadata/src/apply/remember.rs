@@ -21,7 +21,8 @@ pub const DELETED_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 /// Tags of a purged manifest that are remembered by name.
 const TAGS_MAX: usize = 10;
 
-const LISTED_ARE_REMEMBERED: &str = "everything on a list of what was deleted is remembered";
+const LISTED_ARE_REMEMBERED: &str = "a blob or manifest is listed as permanently deleted, but the record of its deletion is \
+     missing";
 
 pub(super) fn deleted_blob(
     scope: &mut Scope<'_, '_>,
@@ -56,7 +57,7 @@ pub(super) fn purged_manifest(
     }
     let state: RepositoryStateRecord = scope.load_promised(
         &key::repository_state(repository),
-        "every repository with content has a state",
+        "a repository has content but no state record",
     )?;
     for kind in [Pulls::NAME, ScanResults::NAME] {
         let about = key::resource(kind, &policy::image_name(&state.name, digest));

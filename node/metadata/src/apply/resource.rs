@@ -1,4 +1,4 @@
-//! Resources, and the rule that writes need a principal once authentication is on.
+//! Applies changes to resources, and rejects anonymous writes once authentication is on.
 
 use prost::Message as _;
 use proto::record::Resource;
@@ -90,7 +90,8 @@ pub(super) fn check_revision(scope: &Scope<'_, '_>, expected: LogIndex) -> Resul
     Ok(())
 }
 
-/// A node that has not applied `auth enable` yet admits writes without a principal. Log order stops them here.
+/// Rejects an anonymous client write if authentication is on. A node that has not applied `auth enable` yet still
+/// proposes such writes, so they must be checked again here, in log order.
 pub(super) fn check_principal(scope: &Scope<'_, '_>) -> Result<(), Refusal> {
     let is_client_write = matches!(
         scope.entry.command.inner(),

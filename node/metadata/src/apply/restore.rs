@@ -27,7 +27,7 @@ pub(super) fn references(
 ) -> Result<ReferencesRecord, ApplyError> {
     scope.load_promised(
         &key::references(repository, digest),
-        "every manifest has references",
+        "a deleted manifest has no record of its references",
     )
 }
 
@@ -200,7 +200,7 @@ pub(super) fn purge(
 ) -> Result<usize, ApplyError> {
     let deleted = scope.load_promised::<DeletedManifestRecord>(
         &key::deleted_manifest(repository, digest),
-        "every deleted manifest on the list exists",
+        "the list of deleted manifests contains a manifest that has no record",
     )?;
     let references = references(scope, repository, digest)?;
     remember::purged_manifest(scope, repository, digest, &deleted)?;

@@ -141,7 +141,10 @@ pub(super) fn link_removed(
     digest: &Digest,
     rule: RuleId,
 ) -> Result<(), ApplyError> {
-    let before: BlobRecord = scope.load_promised(&key::blob(digest), "every link has a blob")?;
+    let before: BlobRecord = scope.load_promised(
+        &key::blob(digest),
+        "a repository links a blob that has no record",
+    )?;
     let mut after = before.clone();
     after.count_link(Some(rule), None);
     if !after.is_linked() {
@@ -161,7 +164,7 @@ pub(super) fn repository_left(
     }
     let before: RepositoryStateRecord = scope.load_promised(
         &key::repository_state(repository),
-        "every repository has a state",
+        "a repository has no state record",
     )?;
     let after = RepositoryStateRecord {
         empty_since: Some(scope.now),

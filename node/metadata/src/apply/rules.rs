@@ -118,7 +118,10 @@ fn count_under(
     if link.rule == rule {
         return Ok(());
     }
-    let before: BlobRecord = scope.load_promised(&key::blob(digest), "every link has a blob")?;
+    let before: BlobRecord = scope.load_promised(
+        &key::blob(digest),
+        "a repository links a blob that has no record",
+    )?;
     let mut after = before.clone();
     after.count_link(Some(link.rule), Some(rule));
     let counted = LinkRecord { rule, ..link };
@@ -132,7 +135,7 @@ fn rule_of(
     repository: RepositoryId,
 ) -> Result<RuleId, ApplyError> {
     let name = query::repository_name(scope.state, repository)?;
-    let law = "every repository has a state";
+    let law = "a repository has no state record";
     Ok(rules.rule_of(&name.ok_or(ApplyError::Broken { law })?))
 }
 

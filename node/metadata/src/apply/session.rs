@@ -105,7 +105,7 @@ pub(super) fn review_due(scope: &mut Scope<'_, '_>) -> Result<(), ApplyError> {
         let (_due_at, node, boot) = (number()?, NodeId(number()?), number()?);
         let before: SessionRecord = scope.load_promised(
             &key::session(node, boot),
-            "every session review has a session",
+            "a request session is scheduled for cleanup, but the session does not exist",
         )?;
         let after = if before.is_retired {
             None

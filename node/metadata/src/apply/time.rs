@@ -48,8 +48,10 @@ fn expire_tickets(scope: &mut Scope<'_, '_>) -> Result<(), ApplyError> {
             .and_then(|_| parts.number())
             .map_err(ViewError::from)?;
         let id = TicketId::from_u64(id);
-        let before: TicketRecord =
-            scope.load_promised(&key::ticket(id), "every ticket expiry has a ticket")?;
+        let before: TicketRecord = scope.load_promised(
+            &key::ticket(id),
+            "a ticket is scheduled to expire, but the ticket does not exist",
+        )?;
         index::put_ticket(scope, id, Some(&before), None);
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The commands of policies.
+//! Encodes and decodes the commands that policies use.
 
 use proto::log as pb;
 

@@ -1,4 +1,4 @@
-//! The `Publish` command.
+//! Encodes and decodes the `Publish` command.
 
 use proto::log as pb;
 

@@ -1,4 +1,4 @@
-//! Commands and records of resources and events.
+//! Encodes and decodes the commands and records for resources and events.
 
 use proto::{log as pb, record};
 

@@ -1,118 +1,130 @@
-//! Commands of garbage collection, and those that bring back what was deleted.
+//! Commands for garbage collection, and for restoring deleted manifests and tags.
 
 use oci::{Digest, RepositoryName, Tag};
 
 use crate::ids::{LogIndex, LogTime, RepositoryId};
 
-/// How long things wait between the stages of garbage collection: log time, in milliseconds.
+/// The delays between the stages of garbage collection, in milliseconds of log time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GcLimits {
-    /// A link that no manifest needs, and a repository without content, before they are removed.
+    /// How long an unreferenced blob link or an empty repository is kept before it is removed.
     pub grace_ms: u64,
-    /// A blob that no repository links, before it is condemned.
+    /// How long a blob that no repository links waits before it is condemned (scheduled for deletion).
     pub condemn_delay_ms: u64,
-    /// A deleted manifest, before it can no longer be restored.
+    /// How long a deleted manifest can still be restored.
     pub undelete_ms: u64,
 }
 
-/// One bounded step of every stage but the last. Accepted when the epoch is the one in force and garbage collection
-/// is not paused. What is due is decided at apply, so a step that is applied late or twice does no harm.
+/// Does a bounded amount of work in every stage of garbage collection, except for the final deletion of blobs.
+///
+/// The command is rejected if its epoch is not current or if garbage collection is paused. `apply` decides which items
+/// are due, so a step that is applied late or twice does no harm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GcStep {
-    /// The epoch the proposer saw.
+    /// The garbage collection epoch that the proposer read.
     pub epoch: u64,
-    /// How long things wait.
+    /// The delays between the stages of garbage collection.
     pub limits: GcLimits,
-    /// At most this much work: 1 to `MAX_GC_BUDGET` items and references.
+    /// The maximum number of items and references to process, from 1 to `MAX_GC_BUDGET`.
     pub budget: u32,
 }
 
-/// Deletes what passes the check at apply: condemned since then, quarantine over, no link, no manifest that names it.
-/// Accepted as `GcStep` is, while no ticket for an export is open; what does not pass is left alone.
+/// Deletes condemned blobs whose quarantine period is over. `apply` checks each blob again, and skips it if its
+/// `condemned_since` has changed, if a repository links it, or if a manifest references it.
+///
+/// The command is rejected in the same cases as `GcStep`, and also while an export ticket is open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteBlobs {
-    /// The epoch the proposer saw.
+    /// The garbage collection epoch that the proposer read.
     pub epoch: u64,
-    /// How long a blob stays condemned: log time, in milliseconds.
+    /// How long a blob stays condemned before it may be deleted, in milliseconds of log time.
     pub quarantine_ms: u64,
-    /// At most `MAX_BLOBS_PER_COMMAND`.
+    /// The blobs to delete, at most `MAX_BLOBS_PER_COMMAND`.
     pub blobs: Vec<CondemnedBlob>,
 }
 
-/// A condemned blob as the proposer saw it.
+/// A blob that was condemned (scheduled for deletion) when the proposer read the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CondemnedBlob {
-    /// Which blob.
+    /// The digest of the blob.
     pub digest: Digest,
-    /// A blob that was rescued and condemned again has another time.
+    /// The time at which the blob was condemned. It no longer matches if the blob has since been reused and condemned
+    /// again.
     pub condemned_since: LogTime,
 }
 
-/// Stops garbage collection. Another reason replaces the first.
+/// Pauses garbage collection. If it is already paused, the new reason replaces the old one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PauseGc {
-    /// For people; at most `MAX_REASON_BYTES`.
+    /// The reason to show to operators, at most `MAX_REASON_BYTES` long.
     pub reason: String,
 }
 
-/// Deletes what passes the check at apply: unneeded since then, for at least `min_age_ms`, and still so. Accepted as
-/// `GcStep` is. Whether a repository takes part is the proposer's affair. They can be restored.
+/// Deletes manifests that nothing has needed for at least `min_age_ms`. `apply` checks each manifest again, and skips
+/// it if it was needed in the meantime. The deleted manifests can be restored.
+///
+/// The proposer decides which repositories to collect. The command is rejected in the same cases as `GcStep`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CollectManifests {
-    /// The epoch the proposer saw.
+    /// The garbage collection epoch that the proposer read.
     pub epoch: u64,
-    /// How long a manifest was not needed: log time, in milliseconds.
+    /// How long a manifest must have been unneeded, in milliseconds of log time.
     pub min_age_ms: u64,
-    /// At most `MAX_MANIFESTS_PER_COMMAND`.
+    /// The manifests to delete, at most `MAX_MANIFESTS_PER_COMMAND`.
     pub manifests: Vec<UnneededManifest>,
 }
 
-/// A manifest without tag, index or subject, as the proposer saw it.
+/// A manifest that no tag, index or subject needed when the proposer read the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnneededManifest {
-    /// Where.
+    /// The repository that contains the manifest.
     pub repository: RepositoryId,
-    /// Which manifest.
+    /// The digest of the manifest.
     pub digest: Digest,
-    /// A manifest that was needed in between has another time.
+    /// The time at which the manifest became unneeded. It no longer matches if the manifest has been needed again
+    /// since.
     pub unneeded_since: LogTime,
 }
 
-/// Accepted when the manifest was deleted and not purged, every blob it names is linked and every child manifest is
-/// there. Brings back the tags it had, but for those that exist now.
+/// Restores a deleted manifest with its former tags, except for tags that have been created again.
+///
+/// The manifest must not have been purged, and all of its blobs and child manifests must be in the repository.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreManifest {
-    /// Where.
+    /// The repository from which the manifest was deleted.
     pub repository: RepositoryName,
-    /// Which manifest.
+    /// The digest of the manifest.
     pub digest: Digest,
 }
 
-/// Accepted when the history says where the tag pointed, and that manifest exists or can be restored, which is done
-/// too. Without a revision, only a tag that does not exist.
+/// Points a tag back to a manifest from its history, and restores that manifest if it was deleted.
+///
+/// The command is rejected if the history has no such entry, or if the manifest can no longer be restored. If no
+/// revision is given, the tag must not currently exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreTag {
-    /// Where.
+    /// The repository of the tag.
     pub repository: RepositoryName,
-    /// Which tag.
+    /// The tag to restore.
     pub tag: Tag,
-    /// Where it pointed at this log index; `None` for where it pointed last.
+    /// The log index as of which the tag is restored. `None` selects the last manifest that the tag pointed to.
     pub revision: Option<LogIndex>,
 }
 
-/// Removes links before their grace period ends. Accepted as `GcStep` is; a link that was used since is left alone.
+/// Removes unreferenced blob links before their grace period ends. A link is skipped if it was used after the proposer
+/// read it. The command is rejected in the same cases as `GcStep`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoveLinks {
-    /// The epoch the proposer saw.
+    /// The garbage collection epoch that the proposer read.
     pub epoch: u64,
-    /// At most `MAX_BLOBS_PER_COMMAND`.
+    /// The links to remove, at most `MAX_BLOBS_PER_COMMAND`.
     pub links: Vec<UnreferencedLink>,
 }
 
-/// A link that no manifest needs, as the proposer saw it.
+/// A repository's link to a blob that no manifest needed when the proposer read the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UnreferencedLink {
-    /// The start of its grace period, which a push, mount or touch restarts.
+    /// The start of the link's grace period. Pushing, mounting or touching the blob restarts the period.
     pub since: LogTime,
     /// The repository that links the blob.
     pub repository: RepositoryId,
@@ -123,19 +135,19 @@ pub struct UnreferencedLink {
 /// Deletes the histories of tags that were deleted long ago.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForgetTags {
-    /// As in [`GcStep`].
+    /// The garbage collection epoch that the proposer read.
     pub epoch: u64,
-    /// One that has changed since keeps its history.
+    /// The tags whose histories to delete. A tag is skipped if it has changed since the proposer read it.
     pub tags: Vec<DeletedTag>,
 }
 
 /// A tag whose last change deleted it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletedTag {
-    /// Where it was.
+    /// The repository that contained the tag.
     pub repository: RepositoryId,
-    /// Its name.
+    /// The name of the tag.
     pub tag: Tag,
-    /// The entry that deleted it.
+    /// The index of the log entry that deleted the tag.
     pub deleted_index: LogIndex,
 }

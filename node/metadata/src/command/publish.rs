@@ -1,4 +1,4 @@
-//! Many manifests and tags of many repositories in one entry.
+//! The command that changes manifests and tags of many repositories in one log entry.
 
 use oci::{Digest, RepositoryName, Tag};
 
@@ -6,22 +6,26 @@ use super::{DeleteManifest, PutManifest, PutResource, RestoreManifest};
 use crate::feature_level::GUARDS_LEVEL;
 use crate::ids::{LogIndex, Timestamp};
 
-/// Stores manifests, links their blobs from wherever the cluster has them, and changes tags: all of it, or nothing.
+/// Atomically stores manifests, links their already stored blobs into their repositories, and changes tags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Publish {
-    /// Without tags; children before their indexes.
+    /// The manifests to store, without tags. A child manifest must come before the index that lists it.
     pub manifests: Vec<PutManifest>,
-    /// Applied after the manifests.
+    /// The tag changes for each repository. They are applied after the manifests are stored.
     pub repositories: Vec<TagUpdates>,
-    /// The state that the proposer decided on. None of the tags may have changed since.
+    /// The log index of the state that the proposer read. The command is rejected if any of its tags has changed since.
     pub planned_at: LogIndex,
-    /// Written with the rest. With it, no resource may have changed since `planned_at` either.
+    /// The record of the import or release, written atomically with the other changes. An import is rejected if any
+    /// resource has changed since `planned_at`.
     pub record: Option<PutResource>,
-    /// Deleted last, in this order. No tag or index may need them. Needs feature level 4.
+    /// The manifests to delete, in this order, after all other changes. No tag or index may still need them. Needs
+    /// feature level 4.
     pub removed: Vec<DeleteManifest>,
-    /// Restored before the tags change, in this order and without their tags. Needs feature level 4.
+    /// The deleted manifests to restore, in this order, before the tags are changed. Their former tags are not
+    /// restored. Needs feature level 4.
     pub restored: Vec<RestoreManifest>,
-    /// Those in `removed` take their tags along, unless one was set after `planned_at`. Needs feature level 5.
+    /// True if the tags of the manifests in `removed` are deleted too. The command is rejected if one of those tags was
+    /// set after `planned_at`. Needs feature level 5.
     pub removes_tags: bool,
 }
 
@@ -41,21 +45,21 @@ impl Publish {
 /// Changes to the tags of one repository.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TagUpdates {
-    /// Where.
+    /// The repository that contains the tags.
     pub repository: RepositoryName,
-    /// Each tag once.
+    /// The changes, at most one for each tag.
     pub tags: Vec<TagUpdate>,
 }
 
 /// Sets or deletes a tag.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TagUpdate {
-    /// Which.
+    /// The tag to set or delete.
     pub tag: Tag,
-    /// `None` deletes it.
+    /// The manifest that the tag will point to, or `None` to delete the tag.
     pub digest: Option<Digest>,
-    /// Whether it existed at `planned_at`.
+    /// True if the tag existed at the log index `planned_at`.
     pub exists: bool,
-    /// When an imported tag was set at its source. Needs feature level 4.
+    /// The time at which an imported tag was set in the source registry. Needs feature level 4.
     pub source_time: Option<Timestamp>,
 }

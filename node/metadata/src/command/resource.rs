@@ -1,4 +1,4 @@
-//! Commands for resources and events. [`crate::resource`] builds the first two from typed values.
+//! Commands for resources and events. [`crate::resource`] builds `PutResource` and `DeleteResource` from typed values.
 
 use bytes::Bytes;
 
@@ -7,27 +7,27 @@ use crate::ids::LogIndex;
 /// Creates or replaces a resource.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PutResource {
-    /// [`Kind::NAME`](crate::resource::Kind::NAME).
+    /// The kind of the resource, from [`Kind::NAME`](crate::resource::Kind::NAME).
     pub kind: String,
-    /// Unique within the kind.
+    /// The name of the resource, unique within its kind.
     pub name: String,
-    /// The revision it must have; `None`: any.
+    /// The revision that the resource must currently have, or `None` to write it unconditionally.
     pub expected: Option<LogIndex>,
-    /// The kind's message.
+    /// The content of the resource, as an encoded protobuf message.
     pub body: Bytes,
-    /// The redacted description for the event.
+    /// A description of the resource for the audit event, with secrets removed.
     pub summary: String,
-    /// Whether backups contain it.
+    /// True if backups include the resource.
     pub in_backups: bool,
-    /// The level that must be active.
+    /// The feature level that must be active for this command.
     pub feature_level: u32,
-    /// [`Kind::IS_BOOKKEEPING`](crate::resource::Kind::IS_BOOKKEEPING).
+    /// True if the write creates no audit event. See [`Kind::IS_BOOKKEEPING`](crate::resource::Kind::IS_BOOKKEEPING).
     pub is_bookkeeping: bool,
-    /// [`Kind::team`](crate::resource::Kind::team), for the event.
+    /// The team to record in the audit event, from [`Kind::team`](crate::resource::Kind::team).
     pub team: String,
 }
 
-/// The body may hold password hashes.
+/// Omits the body, because it may contain password hashes.
 impl std::fmt::Debug for PutResource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "PutResource({} {:?})", self.kind, self.name)
@@ -37,25 +37,25 @@ impl std::fmt::Debug for PutResource {
 /// Deletes an existing resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeleteResource {
-    /// [`Kind::NAME`](crate::resource::Kind::NAME).
+    /// The kind of the resource, from [`Kind::NAME`](crate::resource::Kind::NAME).
     pub kind: String,
-    /// Unique within the kind.
+    /// The name of the resource, unique within its kind.
     pub name: String,
-    /// The revision it must have; `None`: any.
+    /// The revision that the resource must currently have, or `None` to accept any revision.
     pub expected: Option<LogIndex>,
-    /// [`Kind::IS_BOOKKEEPING`](crate::resource::Kind::IS_BOOKKEEPING).
+    /// True if the delete creates no audit event. See [`Kind::IS_BOOKKEEPING`](crate::resource::Kind::IS_BOOKKEEPING).
     pub is_bookkeeping: bool,
-    /// [`Kind::team`](crate::resource::Kind::team), for the event.
+    /// The team to record in the audit event, from [`Kind::team`](crate::resource::Kind::team).
     pub team: String,
 }
 
 /// Records an administrative action that has no command of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordEvent {
-    /// Such as `member.add`.
+    /// The name of the action, such as `member.add`.
     pub action: String,
-    /// What it was done to.
+    /// The object that the action was applied to.
     pub target: String,
-    /// Free text without secrets.
+    /// A free-text description. It must not contain secrets.
     pub detail: String,
 }

@@ -1,5 +1,6 @@
-//! Administrative events that outlive the event table's count limit, so that pushes cannot displace the record of who
-//! was given what. They have the same limits and a hash chain of their own. Only `apply` writes them.
+//! Keeps administrative events after the event table's count limit has removed them, so that a flood of pushes cannot
+//! erase the record of permission changes. These events have the same retention limits, but their own hash chain. Only
+//! `apply` writes them.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -11,14 +12,15 @@ use crate::resource::{self, SINGLETON};
 use crate::view::{MetadataView, ViewError};
 
 crate::plain_kind! {
-    /// By [`name`].
+    /// The kept administrative events, each stored under the result of [`name`].
     pub(crate) Events(KeptEvent) = "kept-event", const IS_BOOKKEEPING: bool = true;
 }
 crate::plain_kind! {
     pub(crate) Chain(EventChain) = "kept-chain", const IS_BOOKKEEPING: bool = true;
 }
 
-/// False for whatever somebody who is no administrator can cause at will. `apply` uses it, so a change needs a feature level.
+/// Returns true if the event should outlive the table's count limit. Events that a non-administrator can cause at will
+/// never do. `apply` uses this function, so changing it needs a new feature level.
 pub(crate) fn is_administrative(event: &Event) -> bool {
     let is_by_user = event.principal.starts_with("user:");
     match event.action.split_once('.').unwrap_or_default() {
@@ -33,7 +35,7 @@ pub(crate) fn is_administrative(event: &Event) -> bool {
     }
 }
 
-/// Kept events are numbered from 1 without gaps.
+/// Returns the resource name of the kept event with this number. The numbers start at 1 and have no gaps.
 pub(crate) fn name(number: u64) -> String {
     format!("{number:020}")
 }
@@ -46,7 +48,7 @@ pub(crate) fn hash(previous: &[u8], event: &Event) -> Bytes {
     )
 }
 
-/// Both ends of the kept events, by their numbers.
+/// Returns the numbers and hashes at the start and the end of the chain of kept events.
 pub fn chain(view: &dyn MetadataView) -> Result<EventChain, ViewError> {
     Ok(resource::get::<Chain>(view, SINGLETON)?
         .map(|stored| stored.body)
@@ -61,7 +63,7 @@ pub(crate) fn get(
     Ok(kept.and_then(|kept| Some((kept.event?, kept.hash))))
 }
 
-/// The kept events with a sequence below `before`, newest first.
+/// Returns the kept events with a sequence number below `before`, newest first.
 pub fn before(
     view: &dyn MetadataView,
     before: u64,
@@ -82,7 +84,8 @@ pub fn before(
     Ok(found.map(|found| found.map(|(event, _)| event)))
 }
 
-/// Recomputes every hash. A missing event is named by the sequence after that of the last intact one.
+/// Recomputes the hash chain, and returns the first fault. A missing event is reported with the sequence number that
+/// follows the last intact event.
 pub(super) fn verify(view: &dyn MetadataView) -> Result<Option<ChainFault>, ViewError> {
     let chain = chain(view)?;
     let (mut previous, mut sequence) = (chain.removed_hash, 0);

@@ -1,4 +1,4 @@
-//! Which image set, if any, keeps a tag or a manifest.
+//! Finds the image sets that protect a tag or a manifest from deletion.
 
 use std::collections::BTreeSet;
 
@@ -12,14 +12,15 @@ use crate::view::{MetadataView, ViewError};
 
 type Found = Result<Option<String>, ViewError>;
 
-/// A set that keeps something in a repository whose name starts with `prefix`.
+/// Returns the name of any set that protects an image in a repository whose name starts with `prefix`.
 pub fn any_keeper(view: &dyn MetadataView, prefix: &str) -> Found {
     Ok(resource::list::<Keeps>(view, prefix, None, 1)?
         .pop()
         .map(|keep| keep.body.set))
 }
 
-/// Every tag and digest that a set names in a repository, once for each image of the set that names it.
+/// Returns the tags and digests that image sets protect in a repository. A reference appears once for each set member
+/// that uses it.
 pub fn named(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -32,8 +33,8 @@ pub fn named(
     Ok(named.collect())
 }
 
-/// The keeps of one repository. Each lookup returns the name of a set, and is free where there are none.
-/// A deleter asks [`crate::keep::Reasons`] instead.
+/// Looks up the image sets that protect the images of one repository. Each lookup returns the name of a set, and reads
+/// nothing if no set covers the repository. Code that deletes images should use [`crate::keep::Reasons`] instead.
 #[derive(Clone, Copy)]
 pub struct Keepers<'a> {
     view: &'a dyn MetadataView,
@@ -46,7 +47,7 @@ pub struct Keepers<'a> {
 }
 
 impl<'a> Keepers<'a> {
-    /// Of all sets.
+    /// Creates a lookup for the repository that considers all image sets.
     pub fn of(
         view: &'a dyn MetadataView,
         name: &'a RepositoryName,
@@ -62,12 +63,13 @@ impl<'a> Keepers<'a> {
         })
     }
 
-    /// Whether no set keeps anything here.
+    /// Returns true if no image set protects anything in this repository.
     pub fn is_empty(&self) -> bool {
         self.is_empty
     }
 
-    /// Owners' sets yield to the administrators' retention.
+    /// Sets whether the image sets of repository owners count. They do not protect against an administrator's retention
+    /// rules.
     #[must_use]
     pub fn with_owners(self, with_owners: bool) -> Self {
         Keepers {
@@ -76,7 +78,8 @@ impl<'a> Keepers<'a> {
         }
     }
 
-    /// Signatures and other attachments count as part of their image. Not for pruning, which must withdraw them.
+    /// Sets whether signatures and other attachments count as part of their image. Pruning must leave this off, because
+    /// it has to delete attachments that the source has withdrawn.
     #[must_use]
     pub fn with_attachments(self, with_attachments: bool) -> Self {
         Keepers {
@@ -85,7 +88,7 @@ impl<'a> Keepers<'a> {
         }
     }
 
-    /// Without a set that is being replaced.
+    /// Ignores the given set, for use while that set is being replaced.
     #[must_use]
     pub fn except(self, set: &'a str) -> Self {
         Keepers {
@@ -94,7 +97,7 @@ impl<'a> Keepers<'a> {
         }
     }
 
-    /// Of one set.
+    /// Restricts the lookups to the given set.
     #[must_use]
     pub fn only(self, set: &'a str) -> Self {
         Keepers {
@@ -124,22 +127,24 @@ impl<'a> Keepers<'a> {
             .collect())
     }
 
-    /// Wherever it points.
+    /// Returns a set that lists the tag, whichever manifest the tag points to.
     pub fn tag(&self, tag: &Tag) -> Found {
         Ok(self.naming(tag)?.into_iter().next().map(|keep| keep.set))
     }
 
-    /// A set that names the manifest or an index above it, by digest or by a tag.
+    /// Returns a set that lists the manifest or one of its parent indexes, by digest or by tag.
     pub fn manifest(&self, digest: Digest) -> Found {
         self.search(digest, true, |keep| Some(keep.set.clone()))
     }
 
-    /// The same by digest alone, for a manifest whose tags are being decided.
+    /// Like `manifest`, but only finds sets that protect a digest. Use it when the manifest's tags may be about to be
+    /// deleted.
     pub fn digest(&self, digest: Digest) -> Found {
         self.search(digest, false, |keep| Some(keep.set.clone()))
     }
 
-    /// The first result of `find` for the keeps of a manifest and of what is above it.
+    /// Calls `find` for each record that protects the manifest or one of its parents, and returns the first `Some`
+    /// result.
     pub(crate) fn search<T>(
         &self,
         digest: Digest,

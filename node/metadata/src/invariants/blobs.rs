@@ -1,5 +1,7 @@
 //! Blobs, links, counted copies and the work lists of garbage collection.
 
+use oci::Digest;
+
 use super::Checker;
 use crate::ids::{LogTime, NodeId, RepositoryId};
 use crate::key::{self, Table};
@@ -18,39 +20,49 @@ pub(super) fn check(checker: &mut Checker<'_>) -> Result<(), ViewError> {
 fn blobs(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     checker.each_record::<BlobRecord>(Table::Blob, |checker, key, mut parts, blob| {
         let digest = parts.digest()?;
-        let ascending = blob.holders.is_sorted_by(|a, b| a < b);
-        checker.expect(ascending, "holders are ascending and distinct", key);
-        for node in &blob.holders {
-            let registered = checker.nodes.contains(node) || *node == NodeId::BUCKET;
-            checker.expect(registered, "every holder is registered", key);
-            let placement = key::placement(*node, &digest);
-            checker.expect_key(&placement, "every holder has a placement", key)?;
-        }
+        holders(checker, key, &digest, &blob)?;
         let is_linked = scan::first_key(checker.view, &key::links_of(&digest))?.is_some();
         let agrees = blob.unlinked_since.is_none() == is_linked;
         checker.expect(
             agrees,
-            "a blob is unlinked since some time or has a link",
+            "a blob is marked as unlinked although a repository links it, or is not marked \
+             although none does",
             key,
         );
         let agrees = blob.condemned_since.is_none() || blob.unlinked_since.is_some();
-        checker.expect(agrees, "only an unlinked blob is condemned", key);
+        checker.expect(
+            agrees,
+            "a blob is scheduled for deletion, but is not marked as unlinked",
+            key,
+        );
         if let Some(since) = blob
             .unlinked_since
             .filter(|_| blob.condemned_since.is_none())
         {
             let listed = key::unlinked_blob(since, &digest);
-            checker.expect_key(&listed, "an unlinked blob is on its work list", key)?;
+            checker.expect_key(
+                &listed,
+                "an unlinked blob is missing from the list of unlinked blobs",
+                key,
+            )?;
         }
         match blob.condemned_since {
             Some(since) => {
                 let listed = key::condemned_blob(since, &digest);
-                checker.expect_key(&listed, "a condemned blob is on its work list", key)?;
+                checker.expect_key(
+                    &listed,
+                    "a blob is scheduled for deletion, but is missing from the deletion queue",
+                    key,
+                )?;
             }
             None => {
                 let rules = blob.rule_ids();
                 let listed = key::grouped_blob(&rules, &blob.holders, Some(&digest));
-                checker.expect_key(&listed, "a live blob is listed in its group", key)?;
+                checker.expect_key(
+                    &listed,
+                    "a blob is missing from the index of blobs by placement rules and holders",
+                    key,
+                )?;
                 let group = key::blob_group(&rules, &blob.holders);
                 let group = checker.groups.entry(group).or_default();
                 group.blobs += 1;
@@ -63,15 +75,52 @@ fn blobs(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     })
 }
 
+fn holders(
+    checker: &mut Checker<'_>,
+    key: &[u8],
+    digest: &Digest,
+    blob: &BlobRecord,
+) -> Result<(), ViewError> {
+    let ascending = blob.holders.is_sorted_by(|a, b| a < b);
+    checker.expect(
+        ascending,
+        "a blob's list of holders is unsorted or contains duplicates",
+        key,
+    );
+    for node in &blob.holders {
+        let registered = checker.nodes.contains(node) || *node == NodeId::BUCKET;
+        checker.expect(
+            registered,
+            "a blob is recorded on a node that is not registered",
+            key,
+        );
+        let placement = key::placement(*node, digest);
+        checker.expect_key(
+            &placement,
+            "a blob lists a node as its holder, but that node has no placement record for it",
+            key,
+        )?;
+    }
+    Ok(())
+}
+
 fn blob_indexes(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     checker.each(Table::Placement, |checker, key, mut parts| {
         let (node, digest) = (NodeId(parts.number()?), parts.digest()?);
         let blob: Option<BlobRecord> = checker.load(&key::blob(&digest))?;
         let holds = blob.is_some_and(|blob| blob.holders.contains(&node));
-        checker.expect(holds, "every placement is a holder", key);
+        checker.expect(
+            holds,
+            "a node has a placement record for a blob that does not list the node as a holder",
+            key,
+        );
         if node == NodeId::BUCKET {
             let has_ticket = crate::query::object_ticket(checker.view, &digest).is_ok();
-            checker.expect(has_ticket, "every object has a ticket", key);
+            checker.expect(
+                has_ticket,
+                "the record of a bucket object has no valid upload ticket",
+                key,
+            );
         }
         Ok(())
     })?;
@@ -81,7 +130,8 @@ fn blob_indexes(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         let holds = blob.is_some_and(|blob| {
             (blob.rule_ids(), blob.holders) == group && blob.condemned_since.is_none()
         });
-        let law = "a blob listed in a group is live and has its rules and holders";
+        let law = "the index of blobs by placement rules and holders has an entry that does not match \
+             the blob's record";
         checker.expect(holds, law, key);
         Ok(())
     })?;
@@ -93,7 +143,7 @@ fn blob_indexes(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         });
         checker.expect(
             holds,
-            "a blob on the unlinked list is unlinked since then",
+            "an entry in the list of unlinked blobs does not match the blob's record",
             key,
         );
         Ok(())
@@ -104,7 +154,7 @@ fn blob_indexes(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         let holds = blob.is_some_and(|blob| blob.condemned_since == Some(since));
         checker.expect(
             holds,
-            "a blob on the condemned list is condemned since then",
+            "an entry in the blob deletion queue does not match the blob's record",
             key,
         );
         Ok(())
@@ -114,12 +164,17 @@ fn blob_indexes(checker: &mut Checker<'_>) -> Result<(), ViewError> {
 fn groups(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     checker.each_record::<BlobGroupRecord>(Table::BlobGroup, |checker, key, _, group| {
         let counted = checker.groups.remove(key);
-        let law = "as many blobs and bytes as are counted have these rules and holders";
+        let law = "the stored totals for a group of blobs with the same placement rules and holders \
+             differ from a recount";
         checker.expect(counted == Some(group), law, key);
         Ok(())
     })?;
     for key in std::mem::take(&mut checker.groups).into_keys() {
-        checker.expect(false, "every blob is counted in its group", &key);
+        checker.expect(
+            false,
+            "a group of blobs with the same placement rules and holders has no stored totals",
+            &key,
+        );
     }
     Ok(())
 }
@@ -128,9 +183,17 @@ fn links(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     checker.each_record::<LinkRecord>(Table::Link, |checker, key, mut parts, link| {
         let (repository, digest) = (RepositoryId(parts.number()?), parts.digest()?);
         checker.expect_repository(repository, key);
-        checker.expect_key(&key::blob(&digest), "every link has a blob", key)?;
+        checker.expect_key(
+            &key::blob(&digest),
+            "a repository links a blob that has no record",
+            key,
+        )?;
         let inverse = key::linked_by(&digest, repository);
-        checker.expect_key(&inverse, "every link is found by its digest", key)?;
+        checker.expect_key(
+            &inverse,
+            "a blob link is missing from the index of links by digest",
+            key,
+        )?;
         let edge = scan::first_key(checker.view, &key::edges_of(&digest, repository))?;
         let deleted_edge =
             scan::first_key(checker.view, &key::deleted_edges_of(&digest, repository))?;
@@ -138,12 +201,17 @@ fn links(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         let agrees = link.unreferenced_since.is_none() == is_needed;
         checker.expect(
             agrees,
-            "a link is unreferenced since some time or has an edge, perhaps of a deleted manifest",
+            "a blob link is marked as unreferenced although a live or deleted manifest references \
+             it, or is not marked although none does",
             key,
         );
         if let Some(since) = link.unreferenced_since {
             let listed = key::unreferenced_link(since, repository, &digest);
-            checker.expect_key(&listed, "an unreferenced link is on its work list", key)?;
+            checker.expect_key(
+                &listed,
+                "an unreferenced blob link is missing from the list of unreferenced links",
+                key,
+            )?;
         }
         Ok(())
     })
@@ -153,7 +221,11 @@ fn link_indexes(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     checker.each(Table::LinkedBy, |checker, key, mut parts| {
         let (digest, repository) = (parts.digest()?, RepositoryId(parts.number()?));
         let link = key::link(repository, &digest);
-        checker.expect_key(&link, "a link found by its digest exists", key)
+        checker.expect_key(
+            &link,
+            "the index of blob links by digest contains a link that does not exist",
+            key,
+        )
     })?;
     checker.each(Table::UnreferencedLink, |checker, key, mut parts| {
         let (since, repository, digest) = (
@@ -165,7 +237,7 @@ fn link_indexes(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         let holds = link.is_some_and(|link| link.unreferenced_since == Some(since));
         checker.expect(
             holds,
-            "a link on the unreferenced list is so since then",
+            "an entry in the list of unreferenced blob links does not match the link's record",
             key,
         );
         Ok(())

@@ -35,7 +35,7 @@ fn manifests(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         });
         checker.expect(
             has_body,
-            "every manifest has the body of its digest and size",
+            "the body of a manifest is missing, or has the wrong digest or size",
             key,
         );
         if let Some(subject) = &record.subject {
@@ -46,21 +46,30 @@ fn manifests(checker: &mut Checker<'_>) -> Result<(), ViewError> {
             });
             checker.expect(
                 is_listed,
-                "a manifest with a subject is listed as referrer",
+                "a manifest has a subject, but its entry in the subject's referrers list is \
+                 missing or wrong",
                 key,
             );
         }
         checker.expect_key(
             &key::references(repository, &digest),
-            "every manifest has references",
+            "a manifest has no record of its references",
             key,
         )?;
         let hidden = key::deleted_manifest(repository, &digest);
         let is_hidden = scan::exists(checker.view, &hidden)?;
-        checker.expect(!is_hidden, "no manifest exists and is deleted", key);
+        checker.expect(
+            !is_hidden,
+            "a manifest is recorded as both live and deleted",
+            key,
+        );
         if let Some(since) = record.unneeded_since {
             let listed = key::unneeded_manifest(since, repository, &digest);
-            checker.expect_key(&listed, "an unneeded manifest is on its list", key)?;
+            checker.expect_key(
+                &listed,
+                "an unneeded manifest is missing from the list of unneeded manifests",
+                key,
+            )?;
         }
         need(checker, key, repository, &digest, &record)?;
         checker.totals.manifests += 1;
@@ -93,7 +102,8 @@ fn need(
     let agrees = record.unneeded_since.is_none() == is_needed;
     checker.expect(
         agrees || is_reviewed,
-        "a manifest is unneeded since some time, or has a tag, an index or a subject",
+        "a manifest is marked as unneeded although a tag, index or subject needs it, or is not \
+         marked although none does",
         key,
     );
     Ok(())
@@ -116,7 +126,7 @@ fn parts_of_manifests(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         checker.each(table, |checker, key, mut parts| {
             let (repository, digest) = (RepositoryId(parts.number()?), parts.digest()?);
             let belongs = exists(checker, repository, &digest)?;
-            let law = "bodies and references belong to a manifest, perhaps a deleted one";
+            let law = "a manifest body or reference list belongs to no live or deleted manifest";
             checker.expect(belongs, law, key);
             Ok(())
         })?;
@@ -139,12 +149,21 @@ fn edges(checker: &mut Checker<'_>) -> Result<(), ViewError> {
                     .view
                     .get(&key::edge(&named, repository, &manifest))?;
                 let is_right = edge == Some(kind.encode());
-                checker.expect(is_right, "every reference has an edge of its kind", key);
+                checker.expect(
+                    is_right,
+                    "a manifest's reference is missing from the reference index, or has the wrong \
+                     kind there",
+                    key,
+                );
                 references.set(references.get() + 1);
             }
             for blob in &record.blobs {
                 let link = key::link(repository, blob);
-                checker.expect_key(&link, "every referenced blob is linked", key)?;
+                checker.expect_key(
+                    &link,
+                    "a manifest references a blob that its repository does not link",
+                    key,
+                )?;
             }
             Ok(())
         },
@@ -158,9 +177,13 @@ fn edges(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         );
         edges.set(edges.get() + 1);
         let manifest = key::manifest(repository, &manifest);
-        checker.expect_key(&manifest, "every edge comes from a manifest", key)
+        checker.expect_key(
+            &manifest,
+            "the reference index contains an entry for a manifest that does not exist",
+            key,
+        )
     })?;
-    let law = "there are as many edges as references";
+    let law = "the reference index has the wrong number of entries for live manifests";
     checker.expect(edges == references, law, &key::table(Table::Edge));
     Ok(())
 }
@@ -176,7 +199,7 @@ fn referrers(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         let refers = manifest.is_some_and(|manifest| manifest.subject == Some(subject));
         checker.expect(
             refers,
-            "every referrer is a manifest with that subject",
+            "a referrers list contains a manifest that does not exist or has a different subject",
             key,
         );
         Ok(())
@@ -188,15 +211,23 @@ fn tags(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         let repository = RepositoryId(parts.number()?);
         let tag = codec::tag(parts.text()?)?;
         let manifest = key::manifest(repository, &record.digest);
-        checker.expect_key(&manifest, "every tag points to a manifest", key)?;
+        checker.expect_key(
+            &manifest,
+            "a tag points to a manifest that does not exist",
+            key,
+        )?;
         let inverse = key::tag_of(repository, &record.digest, &tag);
-        checker.expect_key(&inverse, "every tag is found by its digest", key)?;
+        checker.expect_key(
+            &inverse,
+            "a tag is missing from the index of tags by digest",
+            key,
+        )?;
         let change: Option<TagChange> =
             checker.load(&key::tag_change(repository, &tag, record.index))?;
         let is_known = change.is_some_and(|change| change.digest == Some(record.digest));
         checker.expect(
             is_known,
-            "the history knows how a tag came where it is",
+            "a tag's history lacks the change that set its current digest",
             key,
         );
         checker.totals.tags += 1;
@@ -207,7 +238,11 @@ fn tags(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         let tag = codec::tag(parts.text()?)?;
         let record: Option<TagRecord> = checker.load(&key::tag(repository, &tag))?;
         let points = record.is_some_and(|record| record.digest == digest);
-        checker.expect(points, "a tag found by a digest points there", key);
+        checker.expect(
+            points,
+            "the index of tags by digest contains a tag that does not point to that digest",
+            key,
+        );
         Ok(())
     })
 }
@@ -228,7 +263,11 @@ fn tag_history(checker: &mut Checker<'_>) -> Result<(), ViewError> {
                 digest,
                 index: change.index,
             });
-            checker.expect(record == ends, "a tag is where its history ends", key);
+            checker.expect(
+                record == ends,
+                "a tag does not match the latest change in its history",
+                key,
+            );
         }
         Ok(())
     })
@@ -276,7 +315,8 @@ fn tag_lists(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         judge(later, None);
     }
     let (newest, trimmed) = (newest.into_inner(), trimmed.into_inner());
-    let law = "a list of tags changed when a tag last came or went";
+    let law = "the revision of a repository's tag list is missing, or does not match the last creation \
+         or deletion of a tag";
     checker.each_record::<RevisionRecord>(Table::TagList, |checker, key, mut parts, record| {
         let repository = RepositoryId(parts.number()?);
         let changed_at = newest.get(&repository);

@@ -28,12 +28,12 @@ use crate::record::{
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
-/// A law that does not hold.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Violation {
-    /// What should be true.
+    /// A description of the inconsistency.
     pub law: &'static str,
-    /// The key at which it is not.
+    /// The key at which the inconsistency was found.
     pub key: Vec<u8>,
 }
 
@@ -145,7 +145,7 @@ impl Checker<'_> {
         let key = key::single(Table::Cluster);
         if let Some(cluster) = self.load::<ClusterRecord>(&key)? {
             let holds = 1 <= cluster.write_copies && cluster.write_copies <= cluster.copies;
-            self.expect(holds, "1 <= W <= R", &key);
+            self.expect(holds, "write_copies is 0 or greater than copies", &key);
         }
         self.load::<TimeRecord>(&key::single(Table::Time))?;
         self.load::<GcRecord>(&key::single(Table::Gc))?;
@@ -159,7 +159,7 @@ impl Checker<'_> {
         let view = self.view;
         view.scan(&[], None, &mut |key, _| {
             let is_known = key.first().is_some_and(|table| known.contains(table));
-            self.expect(is_known, "every key belongs to a table", key);
+            self.expect(is_known, "a key belongs to no known table", key);
             ControlFlow::Continue(())
         })
     }
@@ -170,29 +170,41 @@ impl Checker<'_> {
         self.each_record::<NodeRecord>(Table::Node, |checker, key, _, record| {
             checker.nodes.insert(record.node);
             let knows = record.profile.knows(level);
-            checker.expect(knows, "every node supports the active feature level", key);
+            checker.expect(
+                knows,
+                "a registered node does not support the active feature level",
+                key,
+            );
             Ok(())
         })?;
         self.each_record::<RevisionRecord>(
             Table::RemovedNode,
             |checker, key, mut parts, record| {
                 let is_gone = !checker.nodes.contains(&NodeId(parts.number()?));
-                checker.expect(is_gone, "a removed node is not registered", key);
+                checker.expect(is_gone, "a removed node is still registered", key);
                 let is_past = record.changed_at <= checker.view.applied();
-                checker.expect(is_past, "a node was removed by an applied entry", key);
+                checker.expect(
+                    is_past,
+                    "a node is recorded as removed by a log entry that has not been applied",
+                    key,
+                );
                 Ok(())
             },
         )?;
         self.each_record::<RepositoryRecord>(Table::Repository, |checker, key, _, record| {
             let is_new = checker.repositories.insert(record.id);
-            checker.expect(is_new, "no two repositories have one id", key);
+            checker.expect(is_new, "two repositories have the same ID", key);
             let is_past = record.id.created_at() <= checker.view.applied();
-            checker.expect(is_past, "a repository's id is an applied index", key);
+            checker.expect(
+                is_past,
+                "a repository's ID refers to a log entry that has not been applied",
+                key,
+            );
             checker.totals.repositories += 1;
             let state: Option<RepositoryStateRecord> =
                 checker.load(&key::repository_state(record.id))?;
             let is_inverse = state.is_some_and(|state| key::repository(&state.name) == key);
-            checker.expect(is_inverse, "every repository is found by its id", key);
+            checker.expect(is_inverse, "a repository cannot be found by its ID", key);
             Ok(())
         })?;
         let key = key::single(Table::Catalog);
@@ -200,7 +212,8 @@ impl Checker<'_> {
         let changed_at = stored.map(|revision| revision.changed_at);
         let newest = self.repositories.iter().map(|id| id.created_at()).max();
         let holds = changed_at >= newest && changed_at <= Some(self.view.applied());
-        let law = "the catalog changed when its newest repository came, or later when one went";
+        let law = "the catalog's revision is older than its newest repository, or newer than the last \
+             applied log entry";
         self.expect(holds, law, &key);
         Ok(())
     }
@@ -210,25 +223,38 @@ impl Checker<'_> {
         let newest = self.view.applied().0;
         self.each_record::<Resource>(Table::Resource, |checker, key, _, record| {
             let holds = record.created <= record.revision && record.revision <= newest;
-            checker.expect(holds, "no resource is newer than the state", key);
+            checker.expect(
+                holds,
+                "a resource's revision is older than its creation, or newer than the last applied \
+                 log entry",
+                key,
+            );
             Ok(())
         })?;
         if let Some(ChainFault::Missing(at) | ChainFault::Altered(at)) = event::verify(self.view)? {
-            self.expect(false, "the event chain is intact", &key::event(at));
+            self.expect(
+                false,
+                "an event in the audit log is missing or was altered",
+                &key::event(at),
+            );
         }
         Ok(())
     }
 
     fn expect_repository(&mut self, repository: RepositoryId, key: &[u8]) {
         let is_known = self.repositories.contains(&repository);
-        self.expect(is_known, "every repository in a key exists", key);
+        self.expect(
+            is_known,
+            "a key refers to a repository that does not exist",
+            key,
+        );
     }
 
     fn totals(&mut self) -> Result<(), ViewError> {
         let key = key::single(Table::Totals);
         let stored: TotalsRecord = self.load(&key)?.unwrap_or_default();
         let holds = stored == self.totals;
-        self.expect(holds, "the stored totals match a recount", &key);
+        self.expect(holds, "the stored totals differ from a recount", &key);
         Ok(())
     }
 }

@@ -26,14 +26,23 @@ fn numbers(checker: &mut Checker<'_>) {
     let is_given = ids.last().is_none_or(|last| *last <= rules.last_id);
     let holds = is_distinct && is_given && rules.revision <= checker.view.applied();
     let key = key::single(Table::PlacementRules);
-    checker.expect(holds, "every rule has a unique ID", &key);
+    checker.expect(
+        holds,
+        "the placement rules have a duplicate or invalid ID, or a revision that has not been \
+         applied",
+        &key,
+    );
 }
 
 fn links(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     checker.each_record::<LinkRecord>(Table::Link, |checker, key, mut parts, link| {
         let (repository, digest) = (RepositoryId(parts.number()?), parts.digest()?);
         let is_known = link.rule == RuleId::DEFAULT || checker.rules.terms(link.rule).is_some();
-        checker.expect(is_known, "the rule of every link is known", key);
+        checker.expect(
+            is_known,
+            "a blob link refers to an unknown placement rule",
+            key,
+        );
         let is_recounted = match checker.rules.recount {
             Some(recount) => recount.after >= Some((repository, digest)),
             None => true,
@@ -42,7 +51,8 @@ fn links(checker: &mut Checker<'_>) -> Result<(), ViewError> {
             && is_recounted
         {
             let is_current = link.rule == checker.rules.rule_of(&name);
-            let law = "a link is counted under the rule of its repository";
+            let law =
+                "a blob link is counted under a different placement rule than its repository has";
             checker.expect(is_current, law, key);
         }
         Ok(())
@@ -62,7 +72,11 @@ fn blobs(checker: &mut Checker<'_>) -> Result<(), ViewError> {
             true => matches!(stored[..], [(_, 0)]),
             false => stored.into_iter().eq(counted),
         };
-        checker.expect(holds, "a blob counts its links by their rules", key);
+        checker.expect(
+            holds,
+            "a blob's stored number of links for each placement rule differs from a recount",
+            key,
+        );
         Ok(())
     })
 }

@@ -2,12 +2,13 @@
 
 use super::{Table, Writer};
 
-/// [`Table::Resource`]; also the prefix of all names that start with `name`.
+/// Returns the key of a resource in [`Table::Resource`]. It is also the scan prefix for all names that start with
+/// `name`.
 pub fn resource(kind: &str, name: &str) -> Vec<u8> {
     Writer::new(Table::Resource).counted_text(kind).text(name).0
 }
 
-/// [`Table::Event`].
+/// Returns the key of an event in [`Table::Event`].
 pub fn event(sequence: u64) -> Vec<u8> {
     Writer::new(Table::Event).number(sequence).0
 }

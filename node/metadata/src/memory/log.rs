@@ -1,6 +1,6 @@
-//! A log of one member over the state in memory: for the tests of the layers above.
+//! A single-member log with an in-memory state, for the tests of higher layers.
 
-// Deadlines are instants handed through; nothing here reads a clock.
+// `Instant` is only used to pass deadlines on. Nothing here reads a clock.
 #![allow(clippy::disallowed_types)]
 
 use std::sync::Arc;
@@ -23,10 +23,10 @@ use crate::query;
 use crate::response::Outcome;
 use crate::view::{MetadataView, ViewError};
 
-/// A [`MetadataLog`] without consensus: what is proposed is applied at once.
+/// A [`MetadataLog`] without consensus, which applies each proposal immediately.
 ///
-/// Clones share the state; [`MemoryLog::on_node`] gives each member of an imagined cluster its own handle.
-/// Every entry passes through the codec, as it would on its way through Raft.
+/// Clones share the state, and [`MemoryLog::on_node`] gives each member of a simulated cluster its own handle. Every
+/// entry is encoded and decoded, as it would be on its way through Raft.
 #[derive(Clone)]
 pub struct MemoryLog {
     node: NodeId,
@@ -35,7 +35,8 @@ pub struct MemoryLog {
 
 #[derive(Clone)]
 struct Shared {
-    /// Readers hold no lock, so that they can read again, as with the real log.
+    /// The applied state. Readers clone the `Arc` instead of holding the lock, so that reads can nest, as with the real
+    /// log.
     view: Arc<MemoryView>,
     leader: NodeId,
     wall_clock: Timestamp,
@@ -46,7 +47,7 @@ struct Shared {
 }
 
 impl MemoryLog {
-    /// An empty log, not initialised. `node` is this node and the leader.
+    /// Creates an empty, uninitialised log. `node` is both the local node and the leader.
     pub fn new(node: NodeId) -> MemoryLog {
         let shared = Shared {
             view: Arc::default(),
@@ -63,8 +64,8 @@ impl MemoryLog {
         }
     }
 
-    /// An initialised cluster of `nodes` (the first leads and is this node) with R = `copies` and
-    /// W = `write_copies`.
+    /// Creates an initialised cluster of `nodes` with the given replication settings. The first node is both the local
+    /// node and the leader.
     ///
     /// # Errors
     /// [`LogError::Fatal`] when the cluster cannot be set up that way.
@@ -86,7 +87,7 @@ impl MemoryLog {
         Ok(log)
     }
 
-    /// Registers a node, or the new profile of one.
+    /// Registers a node, or updates the profile of a registered node.
     ///
     /// # Errors
     /// [`LogError::Fatal`] when the state cannot be read.
@@ -100,7 +101,7 @@ impl MemoryLog {
         }))
     }
 
-    /// The same state, seen from another node.
+    /// Returns a handle to the same state for another node.
     pub fn on_node(&self, node: NodeId) -> MemoryLog {
         MemoryLog {
             node,
@@ -108,17 +109,19 @@ impl MemoryLog {
         }
     }
 
-    /// Moves the leadership, which only [`MetadataLog::is_leader`] shows.
+    /// Changes the leader. This only affects the result of [`MetadataLog::is_leader`].
     pub fn set_leader(&self, leader: NodeId) {
         self.shared.lock().leader = leader;
     }
 
-    /// From now on every proposal, barrier and wait fails like this and nothing is applied; `None` heals.
+    /// Makes every later proposal, barrier and wait fail with this error, without applying anything. `None` ends the
+    /// failures.
     pub fn set_failure(&self, failure: Option<LogError>) {
         self.shared.lock().failure = failure;
     }
 
-    /// Makes it refuse proposals like the real log. Pass `runtime::DryRun::is_active`, which this crate cannot import.
+    /// Makes this log refuse proposals during a dry run, as the real log does. Pass `runtime::DryRun::is_active`, which
+    /// this crate cannot import.
     pub fn refuse_dry_runs(&self, is_dry_run: fn() -> bool) {
         self.shared.lock().is_dry_run = is_dry_run;
     }
@@ -128,12 +131,12 @@ impl MemoryLog {
         self.shared.lock().lost_outcomes = count;
     }
 
-    /// What following entries are stamped with.
+    /// Sets the timestamp that later log entries get.
     pub fn set_wall_clock(&self, now: Timestamp) {
         self.shared.lock().wall_clock = now;
     }
 
-    /// Lets log time pass, in steps a leader would take.
+    /// Advances log time by applying ticks, as a leader would.
     ///
     /// # Errors
     /// [`LogError::Fatal`] when the state cannot be read.
@@ -150,15 +153,15 @@ impl MemoryLog {
         Ok(())
     }
 
-    /// Applies a command without the failures set for proposals.
+    /// Applies a command directly, bypassing any injected failures.
     ///
     /// # Errors
-    /// [`LogError::Fatal`] when the state cannot be read or the command does not survive the codec.
+    /// [`LogError::Fatal`] when the state cannot be read or the encoded command cannot be decoded.
     pub fn apply(&self, command: Command) -> Result<Outcome, LogError> {
         self.shared.lock().apply(self.node, "", command)
     }
 
-    /// Puts another value under a key, or removes it, and changes nothing that depends on it, as a fault would.
+    /// Simulates corruption by overwriting or removing a key without updating the records that depend on it.
     pub fn damage(&self, key: Vec<u8>, value: Option<Vec<u8>>) {
         let mut shared = self.shared.lock();
         let applied = shared.view.applied;
@@ -170,7 +173,7 @@ impl MemoryLog {
         MemoryView::clone(&self.shared.lock().view)
     }
 
-    /// A log with the same state, whose later entries are its own.
+    /// Returns an independent log that starts with a copy of this state.
     #[cfg(feature = "testing")]
     pub fn fork(&self) -> MemoryLog {
         MemoryLog {
@@ -243,7 +246,7 @@ impl MetadataLog for MemoryLog {
         Ok(shared.view.applied)
     }
 
-    /// Nothing is ever on its way here: an index that is not applied yet will not be before the deadline.
+    /// Fails immediately if `index` is not applied. This log has no entries in flight, so waiting would not help.
     async fn wait_applied(&self, index: LogIndex, _deadline: Instant) -> Result<(), LogError> {
         let shared = self.shared.lock();
         shared.check()?;

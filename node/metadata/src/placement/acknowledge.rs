@@ -1,23 +1,24 @@
-//! The copies that a push waits for: invariant I2.
+//! Decides which copies of a blob must exist before a push is acknowledged (invariant I2).
 
 use super::domain::regions;
 use super::{Acknowledgement, PlacementTerms, Standing, Tally, Topology, count, is_in_bucket};
 use crate::ids::{NodeId, RuleId};
 
-/// Neither a small region nor a lost one lowers a push below this many copies.
+/// The lowest number to which a small or lost region can reduce the copies that a push requires.
 const FLOOR: usize = 2;
 
 impl Topology {
-    /// The copies that a push under the rule has, and must have before it is acknowledged. Those on nodes that are down do
-    /// not count, nor those outside its regions.
+    /// Returns how many copies a push has, and how many the placement rule requires before it is acknowledged. Copies
+    /// do not count if their node is down or outside the rule's regions.
     pub fn acknowledged(&self, rule: RuleId, holders: &[NodeId]) -> Tally {
         self.tally(rule, holders, &self.lost_regions)
     }
 
-    /// The copies that a blob has and needs for a manifest under the rule.
+    /// Returns how many copies a blob has, and how many it needs before a manifest may reference it under the placement
+    /// rule.
     ///
-    /// After a change of rules, copies move for a long time. So a blob that `is_in_use` in the repository already needs only
-    /// its write copies, wherever they are.
+    /// Moving copies after a rule change takes a long time. So if the repository already uses the blob (`is_in_use`),
+    /// `write_copies` copies are enough, in any region.
     pub fn for_manifest(&self, rule: RuleId, holders: &[NodeId], is_in_use: bool) -> Tally {
         let mut copies = self.acknowledged(rule, holders);
         if is_in_use && !copies.is_met() {
@@ -26,15 +27,15 @@ impl Topology {
                 wanted: self.least_copies(&[rule]),
             };
         }
-        // Nobody could pull the image.
+        // If no copy is readable now, nobody could pull the image, so require one more copy.
         if self.needs_present_copy && copies.is_met() && self.present(holders).is_empty() {
             copies.wanted = copies.reached + 1;
         }
         copies
     }
 
-    /// The nodes of `order` whose copies would satisfy [`Topology::for_manifest`]; `None` if all of them would not do. Of
-    /// those that help equally, it takes one that repair would also choose.
+    /// Chooses the nodes from `order` that need a new copy to satisfy [`Topology::for_manifest`]. Returns `None` if
+    /// even all of them are not enough. Among equally useful nodes, it prefers one that repair would also choose.
     pub fn choose_for_manifest(
         &self,
         rule: RuleId,
@@ -57,7 +58,8 @@ impl Topology {
         Some(held.split_off(holders.len()))
     }
 
-    /// [`Topology::acknowledged`] as if no region were lost: a loss permits no drop, drain or removal.
+    /// Like [`Topology::acknowledged`], but as if no region were lost. Losing a region must not make it easier to drop
+    /// a copy, or to drain or remove a node.
     pub fn durable(&self, rule: RuleId, holders: &[NodeId]) -> Tally {
         self.tally(rule, holders, &[])
     }
@@ -110,7 +112,7 @@ impl Topology {
         self.nodes.values().filter(|node| node.serves(terms))
     }
 
-    /// The holders that can take a copy now.
+    /// Returns the nodes that the rule allows and that can accept a copy now.
     fn available<'a>(
         &'a self,
         terms: &'a PlacementTerms,
@@ -120,7 +122,8 @@ impl Topology {
             .filter(|node| node.takes_copies() && !node.is_in(lost))
     }
 
-    /// What is left of the rule's holders if some of them, but not all, are in a lost region.
+    /// Returns the cap on required copies while some of the rule's nodes are in a lost region: the number of nodes
+    /// still available, but at least `FLOOR`. There is no cap if none is lost or none is available.
     fn possible_copies(&self, terms: &PlacementTerms, lost: &[String]) -> usize {
         let is_affected = !lost.is_empty() && self.holders_of(terms).any(|node| node.is_in(lost));
         match is_affected.then(|| self.available(terms, lost).count()) {
@@ -129,7 +132,8 @@ impl Topology {
         }
     }
 
-    /// A push needs two regions while there are two to be had, and one that is not lost.
+    /// Returns how many more regions need a copy before a push is acknowledged. To survive the loss of a region, a push
+    /// needs copies in two regions, if two are available. At least one of them must not be lost.
     fn missing_regions(
         &self,
         terms: &PlacementTerms,
@@ -145,8 +149,8 @@ impl Topology {
         missing.max(wanted.min(1).saturating_sub(readable))
     }
 
-    /// The nodes that are down and that a push under the rule lacks, even when all that are up make a copy. When it lacks
-    /// one copy, any of them would do.
+    /// Returns the down nodes that a push under this rule needs, because copies on all running nodes would not be
+    /// enough. If only one copy is missing, any one of the returned nodes is sufficient.
     pub fn needed_and_down(&self, rule: RuleId) -> Vec<NodeId> {
         let missing = |topology: &Topology| {
             let Tally { reached, wanted } = topology.acknowledged(rule, &topology.up());
@@ -164,7 +168,7 @@ impl Topology {
         down.map(|(node, _)| *node).filter(is_needed).collect()
     }
 
-    /// The rule's holders in lost regions, if a push cannot do without them.
+    /// Returns the rule's nodes in lost regions, if a push cannot succeed without them.
     pub fn needed_and_lost(&self, rule: RuleId) -> Vec<NodeId> {
         if self.lost_regions.is_empty()
             || self.acknowledged(rule, &self.present(&self.up())).is_met()
@@ -177,7 +181,8 @@ impl Topology {
             .collect()
     }
 
-    /// The copies that every push waits for, whatever else its rule asks for; for several rules the most of them.
+    /// Returns the number of copies that a push waits for, apart from any further requirements of its rule. For several
+    /// rules, it returns the highest number.
     pub fn least_copies(&self, rules: &[RuleId]) -> u32 {
         let terms = rules.iter().filter_map(|rule| self.terms(*rule));
         terms
@@ -186,7 +191,8 @@ impl Topology {
             .unwrap_or(0)
     }
 
-    /// W follows the voters, and those elsewhere must not stop the pushes to a small region.
+    /// Returns `write_copies` for a rule, capped by the number of nodes in the rule's regions. The cluster-wide value
+    /// grows with the number of voters, and voters elsewhere must not make pushes to a small region impossible.
     fn write_copies_of(&self, terms: &PlacementTerms) -> u32 {
         let copies = self.write_copies.min(self.copies_of(terms));
         if self.caps_write_copies && !terms.regions.is_empty() {
@@ -196,15 +202,17 @@ impl Topology {
         }
     }
 
-    /// The rule's holders, less those that drain and the IDs that wiped machines have left behind. Those would ask for a copy
-    /// that nobody can make.
+    /// Returns the number of machines that can hold a copy under the rule. It excludes the old node IDs of wiped
+    /// machines, and draining nodes if the rule can do without them. Counting those would require a copy that no node
+    /// can store.
     fn machines_of(&self, terms: &PlacementTerms) -> usize {
         let may_shrink = self.drain_lowers_cap && self.fits_without_draining(terms);
         let counts =
             |node: &&Standing| node.serves(terms) && !(may_shrink && node.state.is_draining);
         let holder = |id: NodeId| self.nodes.get(&id).filter(counts);
         let is_one_machine = |pair: &&[NodeId; 2]| match pair.map(holder) {
-            // Two nodes that swap addresses share one for a moment, and both stay up.
+            // Two IDs with the same address are one machine only if one of them takes no copies. Two running nodes that
+            // swap addresses also share an address for a moment.
             [Some(one), Some(other)] => !one.takes_copies() || !other.takes_copies(),
             _ => false,
         };
@@ -212,7 +220,8 @@ impl Topology {
             - self.rejoined.iter().filter(is_one_machine).count()
     }
 
-    /// Whether the holders that stay have the regions and the number of copies that the rule names.
+    /// Returns true if the nodes that are not draining can provide the regions and the number of copies that the rule
+    /// requires.
     fn fits_without_draining(&self, terms: &PlacementTerms) -> bool {
         let staying = || {
             self.holders_of(terms)
@@ -221,7 +230,7 @@ impl Topology {
         count(staying().count()) >= terms.copies && regions(staying()) >= terms.regions.len()
     }
 
-    /// Why the registered nodes cannot satisfy a rule, even when all of them are up.
+    /// Returns the reason why the registered nodes cannot satisfy a rule even when all are up, or `None` if they can.
     pub fn obstacle(&self, terms: &PlacementTerms) -> Option<String> {
         let is_empty = |region: &&String| {
             self.holders_of(terms)

@@ -6,27 +6,27 @@ use super::{Goal, Standing, Topology};
 use crate::ids::{NodeId, RuleId};
 use crate::profile::{BlobDuty, NodeProfile};
 
-/// A majority outside every region takes this many.
+/// The minimum number of regions with which a quorum can survive the loss of any one region.
 pub const REGIONS_FOR_QUORUM: usize = 3;
 
-/// Nodes that are lost together.
+/// A failure domain: a group of nodes that can fail together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Domain<'a> {
     /// One node.
     Node(NodeId),
-    /// A zone, after the name of its region.
+    /// A zone, identified by its region name and its zone name.
     Zone(&'a str, &'a str),
     /// A region.
     Region(&'a str),
 }
 
 impl<'a> Domain<'a> {
-    /// A node without a label is in no region.
+    /// Returns the node's region, or `None` if it has no region label.
     pub fn region_of(profile: &'a NodeProfile) -> Option<Domain<'a>> {
         (!profile.region.is_empty()).then_some(Domain::Region(&profile.region))
     }
 
-    /// A node without a zone is one of its own.
+    /// Returns the node's zone. A node without a zone label forms its own failure domain.
     pub(super) fn zone_of(node: NodeId, profile: &'a NodeProfile) -> Domain<'a> {
         if profile.zone.is_empty() {
             Domain::Node(node)
@@ -42,7 +42,7 @@ impl<'a> Domain<'a> {
     }
 }
 
-/// How many regions these nodes are in.
+/// Returns the number of distinct regions that these nodes are in.
 pub(super) fn regions<'a>(nodes: impl IntoIterator<Item = &'a Standing>) -> usize {
     let regions = nodes
         .into_iter()
@@ -51,7 +51,7 @@ pub(super) fn regions<'a>(nodes: impl IntoIterator<Item = &'a Standing>) -> usiz
 }
 
 impl Topology {
-    /// Those of `nodes`, be they voters or holders, that remain without `lost`. The bucket always does.
+    /// Returns the nodes among `nodes` that are outside the failure domain `lost`. The bucket is outside every domain.
     pub fn remaining(&self, nodes: &[NodeId], lost: Domain<'_>) -> Vec<NodeId> {
         let is_lost = |id: &NodeId| {
             self.nodes
@@ -65,7 +65,8 @@ impl Topology {
             .collect()
     }
 
-    /// Whether a blob with these holders depends on `domain`. Copies in lost regions count only if it has no others.
+    /// Returns true if all copies of a blob with these holders are in `domain`. Copies in lost regions count only if
+    /// the blob has no others.
     pub(crate) fn is_only_in(&self, holders: &[NodeId], domain: Domain<'_>) -> bool {
         let mut copies = [self.present(holders), self.live(holders)].into_iter();
         copies
@@ -73,14 +74,15 @@ impl Topology {
             .is_some_and(|copies| self.remaining(&copies, domain).is_empty())
     }
 
-    /// Whether one of these copies still counts although its region is lost. No other copy may go in exchange for it.
+    /// Returns true if one of these copies is in a lost region but still counts as durable. Such a copy must not be the
+    /// reason to drop another one.
     pub(super) fn relies_on_lost(&self, rules: &[RuleId], holders: &[NodeId]) -> bool {
         holders
             .iter()
             .any(|node| self.is_lost(*node) && self.is_lasting(rules, *node))
     }
 
-    /// The regions of the voters and spares, whatever their state.
+    /// Returns the regions of all nodes except edges, whether the nodes are up or down.
     pub fn regions(&self) -> BTreeSet<&str> {
         let members = self
             .nodes
@@ -90,7 +92,8 @@ impl Topology {
         regions.filter(|region| !region.is_empty()).collect()
     }
 
-    /// Whether the goal is to survive a region, and there are regions enough for a quorum without any one of them.
+    /// Returns true if the goal is to survive the loss of a region, and there are enough regions to keep a quorum after
+    /// such a loss.
     pub fn spans_regions(&self) -> bool {
         self.goal == Some(Goal::Region) && self.regions().len() >= REGIONS_FOR_QUORUM
     }

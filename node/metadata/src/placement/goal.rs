@@ -1,4 +1,5 @@
-//! The survival goal and the lost regions. `apply` counts copies by both, so both are replicated state.
+//! Stores the survival goal and the list of lost regions. `apply` uses both to decide how many copies a push needs, so
+//! both are replicated state.
 
 use proto::resource::{LostRegions, SurvivalGoal};
 
@@ -25,9 +26,9 @@ crate::plain_kind! {
 /// The failure domain whose loss the cluster is to survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
-    /// Votes and copies spread over zones.
+    /// Voters and blob copies are spread over zones.
     Zone,
-    /// They spread over regions first, and a push waits for a second region.
+    /// Voters and blob copies are spread over regions first, and a push waits for a copy in a second region.
     Region,
 }
 
@@ -40,7 +41,7 @@ impl Goal {
         }
     }
 
-    /// As operators type it.
+    /// Returns the name of the goal as it is written on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Goal::Zone => "zone",
@@ -48,12 +49,13 @@ impl Goal {
         }
     }
 
-    /// `None` in an upgraded cluster whose operator has not chosen. It behaves like [`Goal::Zone`].
+    /// Returns the stored goal, or `None` in an upgraded cluster whose operator has not chosen one. Such a cluster
+    /// behaves as with [`Goal::Zone`].
     pub fn load(view: &dyn MetadataView) -> Result<Option<Goal>, ViewError> {
         Ok(resource::get::<Goals>(view, SINGLETON)?.map(|stored| Goal::of(stored.body)))
     }
 
-    /// The command that chooses it.
+    /// Returns the command that sets this goal.
     pub fn command(self) -> Result<Command, Invalid> {
         resource::put::<Goals>(SINGLETON, self.body(), None)
     }
@@ -65,13 +67,13 @@ impl Goal {
     }
 }
 
-/// The regions of which the leader reaches no holder, ascending.
+/// Returns the regions in which the leader cannot reach any node that stores blobs, sorted by name.
 pub fn lost_regions(view: &dyn MetadataView) -> Result<Vec<String>, ViewError> {
     let stored = resource::get::<Lost>(view, SINGLETON)?;
     Ok(stored.map(|stored| stored.body.regions).unwrap_or_default())
 }
 
-/// The command that replaces them.
+/// Returns the command that replaces the list of lost regions.
 pub fn set_lost_regions(regions: Vec<String>) -> Result<Command, Invalid> {
     resource::put::<Lost>(SINGLETON, LostRegions { regions }, None)
 }

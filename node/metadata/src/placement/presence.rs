@@ -1,25 +1,28 @@
-//! Whether a node's copies and its vote count. Every such question is answered by [`Topology::presence`].
+//! Decides whether a node's blob copies and its vote can be counted on. All such checks go through
+//! [`Topology::presence`].
 
 use super::{Standing, Topology, lost_regions};
 use crate::ids::NodeId;
 use crate::query;
 use crate::view::{MetadataView, ViewError};
 
-/// How far a node can be relied on, the best first. A drain changes none of this: it only keeps new copies away.
+/// The availability of a node, ordered from best to worst. Draining does not affect it: a draining node only stops
+/// accepting new copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Presence {
-    /// Its copies can be read, and its vote can be had.
+    /// The node's copies can be read, and it can vote.
     Present,
-    /// The observer does not reach it. `apply` never sees this.
+    /// The observing node cannot reach this node. That is local knowledge, so `apply` never sees this value.
     Silent,
-    /// Its region is recorded as lost. Its copies are still durable, but cannot be read.
+    /// The node's region is recorded as lost. Its copies still count as durable, but cannot be read.
     Lost,
-    /// Its copies count for nothing, and repair replaces them.
+    /// The node is marked as down. Its copies do not count, and repair replaces them.
     Down,
 }
 
 impl Topology {
-    /// Only what [`Topology::presence`] needs of these nodes, for paths that cannot afford [`Topology::load`].
+    /// Loads only the data that [`Topology::presence`] needs for these nodes. Use it where [`Topology::load`] is too
+    /// slow.
     ///
     /// # Errors
     /// [`ViewError`].
@@ -41,7 +44,7 @@ impl Topology {
         Ok(topology)
     }
 
-    /// The same for an observer that reaches only some of the nodes.
+    /// Marks the nodes that the observer cannot reach, according to `reaches`, as silent.
     #[must_use]
     pub fn seen_by(mut self, reaches: impl Fn(NodeId) -> bool) -> Topology {
         self.silent = self
@@ -53,7 +56,7 @@ impl Topology {
         self
     }
 
-    /// The bucket is always present.
+    /// Returns the availability of a node. The bucket always counts as present.
     pub fn presence(&self, node: NodeId) -> Presence {
         match self.nodes.get(&node) {
             Some(known) if known.state.is_down => Presence::Down,
@@ -63,7 +66,7 @@ impl Topology {
         }
     }
 
-    /// Those of the holders or voters that can be used now.
+    /// Returns the nodes among `nodes` that are available now.
     pub fn present(&self, nodes: &[NodeId]) -> Vec<NodeId> {
         let is_present = |node: &NodeId| self.presence(*node) == Presence::Present;
         nodes.iter().copied().filter(is_present).collect()
@@ -74,7 +77,7 @@ impl Topology {
         self.live_copies(&self.present(holders))
     }
 
-    /// Those of the holders whose copies count as durable: all that are not down.
+    /// Returns the nodes among `nodes` that are not down. Their copies count as durable.
     pub(crate) fn live(&self, nodes: &[NodeId]) -> Vec<NodeId> {
         let is_live = |node: &NodeId| self.presence(*node) != Presence::Down;
         nodes.iter().copied().filter(is_live).collect()

@@ -1,4 +1,5 @@
-//! Finds the copies of a manifest in other repositories. No table lists them, but they all name the same blobs.
+//! Finds all repositories that contain a manifest. No table lists them, so they are found through the references to one
+//! of the manifest's blobs or children.
 
 use oci::{Digest, RepositoryName};
 
@@ -7,7 +8,8 @@ use crate::key::{self, Reader, Table};
 use crate::view::{MetadataView, ViewError};
 use crate::{query, scan};
 
-/// The repositories in which a manifest is live, in order. Slow unless `hint` has it, live or deleted.
+/// Returns the repositories that contain the manifest, sorted by name. This is slow unless the repository `hint` has
+/// the manifest, either live or deleted.
 pub fn repositories_with(
     view: &dyn MetadataView,
     digest: &Digest,

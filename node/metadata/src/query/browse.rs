@@ -1,4 +1,4 @@
-//! Reads for people who look through the registry: sizes, searches, and tags with their times.
+//! Queries for browsing the registry: sizes, searches, and tags with their times.
 
 use std::ops::ControlFlow;
 
@@ -13,31 +13,32 @@ use crate::key::{self, Reader, Table};
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
-/// What a repository holds.
+/// The counts and sizes of a repository's content.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Tags.
+    /// The number of tags.
     pub tags: u64,
-    /// Manifests that are not deleted.
+    /// The number of manifests that are not deleted.
     pub manifests: u64,
-    /// Those of them that no tag, index or subject needs.
+    /// The number of live manifests that no tag, index or subject needs.
     pub untagged: u64,
-    /// Manifests that can be restored, without the reports that the scanner has replaced.
+    /// The number of deleted manifests that can be restored, not counting scan reports that the scanner has replaced.
     pub deleted_manifests: u64,
-    /// Linked blobs.
+    /// The number of blobs that the repository links.
     pub blobs: u64,
-    /// Of its manifests and blobs.
+    /// The total size of the repository's manifests and blobs, in bytes.
     pub total_bytes: u64,
-    /// Without the blobs that another repository links.
+    /// The total size in bytes, not counting blobs that another repository also links.
     pub unique_bytes: u64,
     /// When the newest tag was set.
     pub pushed_at: Option<Timestamp>,
 }
 
-/// Items, and the name after which more may follow.
+/// A page of items, with the name after which the next page starts, if there is one.
 pub type Page<T> = (Vec<T>, Option<String>);
 
-/// Reads every tag, manifest and link of the repository; `None` if it is unknown.
+/// Computes a repository's usage by reading all of its tags, manifests and links. Returns `None` if the repository is
+/// unknown.
 pub fn usage(view: &dyn MetadataView, name: &RepositoryName) -> Result<Option<Usage>, ViewError> {
     let Some(id) = repository(view, name)? else {
         return Ok(None);
@@ -87,8 +88,8 @@ pub fn usage(view: &dyn MetadataView, name: &RepositoryName) -> Result<Option<Us
     }))
 }
 
-/// Wanted repositories in name order, among those that start with one of `prefixes`. Those without a manifest are left
-/// out unless `with_empty`.
+/// Returns a page of the repositories that start with one of `prefixes` and match `is_wanted`, in name order.
+/// Repositories without a manifest are included only if `with_empty` is true.
 pub fn repositories(
     view: &dyn MetadataView,
     prefixes: &[&str],
@@ -116,7 +117,7 @@ pub fn repositories(
     )
 }
 
-/// Wanted tags in name order; `None` if the repository is unknown.
+/// Returns a page of the tags that match `is_wanted`, in name order. Returns `None` if the repository is unknown.
 pub fn tags(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -142,7 +143,7 @@ pub fn tags(
     .map(Some)
 }
 
-/// When the entry at `index` set the tag.
+/// Returns the time at which the log entry at `index` set the tag.
 pub fn tag_set_at(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -156,7 +157,7 @@ pub fn tag_set_at(
     Ok(change.map(|change| change.proposed_at))
 }
 
-/// Up to `limit` tags that point to a manifest.
+/// Returns up to `limit` tags that point to a manifest.
 pub fn tags_of(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -172,7 +173,7 @@ pub fn tags_of(
     })
 }
 
-/// A page of the manifests of a repository, by digest.
+/// Returns a page of the manifests of a repository, in digest order.
 pub fn manifests(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -191,15 +192,16 @@ pub fn manifests(
     })
 }
 
-/// A manifest about another one.
+/// A manifest that is attached to another manifest, such as a signature.
 pub enum Attached {
-    /// Under a tag such as `sha256-DIGEST.sig`.
+    /// The manifest is attached through a tag such as `sha256-DIGEST.sig`.
     Tag(Tag, Digest),
-    /// With a subject.
+    /// The manifest is attached through its `subject` field.
     Referrer(Referrer),
 }
 
-/// Visits up to `limit` attachments of each sort, one at a time: annotations may be large.
+/// Visits up to `limit` attached tags and up to `limit` referrers of `subject`. They are loaded one at a time, because
+/// annotations may be large.
 pub fn each_attachment(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -275,7 +277,8 @@ fn each(
     Ok(count)
 }
 
-/// Pages through keys that are `base` and a name. It looks one match ahead, so that a full last page has no successor.
+/// Returns a page of the keys that consist of `base` followed by a name. It reads one extra match to find out whether
+/// another page follows.
 fn search<T>(
     view: &dyn MetadataView,
     base: &[u8],

@@ -1,4 +1,4 @@
-//! The closure of images in the state.
+//! Computes the closure of stored images: all manifests that belong to them.
 
 use oci::closure::{Links, Step, Walk};
 use oci::{Digest, Manifest, Platforms, RepositoryName, Tag};
@@ -8,34 +8,34 @@ use super::{
 };
 use crate::view::{MetadataView, ViewError};
 
-/// Manifests with all that belongs to them.
+/// A set of manifests together with their child manifests and attachments.
 #[derive(Clone, Debug, Default)]
 pub struct Closure {
-    /// Children before their indexes.
+    /// The manifests that were found. A child manifest comes before the index that lists it.
     pub manifests: Vec<(Digest, ManifestRecord, ReferencesRecord)>,
-    /// The attached tags that were followed.
+    /// The attachment tags that were followed, such as cosign's signature tags.
     pub tags: Vec<(Tag, Digest)>,
-    /// Named, but not in the repository.
+    /// The manifests that are referenced but missing from the repository.
     pub absent: Vec<Digest>,
-    /// Listed by an index for a platform that is not wanted.
+    /// The manifests that were skipped because their platform was not selected.
     pub left_out: Vec<Digest>,
 }
 
 /// Which links a closure follows besides the children of indexes.
 #[derive(Clone, Copy)]
 pub enum Attachments<'a> {
-    /// No others.
+    /// Follows no attachments.
     None,
-    /// Referrers, and the attached tags that the function accepts.
+    /// Follows referrers, and the attachment tags that the function accepts.
     With(&'a dyn Fn(&Tag) -> Result<bool, ViewError>),
 }
 
 impl Attachments<'_> {
-    /// Referrers and every attached tag.
+    /// Follows referrers and all attachment tags.
     pub const ALL: Attachments<'static> = Attachments::With(&|_| Ok(true));
 }
 
-/// The closure of `roots` in a repository. It stops after `limit` manifests.
+/// Returns the manifests that are reachable from `roots` in a repository. It stops after `limit` manifests.
 pub fn closure(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -46,7 +46,7 @@ pub fn closure(
     closure_for(view, name, roots, attachments, &Platforms::default(), limit)
 }
 
-/// A manifest that exists or can be restored.
+/// Reads and parses a manifest, including a deleted one that can still be restored.
 pub fn parsed_manifest(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -59,7 +59,7 @@ pub fn parsed_manifest(
     Ok(body.and_then(|body| Manifest::parse_stored(None, &body).ok()))
 }
 
-/// [`closure`] with only some platforms of each index.
+/// Like [`closure`], but follows only the selected platforms of each index.
 pub fn closure_for(
     view: &dyn MetadataView,
     name: &RepositoryName,

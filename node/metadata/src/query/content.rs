@@ -1,4 +1,4 @@
-//! The tags and manifests of a repository, for walking all of it.
+//! Queries that walk all tags and manifests of a repository.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::record::TagChange;
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
-/// Every tag that starts with `prefix` and where it points, in order.
+/// Returns every tag that starts with `prefix`, with its digest, in name order.
 pub fn tags_with_prefix(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -36,7 +36,8 @@ pub fn tags_with_prefix(
     )
 }
 
-/// The tags whose last change was a delete by `subject`, and where they pointed.
+/// Returns the tags whose last change was a delete by the principal `subject`, each with the digest that it last
+/// pointed to.
 pub fn tags_deleted_by(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -84,7 +85,7 @@ pub fn tag_histories(
     Ok(())
 }
 
-/// Every manifest of a repository, or only the referrers of `subject`.
+/// Returns the digests of all manifests in a repository, or only of the referrers of `subject` if it is given.
 pub fn manifest_digests(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -93,7 +94,7 @@ pub fn manifest_digests(
     digests(view, name, subject, usize::MAX)
 }
 
-/// Up to `limit` referrers of `subject`, without reading what they say.
+/// Returns the digests of up to `limit` referrers of `subject`, without decoding their records.
 pub fn referrer_digests(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -122,7 +123,8 @@ fn digests(
     })
 }
 
-/// What a manifest names, also while it is deleted and can be restored.
+/// Returns the blobs and child manifests that a manifest references. It also works for a deleted manifest that can
+/// still be restored.
 pub fn references(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -134,7 +136,7 @@ pub fn references(
     }
 }
 
-/// Whether a repository for which `is_wanted` holds links the blob.
+/// Returns true if the blob is linked by a repository that matches `is_wanted`.
 pub fn is_linked_by(
     view: &dyn MetadataView,
     digest: &Digest,
@@ -143,7 +145,7 @@ pub fn is_linked_by(
     Ok(linked_by(view, digest, is_wanted)?.is_some())
 }
 
-/// The first wanted repository that has the blob.
+/// Returns the first repository that links the blob and matches `is_wanted`.
 pub fn linked_by(
     view: &dyn MetadataView,
     digest: &Digest,
@@ -158,7 +160,7 @@ pub fn linked_by(
     Ok(found.pop())
 }
 
-/// Up to `limit` live manifests of the repository that name a blob or a manifest.
+/// Returns up to `limit` live manifests of the repository that reference the blob or manifest `digest`.
 pub fn referencing(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -175,7 +177,8 @@ pub fn referencing(
     })
 }
 
-/// Whether the repository remembers a manifest that can no longer be restored.
+/// Returns true if the manifest is recorded as purged from the repository, which means that it can no longer be
+/// restored.
 pub fn was_purged(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -186,7 +189,7 @@ pub fn was_purged(
     })
 }
 
-/// The deleted manifests that a deleted index needs, in the order in which they can be restored.
+/// Returns the deleted manifests that a deleted index needs, in the order in which they can be restored.
 pub fn deleted_children(
     view: &dyn MetadataView,
     name: &RepositoryName,

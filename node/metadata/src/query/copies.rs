@@ -49,8 +49,12 @@ pub fn object_ticket(
     let bytes = value
         .map(|value| <[u8; 8]>::try_from(&value[..]))
         .transpose();
-    let bytes =
-        bytes.map_err(|_| ViewError(format!("the object of {digest} has no ticket").into()))?;
+    let bytes = bytes.map_err(|_| {
+        ViewError(
+            format!("the record of the bucket object for blob {digest} has no valid upload ticket")
+                .into(),
+        )
+    })?;
     Ok(bytes.map(|bytes| TicketId::from_u64(u64::from_be_bytes(bytes))))
 }
 

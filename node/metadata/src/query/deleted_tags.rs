@@ -1,4 +1,4 @@
-//! Tags of which only the history is left.
+//! Finds deleted tags whose history is still stored.
 
 use std::ops::ControlFlow;
 
@@ -14,12 +14,13 @@ use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
 crate::plain_kind! {
-    /// By repository. Whoever goes back to an earlier time cannot know all tags that existed then.
+    /// Records, for each repository, up to when the histories of deleted tags were removed. A rewind to an earlier time
+    /// cannot find all tags that existed then.
     pub Forgotten(ForgottenTags) = "forgotten-tags", const IS_BOOKKEEPING: bool = true;
 }
 
-/// The tags that were deleted at least `min_age_ms` ago, among the next `limit` changes. `cursor` says where to go on, and is
-/// `None` at both ends.
+/// Scans the next `limit` tag changes, and returns the tags that were deleted at least `min_age_ms` ago. `cursor` holds
+/// the scan position. Pass `None` to start; it is `None` again when the scan is complete.
 pub fn deleted_tags(
     view: &dyn MetadataView,
     now: Now,

@@ -16,13 +16,13 @@ use crate::{bucket, codec};
 /// How many blobs have no live copy. Condemned blobs do not count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
-    /// No node holds a copy, or its object is missing or corrupt.
+    /// The number of blobs that no node holds, or whose object in the bucket is missing or corrupt.
     pub lost_blobs: u64,
-    /// Only nodes that are down, or in a lost region, hold one.
+    /// The number of blobs whose only copies are on nodes that are down or in a lost region.
     pub unavailable_blobs: u64,
 }
 
-/// Counts them without reading any blob record.
+/// Counts the lost and the unavailable blobs, without reading individual blob records.
 ///
 /// # Errors
 /// [`ViewError`].
@@ -42,7 +42,7 @@ pub fn loss(view: &dyn MetadataView) -> Result<Loss, ViewError> {
     Ok(loss)
 }
 
-/// The blobs that [`loss`] counts, by digest.
+/// Returns a page of the blobs that [`loss`] counts, in digest order.
 ///
 /// # Errors
 /// [`ViewError`].
@@ -56,7 +56,7 @@ pub fn blobs_without_live_copy(
     })
 }
 
-/// How many blobs have no counted copy on any of `nodes`.
+/// Returns the number of blobs that have no recorded copy on any of `nodes` or in the bucket.
 ///
 /// # Errors
 /// [`ViewError`].
@@ -74,9 +74,9 @@ pub fn blobs_outside(view: &dyn MetadataView, nodes: &[NodeId]) -> Result<u64, V
 /// An image as a client names it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ImageName {
-    /// Its repository.
+    /// The repository that contains the image.
     pub repository: RepositoryName,
-    /// `None` for a manifest that has no tag and is in no index.
+    /// The image's tag, or `None` for a manifest that has no tag and is in no index.
     pub tag: Option<Tag>,
     /// The manifest that the tag points to.
     pub manifest: Digest,

@@ -1,4 +1,4 @@
-//! Why each manifest and blob of a repository takes space.
+//! Classifies the manifests and blobs of a repository by the reason why they are still stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -14,33 +14,35 @@ use crate::record::LinkRecord;
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
-/// The reason for which bytes are stored. Of several reasons, the first counts.
+/// The reason why a blob or manifest is stored. If several reasons apply, the first variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// A tag or an image set leads to them.
+    /// The content is reachable from a tag or an image set.
     Tagged,
-    /// The pull-through cache fetched them. Only its caller knows such a repository.
+    /// The pull-through cache fetched the content. The caller assigns this variant, because this module does not know
+    /// which repositories are caches.
     Cached,
-    /// An image without a tag needs them.
+    /// An untagged image needs the content.
     Untagged,
-    /// No manifest has named them yet.
+    /// The blob was uploaded, but no manifest has referenced it yet.
     Unfinished,
-    /// Only deleted images needed them.
+    /// Only deleted images needed the content.
     Deleted,
 }
 
 struct Node {
     part: Part,
-    /// Its subject is here, or was.
+    /// True if the manifest has a `subject` field.
     is_attached: bool,
     has_lost_subject: bool,
-    /// How often live indexes list it.
+    /// The number of times that live indexes list this manifest.
     parents: u32,
     children: Vec<Digest>,
     referrers: Vec<Digest>,
 }
 
-/// The live manifests of one repository, each with its part. Memory is in proportion to them.
+/// The live manifests of one repository, each with the reason why it is stored. Memory use grows with the number of
+/// manifests.
 pub struct Contents {
     id: RepositoryId,
     nodes: BTreeMap<Digest, Node>,
@@ -62,12 +64,12 @@ fn each(
 }
 
 impl Contents {
-    /// Half of a digest, which is enough to tell blobs apart in a report.
+    /// Returns the first 128 bits of a digest, which are enough to tell blobs apart in a report.
     pub fn key(digest: &Digest) -> u128 {
         u128::from_be_bytes(digest.as_bytes().first_chunk().copied().unwrap_or_default())
     }
 
-    /// `None` if the repository is unknown.
+    /// Reads and classifies the manifests of a repository. Returns `None` if the repository is unknown.
     pub fn read(
         view: &dyn MetadataView,
         name: &RepositoryName,
@@ -111,7 +113,7 @@ impl Contents {
             } else if scan::exists(view, &key::deleted_manifest(self.id, &subject))? {
                 going.push(referrer);
             } else if !self.nodes[&referrer].has_lost_subject {
-                // Its subject may be in another repository.
+                // Keep this referrer, because its subject may be in another repository.
                 kept.push(referrer);
             }
         }
@@ -133,7 +135,8 @@ impl Contents {
         Ok(())
     }
 
-    /// Also marks what the manifests lead to.
+    /// Assigns `part` to these manifests, and recursively to their children and referrers, unless they are already
+    /// classified.
     fn mark(&mut self, mut pending: Vec<Digest>, part: Part) {
         while let Some(digest) = pending.pop() {
             if let Some(node) = self.nodes.get_mut(&digest)
@@ -174,8 +177,9 @@ impl Contents {
         })
     }
 
-    /// The untagged images in rounds, so that an index is deleted before its platforms. Referrers are left to follow their
-    /// subjects, so that a restored image still has its signatures.
+    /// Returns the untagged images in batches, ordered so that an index is deleted before its platform manifests.
+    /// Referrers are left out and are deleted later with their subjects, so that a restored image still has its
+    /// signatures.
     pub fn into_untagged(mut self, view: &dyn MetadataView) -> Result<Vec<Vec<Digest>>, ViewError> {
         let mut orphans = BTreeSet::new();
         each(view, Table::DeletedManifest, self.id, |digest, _, _| {
@@ -208,7 +212,8 @@ impl Contents {
     }
 }
 
-/// Reads many blob records together. One at a time, each would cost a block of the database, because digests are random.
+/// Reads many blob records in one batch. Digests are random, so separate lookups would each read a different database
+/// block.
 pub struct BlobLookups<T>(Vec<(Vec<u8>, T)>);
 
 impl<T> Default for BlobLookups<T> {
@@ -218,22 +223,22 @@ impl<T> Default for BlobLookups<T> {
 }
 
 impl<T> BlobLookups<T> {
-    /// About 25 MiB.
+    /// The number of lookups in a full batch, which takes about 25 MiB of memory.
     const FULL: usize = 1 << 18;
     /// A scan steps over about this many records in the time of one lookup.
     const STEPS_PER_LOOKUP: u64 = 16;
 
-    /// `note` comes back with the record.
+    /// Queues a lookup of the blob. `read` passes `note` to its callback together with the blob's record.
     pub fn add(&mut self, digest: &Digest, note: T) {
         self.0.push((key::blob(digest), note));
     }
 
-    /// Whether it is time to [`read`](Self::read) them.
+    /// Returns true if the batch is full, so that the caller should [`read`](Self::read) it.
     pub fn is_full(&self) -> bool {
         self.0.len() >= Self::FULL
     }
 
-    /// Visits those that exist, and forgets all.
+    /// Visits the queued blobs that exist, and clears the queue.
     pub fn read(
         &mut self,
         view: &dyn MetadataView,

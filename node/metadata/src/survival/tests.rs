@@ -80,7 +80,7 @@ fn every_reason_against_survival_is_named_with_its_remedy() {
         ),
         (
             changed(|topology| topology.write_copies = 1),
-            "they wait for a single copy",
+            "these pushes wait for a single copy",
         ),
         (
             changed(|topology| topology.lost_regions = vec!["us".to_owned()]),
