@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// What an operator does about a directory that lost something it had acknowledged.
-pub(crate) const REPLACE: &str = "replace this node (deploy/docs/recovery.md, Damaged files)";
+pub(crate) const REPLACE: &str = "replace this node (see Damaged files in deploy/docs/recovery.md)";
 
 /// An error of the log store, the state store or the layout of the data directory.
 #[derive(Debug, thiserror::Error)]
@@ -140,10 +140,13 @@ pub enum BlobError {
         chunk: u64,
     },
     /// The staged blob was discarded, or a failed sync lost its bytes.
-    #[error("the staged bytes are gone")]
+    #[error(
+        "the staged bytes are gone: the upload was discarded, or its data was lost in a failed \
+         fsync"
+    )]
     Gone,
     /// Somebody else stages under this name now.
-    #[error("{name} is being staged already")]
+    #[error("another upload is already writing to {name}")]
     InUse {
         /// Which name.
         name: String,

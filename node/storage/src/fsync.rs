@@ -1,4 +1,4 @@
-//! The latency of the syncs that a write waits for.
+//! Measures the latency of the fsync calls that writes wait for.
 
 use std::sync::LazyLock;
 

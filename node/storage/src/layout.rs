@@ -225,9 +225,9 @@ fn check_place(root: &Path) -> Result<(), StorageError> {
         Placed::Unknown => Place::save(&raft, root),
         Placed::Copy(original) => {
             let why = format!(
-                "{} is a copy of the data directory made at {}, and running both loses acknowledged writes; if the \
-                 original is never started again, run `argosy accept-copy --data {}`, with --moved if the copy is \
-                 its last state",
+                "{} is a copy of the data directory made at {}, and running both loses \
+                 acknowledged writes. If the original is never started again, run `argosy \
+                 accept-copy --data {}`. Add --moved if the copy has the original's last state",
                 root.display(),
                 original.display(),
                 root.display()
@@ -244,9 +244,9 @@ fn check_place(root: &Path) -> Result<(), StorageError> {
 pub(crate) fn lock_existing(root: &Path) -> Result<DirectoryLock, StorageError> {
     let path = root.join(LOCK);
     if !path.is_file() {
-        let why =
-            "lock file not found: this is not a data directory, or the file was deleted and the next start recreates it"
-                .to_owned();
+        let why = "lock file not found. Either this is not a data directory, or the file was \
+                 deleted; in that case, starting the node recreates it"
+            .to_owned();
         return Err(StorageError::Refused { path, why });
     }
     lock(root)
@@ -425,8 +425,9 @@ fn read_identity(root: &Path) -> Result<Identity, StorageError> {
     }
     const FILE: &str = identity::FILE;
     let why = format!(
-        "it says disk {} of node {} in cluster {}, {BLOBS}/{FILE} disk {} of node {} in cluster {}; they belong to \
-         different data directories, mount the right ones or replace this node",
+        "this file names disk {} of node {} in cluster {}, but {BLOBS}/{FILE} names disk {} of \
+         node {} in cluster {}, so they belong to different data directories; mount the right \
+         ones or replace this node",
         raft.disk_id,
         raft.node_id,
         raft.cluster_id.as_deref().unwrap_or("none"),

@@ -22,7 +22,10 @@ impl Crc {
         self.0.update(bytes);
     }
 
-    #[allow(clippy::cast_possible_truncation, reason = "it has 32 bits")]
+    #[allow(
+        clippy::cast_possible_truncation,
+        reason = "a CRC-32 always fits in 32 bits"
+    )]
     pub(super) fn finish(&self) -> u32 {
         self.0.finalize() as u32
     }

@@ -14,20 +14,21 @@ use rustix::io::Errno;
 
 use super::files;
 
-/// Of the offset, the length and the address of a direct write.
+/// The required alignment, in bytes, of a direct write's file offset, length and buffer address.
 pub(super) const ALIGNMENT: usize = 4096;
 
-/// How many ordinary batches make one for a direct write.
+/// The size of a direct write's batch, as a multiple of the normal batch size.
 pub(super) const BATCHES: u64 = 4;
 
-/// A direct write waits for the disk, which only a large one makes up for.
+/// The minimum size of a direct write. Direct writes wait for the disk, so they only pay off when they are large.
 const WRITE_MIN_BYTES: usize = 512 << 10;
 const WRITE_MAX_BYTES: usize = 3 << 20;
 
-/// Allocated on first use. An upload that finds none free writes through the cache.
+/// The shared buffers for direct writes, allocated on first use. If none is free, an upload writes through the page
+/// cache.
 static BUFFERS: [Mutex<Vec<u8>>; 4] = [const { Mutex::new(Vec::new()) }; 4];
 
-/// One direct write, with all that it needs.
+/// A prepared direct write, with its own file descriptor and buffer.
 pub(super) struct DirectWrite<'a> {
     file: File,
     buffer: MutexGuard<'static, Vec<u8>>,
@@ -36,7 +37,8 @@ pub(super) struct DirectWrite<'a> {
 }
 
 impl<'a> DirectWrite<'a> {
-    /// Of `pieces` at `offset` of `file`, which is at `path`. `None` when they must be written through the cache.
+    /// Prepares a direct write of `pieces` at `offset` in `file`, which is at `path`. Returns `None` if the data must
+    /// go through the page cache instead.
     pub(super) fn prepare(
         file: &File,
         path: &Path,
@@ -56,7 +58,7 @@ impl<'a> DirectWrite<'a> {
         })
     }
 
-    /// False when the device wants another alignment.
+    /// Performs the write. Returns false if the device requires a different alignment.
     pub(super) fn run(mut self) -> io::Result<bool> {
         let buffer = &mut *self.buffer;
         buffer.clear();
@@ -73,7 +75,8 @@ impl<'a> DirectWrite<'a> {
     }
 }
 
-/// A descriptor of its own, because readers share the first. `None` on a file system without direct I/O.
+/// Opens the file again for direct I/O, because readers share the original descriptor. Returns `None` if the file
+/// system does not support direct I/O.
 fn reopen(file: &File, path: &Path) -> Option<File> {
     let direct = files::open_regular(path, OFlags::WRONLY | OFlags::DIRECT).ok()??;
     let inode = |file: &File| file.metadata().ok().map(|stat| (stat.dev(), stat.ino()));

@@ -19,7 +19,7 @@ use crate::failpoints;
 /// The time by which the kernel stamps files.
 #[expect(
     clippy::disallowed_methods,
-    reason = "it is compared with the times of files"
+    reason = "the result is compared with file timestamps, which use the system clock"
 )]
 pub(super) fn now() -> std::time::SystemTime {
     std::time::SystemTime::now()

@@ -13,7 +13,7 @@ use super::CHUNK_BYTES;
 use super::budget::Share;
 use super::checksum::RunningChecksums;
 
-/// Written bytes, and the memory that they count against until they are hashed.
+/// Data that has been written but not yet hashed, with its share of the memory budget.
 pub(super) struct Batch {
     pub(super) pieces: Vec<Bytes>,
     pub(super) _memory: Share,
@@ -34,7 +34,8 @@ impl Sums {
         }
     }
 
-    /// By chunks, so that the checksum finds the bytes in the CPU cache.
+    /// Adds bytes to the digest and the checksums. It works chunk by chunk, so that the bytes are still in the CPU
+    /// cache for the checksum.
     pub(super) fn update(&mut self, bytes: &[u8]) {
         for chunk in bytes.chunks(CHUNK_BYTES) {
             self.hasher.update(chunk);
@@ -55,7 +56,7 @@ struct Shared {
 }
 
 struct State {
-    /// `None` while a thread hashes.
+    /// The hash state, or `None` while a thread has taken it to hash a batch.
     sums: Option<Sums>,
     waiting: VecDeque<Batch>,
 }
@@ -78,7 +79,7 @@ impl Hashing {
         self.algorithm
     }
 
-    /// Queues a batch, once the one before it has left the queue.
+    /// Queues a batch for hashing. Blocks until the previous batch has left the queue.
     pub(super) fn push(&self, batch: Batch) {
         let mut state = self.shared.wait(|state| state.waiting.is_empty());
         state.waiting.push_back(batch);
@@ -89,7 +90,7 @@ impl Hashing {
         }
     }
 
-    /// Waits for all batches.
+    /// Waits until all batches are hashed, and returns the digest state and the checksums.
     pub(super) fn sums(&self) -> Option<Sums> {
         let is_done = |state: &State| state.waiting.is_empty() && state.sums.is_some();
         self.shared.wait(is_done).sums.clone()
@@ -101,7 +102,8 @@ impl Shared {
         self.state.lock()
     }
 
-    /// Does the work itself unless a thread is at it, so that it never waits for a thread to start.
+    /// Blocks until `is_done` returns true. If no thread is hashing, the caller hashes the queued batches itself
+    /// instead of waiting for a thread to start.
     fn wait(&self, is_done: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
         let mut state = self.lock();
         while !is_done(&state) {

@@ -96,7 +96,7 @@ impl LocalIndex {
         {
             return Ok(());
         }
-        tracing::info!(bytes, "compacting the local index once");
+        tracing::info!(bytes, "running a one-time compaction of the local index");
         database::rewrite_tables(&self.database);
         if let Err(error) = self.write_alone(Edit::default().put_note(PARTITIONED, Vec::new())) {
             tracing::warn!(%error, "failed to record the compaction of the local index");

@@ -34,7 +34,7 @@ impl DigestLocks {
         // Clients choose digests: a keyed hash keeps them from choosing the lock as well.
         #[allow(
             clippy::cast_possible_truncation,
-            reason = "any bits do for picking a shard"
+            reason = "a truncated hash is good enough to pick a shard"
         )]
         let shard = self.hasher.hash_one(digest) as usize % self.shards.len();
         Arc::clone(&self.shards[shard]).lock_owned().await

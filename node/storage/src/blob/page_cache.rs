@@ -1,5 +1,5 @@
-//! Reads what the page cache has, without blocking. That needs no other thread, so the bytes stay in this core's cache until
-//! they are encrypted.
+//! Reads from the page cache without blocking. No other thread is involved, so the bytes stay in this core's CPU cache
+//! until TLS encrypts them.
 
 use std::fs::File;
 use std::io::IoSliceMut;
@@ -10,7 +10,7 @@ use rustix::io::{ReadWriteFlags, preadv2};
 
 use super::CHUNK_BYTES;
 
-/// 4 MiB. A new buffer would have to be zeroed first.
+/// The maximum number of buffers kept for reuse, 4 MiB in total. Reusing a buffer avoids zeroing a new one.
 const SPARES_MAX: usize = 16;
 
 static SPARES: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
@@ -38,7 +38,8 @@ impl Drop for Buffer {
     }
 }
 
-/// `None` unless all of these bytes are cached, and the file system can tell that without waiting.
+/// Reads `len` bytes at `offset` from the page cache. Returns `None` if some of them are not cached, or if the file
+/// system cannot read without blocking.
 pub(super) fn read(file: &File, offset: u64, len: usize) -> Option<Bytes> {
     let spare = (len == CHUNK_BYTES).then(|| spares().pop()).flatten();
     let mut buffer = Buffer(spare.unwrap_or_else(|| vec![0; len]));

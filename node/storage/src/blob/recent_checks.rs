@@ -1,7 +1,9 @@
-//! Lets concurrent pulls of one file share the check of its chunks, and a pin that of the commit just before it.
+//! Remembers recent checksum verifications, so that concurrent pulls of a file verify each chunk only once. Likewise,
+//! pinning a blob reuses the verification of the commit just before it.
 //!
-//! `sendfile` sends the page cache, so a check has always vouched for the cache a moment later. A shared check vouches
-//! for at most [`VALID_FOR`], and only while the file's inode, size and change time are the same.
+//! `sendfile` reads the page cache after the verification, so there is always a short delay between verifying and
+//! sending. A result is reused for at most [`VALID_FOR`], and only while the file's inode, size and change time are the
+//! same.
 
 use std::fs::{File, Metadata};
 use std::ops::Range;
@@ -16,18 +18,20 @@ use runtime::Age as _;
 
 const VALID_FOR: Duration = Duration::from_secs(1);
 
-/// A second change within one tick of the file system's clock would not show, so younger files share nothing.
+/// How long a file must be unchanged before pulls share its verification. A second change within one tick of the file
+/// system's clock would not alter the change time.
 const SETTLED_AFTER: Duration = Duration::from_secs(2);
 
-/// A smaller file is cheap to read again.
+/// The minimum file size for which a commit's verification is remembered. Smaller files are cheap to read again.
 const COMMIT_MIN_BYTES: u64 = 8 << 20;
 
-/// Ranges are up to 1 MiB long: more than a node checks within [`VALID_FOR`].
+/// The number of verified ranges to remember. At up to 1 MiB each, they cover more than a node can verify within
+/// [`VALID_FOR`].
 const RANGES: usize = 8192;
 
 static CHECKED: LazyLock<Cache<Check, Instant>> = LazyLock::new(|| Cache::new(RANGES));
 
-/// A range of one version of one file.
+/// The cache key of a verification: a byte range in one version of a file.
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct Check {
     digest: Digest,
@@ -38,7 +42,8 @@ pub(super) struct Check {
 }
 
 impl Check {
-    /// `None` when the check must not be shared. Taken before the bytes are read.
+    /// Returns the cache key for verifying this range, or `None` if the result must not be shared. Call it before
+    /// reading the bytes.
     pub(super) fn of(digest: Digest, file: &File, range: Range<u64>) -> Option<Check> {
         let is_settled = |check: &Check| {
             super::files::now()
@@ -48,7 +53,8 @@ impl Check {
         Check::new(digest, &file.metadata().ok()?, range).filter(is_settled)
     }
 
-    /// The digest that a commit verified while it wrote the file at `path`. No pull shares it: its range is empty.
+    /// Returns the cache key for the digest verification that a commit did while writing the file at `path`. Its range
+    /// is empty, so it never matches a pull.
     pub(super) fn of_commit(digest: Digest, path: &Path) -> Option<Check> {
         Check::new(digest, &path.symlink_metadata().ok()?, 0..0)
             .filter(|check| check.size_bytes >= COMMIT_MIN_BYTES)

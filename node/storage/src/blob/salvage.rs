@@ -1,6 +1,7 @@
-//! Reads blobs out of whatever is left of a data directory.
+//! Reads blobs from a damaged data directory.
 //!
-//! It takes no lock, needs neither identity nor state, and verifies nothing: whoever receives the bytes checks the digest.
+//! It takes no lock, and needs neither the identity files nor the replicated state. It does not verify the blobs, so
+//! the receiver must check their digests.
 
 use std::fs::File;
 use std::path::Path;
@@ -16,9 +17,9 @@ use crate::error::BlobError;
 
 /// The unverified content of a blob.
 pub enum Salvaged {
-    /// From the local index.
+    /// A small blob that was stored in the local index.
     Inline(Bytes),
-    /// From the blob directory or its trash.
+    /// A blob file from the blob directory or its trash.
     File(File),
 }
 
@@ -29,10 +30,10 @@ pub struct SalvageSource {
 }
 
 impl SalvageSource {
-    /// Opens it without changing anything.
+    /// Opens the data directory without changing it.
     ///
     /// # Errors
-    /// The blob directory cannot be read.
+    /// Fails if the blob directory cannot be read.
     pub fn open(data: &Path) -> Result<SalvageSource, BlobError> {
         let files = Files::below(data);
         std::fs::read_dir(files.blobs()).map_err(BlobError::io("read", files.blobs()))?;
@@ -42,15 +43,16 @@ impl SalvageSource {
         })
     }
 
-    /// Why the small blobs in the local index are out of reach, if they are.
+    /// Returns the error from opening the local index, if any. In that case, the small blobs stored in the index cannot
+    /// be salvaged.
     pub fn index_error(&self) -> Option<&BlobError> {
         self.shelf.as_ref().err()
     }
 
-    /// The content under a digest, if there is any of the right size.
+    /// Returns the content stored under `digest`, if it has the expected size.
     ///
     /// # Errors
-    /// Its file exists and cannot be opened.
+    /// Fails if the blob's file exists but cannot be opened.
     pub fn find(&self, digest: &Digest, size_bytes: u64) -> Result<Option<Salvaged>, BlobError> {
         let inline = self.shelf.iter().find_map(|shelf| shelf.index.body(digest));
         if let Some(body) = inline.filter(|body| body.len() as u64 == size_bytes) {

@@ -194,7 +194,9 @@ impl Disk {
     pub(super) fn check_mounted(&self) -> Result<(), BlobError> {
         self.check_writable()?;
         if place(&self.directory)? != self.place {
-            self.fail(&io::Error::other("it was unmounted or replaced"));
+            self.fail(&io::Error::other(
+                "the blob directory was unmounted or replaced",
+            ));
         }
         self.check_writable()
     }

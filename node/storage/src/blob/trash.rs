@@ -128,7 +128,7 @@ impl Trash {
         let replaced = std::fs::symlink_metadata(&place).ok();
         // Losing the time to a power cut only makes the file look older.
         if let Err(error) = file.set_modified(super::files::now()) {
-            tracing::debug!(path = %path.display(), %error, "failed to determine the age of a file in the trash");
+            tracing::debug!(path = %path.display(), %error, "failed to set the modification time of a file before moving it to the trash");
         }
         match std::fs::rename(path, &place).map_err(BlobError::io("rename", path)) {
             Ok(()) => {}

@@ -204,5 +204,5 @@ fn unreadable(error: &dyn std::error::Error) -> Step {
 
 const _: () = assert!(
     BUFFER_BYTES.is_multiple_of(CHUNK_BYTES),
-    "whole chunks at a time"
+    "the buffer size must be a multiple of the chunk size"
 );

@@ -80,6 +80,6 @@ fn both_are_blob_stores() {
     takes::<MemoryBlobs>();
     assert_eq!(
         CHUNK_BYTES, 262_144,
-        "part of the disk format and of the wire"
+        "the chunk size is part of the disk format and the network protocol, and must not change"
     );
 }

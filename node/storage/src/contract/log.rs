@@ -51,7 +51,7 @@ pub(crate) fn expect_sync() -> (Synced, Receiver<Result<(), StorageError>>) {
     let synced = Box::new(move |outcome| {
         sender
             .send(outcome)
-            .expect("somebody waits for the outcome")
+            .expect("the receiver should still be waiting")
     });
     (synced, receiver)
 }
@@ -78,8 +78,10 @@ fn ends(log: &dyn LogStore) -> LogEnds {
 fn an_empty_log(log: Arc<dyn LogStore>) {
     assert_eq!(ends(&*log), LogEnds::default());
     assert_eq!(all(&*log), []);
-    log.truncate_from(0).expect("nothing to do");
-    log.truncate_from(5).expect("nothing to do");
+    log.truncate_from(0)
+        .expect("truncating an empty log should succeed");
+    log.truncate_from(5)
+        .expect("truncating an empty log should succeed");
     assert_eq!(ends(&*log), LogEnds::default());
     assert_eq!(log.hard_state(VOTE).expect("readable"), None);
 }
@@ -87,7 +89,7 @@ fn an_empty_log(log: Arc<dyn LogStore>) {
 fn appended_entries_are_readable_at_once_and_then_durable(log: Arc<dyn LogStore>) {
     let (synced, outcome) = expect_sync();
     log.append(entries(0..10, 1), synced)
-        .expect("the first entries");
+        .expect("the first append should succeed");
     assert_eq!(all(&*log), entries(0..10, 1));
     assert_eq!(
         ends(&*log),
@@ -131,7 +133,7 @@ fn callbacks_come_in_order(log: Arc<dyn LogStore>) {
             sender.send(index).expect("somebody waits");
         });
         log.append(entries(index..index + 1, 1), synced)
-            .expect("the next entry");
+            .expect("appending the next entry should succeed");
     }
     drop(sender);
     assert_eq!(
@@ -158,7 +160,7 @@ fn only_the_next_entry_is_accepted(log: Arc<dyn LogStore>) {
             .expect_err("the entries do not continue the log");
         assert!(
             outcome.recv().is_err(),
-            "what is refused is not answered a second time"
+            "a rejected append should not invoke its callback"
         );
         error
     };
@@ -214,7 +216,8 @@ fn reading_stops_at_the_limit_but_not_before_the_first(log: Arc<dyn LogStore>) {
 
 fn truncating(log: Arc<dyn LogStore>) {
     append(&*log, entries(0..10, 1));
-    log.truncate_from(10).expect("nothing to do");
+    log.truncate_from(10)
+        .expect("truncating past the end should succeed");
     assert_eq!(all(&*log), entries(0..10, 1));
     log.truncate_from(6).expect("truncated");
     assert_eq!(ends(&*log).last, Some((5, entry(5, 1))));
@@ -245,12 +248,13 @@ fn purging(log: Arc<dyn LogStore>) {
     );
 
     log.purge_through(2, Bytes::from_static(b"earlier"))
-        .expect("nothing to do");
+        .expect("purging already purged entries should succeed");
     log.purge_through(3, Bytes::from_static(b"again"))
-        .expect("nothing to do");
+        .expect("purging already purged entries should succeed");
     assert_eq!(ends(&*log).purged, purged);
 
-    log.truncate_from(0).expect("what is purged stays purged");
+    log.truncate_from(0)
+        .expect("truncating from a purged index should succeed");
     assert_eq!(
         ends(&*log),
         LogEnds {
@@ -334,7 +338,7 @@ fn hard_state(log: Arc<dyn LogStore>) {
     assert_eq!(
         get("purged"),
         None,
-        "names do not collide with the store's own"
+        "hard state names should not collide with the store's internal keys"
     );
 }
 
@@ -354,7 +358,7 @@ fn readers_see_no_hole_while_the_log_changes(log: Arc<dyn LogStore>) {
                         found.iter().map(|(_, entry)| &entry[..1]).collect();
                     assert!(
                         generations.is_sorted(),
-                        "entries of a truncated tail behind newer ones"
+                        "a read returned truncated entries after newer ones"
                     );
                     log.ends().expect("the ends are always readable");
                 }

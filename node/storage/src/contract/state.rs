@@ -105,7 +105,9 @@ fn pairs(words: &[&str]) -> Pairs {
 fn an_empty_state(state: Arc<dyn StateStore>) {
     assert_eq!(state.applied().expect("readable"), Applied::default());
     assert_eq!(all(&*state), []);
-    state.flush().expect("nothing to do");
+    state
+        .flush()
+        .expect("flushing an empty state should succeed");
     state
         .read(&mut |view| {
             assert_eq!(view.applied(), LogIndex(0));
@@ -243,7 +245,9 @@ fn a_checkpoint_does_not_change(state: Arc<dyn StateStore>) {
     commit(&*state, &["a=1", "b=1"], 1);
     let checkpoint = state.checkpoint().expect("copied");
     commit(&*state, &["a=2", "c=2"], 2);
-    let second = state.checkpoint().expect("copied beside the first");
+    let second = state
+        .checkpoint()
+        .expect("a second checkpoint should succeed");
     assert_eq!(checkpoint.applied(), &applied(1));
     let mut read = Vec::new();
     checkpoint
@@ -334,7 +338,7 @@ fn a_damaged_stream_changes_nothing(from: Arc<dyn StateStore>, to: Arc<dyn State
     }
     commit(&*to, &["a=still works"], 3);
     to.install(&mut stream.as_slice())
-        .expect("the next attempt is a new one");
+        .expect("an install should succeed after a failed attempt");
     assert_eq!(all(&*to), pairs(&["a=new", "b=new"]));
 }
 
@@ -344,7 +348,7 @@ fn a_reader_in_flight_keeps_the_old_state(from: Arc<dyn StateStore>, to: Arc<dyn
     let stream = export(&*from);
     let read = to.read(&mut |view| {
         to.install(&mut stream.as_slice())
-            .expect("installed under the reader");
+            .expect("an install should succeed during a read");
         assert_eq!(view.applied(), LogIndex(2));
         assert_eq!(scan(view, b"", None), pairs(&["a=old", "b=old"]));
         Ok(())

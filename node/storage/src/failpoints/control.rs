@@ -57,7 +57,7 @@ pub(super) fn start() -> fail::FailScenario<'static> {
             }
         });
         if let Err(error) = follower {
-            say(&format!("failpoints cannot be followed: {error}"));
+            say(&format!("failed to watch the failpoints file: {error}"));
         }
     }
     scenario

@@ -15,22 +15,25 @@ use crate::identity::Identity;
 /// The directories that an empty data directory may contain, since they may be mounts.
 pub const SUBDIRECTORIES: [&str; 5] = [RAFT, STATE, BLOBS, LOCAL, SNAPSHOTS];
 
-/// The node found all listed members empty, and bootstraps the cluster with them.
+/// The marker file of a founding node: one that found all listed members empty, and bootstraps the cluster with them.
 const FOUNDER: &str = "founder";
-/// The cluster needs nothing of this directory. Removed last, so that a crash does not leave half of it.
+/// The marker file of a directory that is to be emptied, because the cluster no longer needs its data. The marker is
+/// removed last, so that the cleanup resumes after a crash.
 const DISCARD: &str = "discard";
-/// Autopilot has removed the node, which waits for a new ID.
+/// The marker file of a node that autopilot has removed, and that is waiting for a new node ID.
 const REMOVED: &str = "removed";
-/// It has one, and its blob store does not know yet that the blobs are from before.
+/// The marker file of a removed node that has received a new ID. It stays until the blob store has recorded that its
+/// blobs date from the old ID.
 const RETURNED: &str = "returned";
 
-/// Its node, and whether that has joined a cluster; `None` if the directory is empty.
+/// Returns the ID of the node that owns the directory, and whether that node has joined a cluster. Returns `None` if
+/// the directory is not initialised.
 pub fn owner(root: &Path) -> Result<Option<(NodeId, bool)>, StorageError> {
     let identity = has_format(root)?.then(|| read_identity(root)).transpose()?;
     Ok(identity.map(|identity| (identity.node_id, identity.cluster_id.is_some())))
 }
 
-/// Refuses a directory with data, such as one that has only lost its format file.
+/// Fails if the directory contains data, for example because it has lost only its format file.
 pub fn require_empty(root: &Path) -> Result<(), StorageError> {
     for path in KEPT
         .map(|name| root.join(name))
@@ -45,7 +48,7 @@ pub fn require_empty(root: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Gives an empty directory to `node`.
+/// Initialises an empty data directory for `node`.
 pub fn create(root: &Path, node: NodeId, is_founder: bool) -> Result<(), StorageError> {
     durable::create_dir(root)?;
     if is_founder {
@@ -56,22 +59,23 @@ pub fn create(root: &Path, node: NodeId, is_founder: bool) -> Result<(), Storage
     DataDir::open(root, node).map(drop)
 }
 
-/// As given to [`create`].
+/// Returns true if [`create`] initialised the directory for a node that bootstraps the cluster.
 pub fn is_founder(root: &Path) -> bool {
     root.join(FOUNDER).exists()
 }
 
-/// Makes the next start ask for a new node ID. Nothing is erased until it has one.
+/// Makes the node request a new node ID at its next start. No data is erased until it has received the ID.
 pub fn mark_removed(root: &Path) -> Result<(), StorageError> {
     durable::write_file(&root.join(REMOVED), b"")
 }
 
-/// From [`mark_removed`] until [`renew`] has finished.
+/// Returns true if [`mark_removed`] was called and [`renew`] has not finished yet.
 pub fn is_removed(root: &Path) -> bool {
     root.join(REMOVED).exists()
 }
 
-/// Gives a marked directory to `node`, with its blobs and without its log, vote and state. It may be repeated after a crash.
+/// Assigns the directory of a removed node to the new ID `node`. It keeps the blobs, and erases the log, the vote and
+/// the state. It is safe to repeat after a crash.
 pub fn renew(root: &Path, node: NodeId) -> Result<(), StorageError> {
     let _lock = lock(root)?;
     durable::remove_file(&root.join(FORMAT_FILE))?;
@@ -81,7 +85,7 @@ pub fn renew(root: &Path, node: NodeId) -> Result<(), StorageError> {
     }
     durable::remove_file(&root.join(FOUNDER))?;
     durable::write_file(&root.join(RETURNED), b"")?;
-    // The index of the blobs is bound to the disk ID.
+    // Keep the old disk ID, because the blob index is bound to it.
     let mut identity = Identity::new(node);
     if let Some(old) = Identity::load(&root.join(BLOBS))? {
         identity.disk_id = old.disk_id;
@@ -90,12 +94,13 @@ pub fn renew(root: &Path, node: NodeId) -> Result<(), StorageError> {
     durable::remove_file(&root.join(REMOVED))
 }
 
-/// From [`renew`] until [`forget_return`].
+/// Returns true if [`renew`] has given the directory a new node ID and [`forget_return`] has not been called since.
 pub fn has_returned(root: &Path) -> bool {
     root.join(RETURNED).exists()
 }
 
-/// Once the blob store has taken note.
+/// Removes the marker that [`renew`] left. Call it once the blob store has recorded that its blobs date from the old
+/// node ID.
 pub fn forget_return(root: &Path) -> Result<(), StorageError> {
     durable::remove_file(&root.join(RETURNED))
 }
@@ -105,7 +110,7 @@ pub fn mark_discarded(root: &Path) -> Result<(), StorageError> {
     durable::write_file(&root.join(DISCARD), b"")
 }
 
-/// Empties the directory if it is marked.
+/// Empties the directory if [`mark_discarded`] has marked it.
 pub fn finish_discarding(root: &Path) -> Result<(), StorageError> {
     if !root.join(DISCARD).exists() {
         return Ok(());

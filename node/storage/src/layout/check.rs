@@ -9,12 +9,12 @@ use super::{has_format, read_identity};
 use crate::error::StorageError;
 use crate::identity::Identity;
 
-/// Whether node `node_id` could open the directory, or create it.
+/// Checks that node `node_id` could open or create the directory.
 ///
 /// # Errors
-/// It is not writable, is of another format or node, or holds something else.
+/// Fails if the path is not a writable directory, has another data format, or belongs to another node.
 pub fn check(root: &Path, node_id: NodeId) -> Result<(), StorageError> {
-    // Who may create a missing one is not known here: systemd does it for the service.
+    // Do not check for permission to create a missing directory, because systemd may create it for the service.
     let Some(existing) = root.ancestors().find(|path| path.exists()) else {
         return Ok(());
     };

@@ -1,4 +1,4 @@
-//! `argosy accept-copy`.
+//! Implements `argosy accept-copy`, which allows a node to start from a copy of its data directory.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -9,17 +9,17 @@ use super::{FORMAT_FILE, RAFT, inspect, lock_existing, rollback};
 use crate::error::StorageError;
 use crate::place::{Place, Placed};
 
-/// Makes a copy of a data directory the one that counts; it must not be in use. Returns the node it belongs to. The
-/// caller promises that the original is never started again, and was not since the copy was made.
+/// Accepts a copy of a data directory in place of the original, and returns its node ID. The caller guarantees that the
+/// original has not run since the copy was made, and will never run again.
 ///
 /// # Errors
-/// `StorageError::Refused` when the original is still where it was, when a process uses the copy, or when it is no
-/// whole data directory.
+/// `StorageError::Refused` if the original still exists, if a process is using the copy, or if the copy is not a
+/// complete data directory.
 pub fn accept_copy(root: &Path) -> Result<NodeId, StorageError> {
     accept(root, true)
 }
 
-/// [`accept_copy`] for a copy that may be older than what the original last did.
+/// Like [`accept_copy`], for a copy that may lack the original's latest changes.
 pub fn accept_older_copy(root: &Path) -> Result<NodeId, StorageError> {
     accept(root, false)
 }

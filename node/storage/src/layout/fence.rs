@@ -1,11 +1,12 @@
-//! Marks a data directory whose node must not serve, although it may hold the only copy of acknowledged writes.
+//! Fences a data directory: its node must not serve requests, but the data is kept, because it may be the only copy of
+//! acknowledged writes.
 
 use std::path::{Path, PathBuf};
 
 use crate::durable;
 use crate::error::StorageError;
 
-/// The file that holds the reason. An operator deletes it to lift the fence.
+/// Returns the path of the file that says why the directory is fenced. An operator deletes this file to lift the fence.
 pub fn path(root: &Path) -> PathBuf {
     root.join("fenced")
 }
@@ -15,13 +16,13 @@ pub fn set(root: &Path, reason: &str) -> Result<(), StorageError> {
     durable::write_file(&path(root), format!("{reason}\n").as_bytes())
 }
 
-/// `None` unless the directory is fenced.
+/// Returns the reason why the directory is fenced, or `None` if it is not.
 pub fn reason(root: &Path) -> Result<Option<String>, StorageError> {
     let text = durable::read_file(&path(root))?;
     Ok(text.map(|text| format!("{:.500}", String::from_utf8_lossy(&text).trim())))
 }
 
-/// Does nothing if there is no fence.
+/// Removes the fence, if there is one.
 pub fn lift(root: &Path) -> Result<(), StorageError> {
     durable::remove_file(&path(root))
 }

@@ -1,4 +1,5 @@
-//! Marks a data directory that may have gone back in time, until its node has found out or has paused what could do harm.
+//! Marks a data directory that may be an outdated copy. The mark stays until the node has verified that its data is
+//! current, or has paused the jobs that could do harm with outdated data.
 
 use std::path::Path;
 
@@ -11,12 +12,13 @@ pub(super) fn mark(root: &Path) -> Result<(), StorageError> {
     durable::write_file(&root.join(MARK), b"")
 }
 
-/// From [`super::accept_older_copy`] until [`clear`].
+/// Returns true if [`super::accept_older_copy`] has marked the directory as possibly outdated, and [`clear`] has not
+/// been called since.
 pub fn is_marked(root: &Path) -> bool {
     root.join(MARK).exists()
 }
 
-/// Does nothing if there is no mark.
+/// Removes the marker file, if there is one.
 pub fn clear(root: &Path) -> Result<(), StorageError> {
     durable::remove_file(&root.join(MARK))
 }

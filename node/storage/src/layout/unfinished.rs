@@ -1,5 +1,5 @@
-//! Marks a data directory while `argosy init` or `join` sets it up. No node starts on it, so the same command may remove what
-//! an interrupted run has left.
+//! Marks a data directory as unfinished while `argosy init` or `join` sets it up. No node starts on a marked directory,
+//! so repeating the command can safely delete the leftovers of an interrupted run.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read as _, Write as _};
@@ -11,12 +11,13 @@ use crate::error::StorageError;
 
 const MARK_MAX_BYTES: u64 = 8 << 10;
 
-/// The file, which names the configuration that is being written.
+/// Returns the path of the marker file. The file contains the path of the configuration that is being written.
 pub fn path(root: &Path) -> PathBuf {
     root.join("unfinished")
 }
 
-/// The mark of a running command. It stays on disk when this is dropped.
+/// The locked marker file of a running `argosy init` or `join`. Dropping this value unlocks the file, but does not
+/// delete it.
 #[derive(Debug)]
 pub struct Mark {
     path: PathBuf,
@@ -24,14 +25,15 @@ pub struct Mark {
 }
 
 impl Drop for Mark {
-    /// A child process that was just forked shares the lock until it runs its program.
+    /// Unlocks the file explicitly. Closing it is not enough, because a newly forked child process shares the lock
+    /// until it calls `exec`.
     fn drop(&mut self) {
         drop(self.lock.unlock());
     }
 }
 
 impl Mark {
-    /// Marks the directory for `config`, durably.
+    /// Creates, locks and syncs the marker file, and records the path `config` in it.
     pub fn create(root: &Path, config: &Path) -> Result<Mark, StorageError> {
         let path = path(root);
         let mut file = File::create_new(&path).map_err(StorageError::io("create", &path))?;
@@ -45,7 +47,8 @@ impl Mark {
         Ok(Mark { path, lock: file })
     }
 
-    /// The mark that an interrupted command has left for `config`. `None` if there is none, or if it is for another one.
+    /// Returns the marker that an interrupted command left for `config`. Returns `None` if there is no marker, or if it
+    /// names a different configuration.
     pub fn left_for(root: &Path, config: &Path) -> Result<Option<Mark>, StorageError> {
         let (path, mut named) = (path(root), Vec::new());
         let file = match File::open(&path) {
@@ -59,14 +62,14 @@ impl Mark {
             .read_to_end(&mut named);
         read.map_err(StorageError::io("read", &path))?;
         if named.is_empty() {
-            // It ended before it wrote anything else.
+            // An empty marker means that the command was interrupted before it wrote anything else.
             return durable::remove_file(&path).map(|()| None);
         }
         let mark = Mark { path, lock: file };
         Ok((named == config.as_os_str().as_bytes()).then_some(mark))
     }
 
-    /// The directory is finished, or empty again.
+    /// Deletes the marker file. Call it once the directory is completely set up, or has been emptied again.
     pub fn remove(&self) -> Result<(), StorageError> {
         durable::remove_file(&self.path)
     }

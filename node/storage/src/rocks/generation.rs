@@ -128,7 +128,10 @@ impl Pointer {
             .iter()
             .any(|name| name.starts_with(GENERATION_PREFIX))
         {
-            let why = "it is missing, but there is a state; replace this node".to_owned();
+            let why =
+                "it is missing, although the directory contains a state database; replace this \
+                 node"
+                    .to_owned();
             return Err(StorageError::Refused { path, why });
         }
         let first = Pointer {

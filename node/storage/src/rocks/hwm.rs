@@ -109,7 +109,7 @@ fn newest(path: &Path) -> Result<Option<(u64, Mark)>, StorageError> {
         .max_by_key(|(generation, _)| *generation);
     newest.map(Some).ok_or_else(|| StorageError::Corrupt {
         path: path.to_path_buf(),
-        what: "neither slot is intact; replace this node",
+        what: "both copies of the high-water mark in this file are corrupt; replace this node",
     })
 }
 

@@ -352,7 +352,8 @@ impl Tail {
         let mut iterator = database.raw_iterator_cf_opt(&family(database, ENTRIES), options);
         iterator.seek_to_first();
         while let Some(key) = iterator.key() {
-            let index = parse_number(key).ok_or_else(|| corrupt("a key is not an index"))?;
+            let index = parse_number(key)
+                .ok_or_else(|| corrupt("the key of a log entry is not a valid log index"))?;
             if entries.is_empty() && purged.is_none() {
                 entries = index..index;
             }
@@ -447,12 +448,13 @@ pub(super) fn compare_with_mark(
     let why = match mark {
         None if found == Mark::default() => return Ok(()),
         None => format!(
-            "it is missing, but the log {log} has entries before {} and {} votes; {REPLACE}",
+            "it is missing, but the log {log} is not empty: it ends before entry {} and has \
+             recorded {} votes; {REPLACE}",
             found.end, found.votes
         ),
         Some(mark) if found.end < mark.end || found.votes < mark.votes => format!(
-            "the log {log} was rolled back: it ends before entry {} with {} votes, and had reached entry {} with {} \
-             votes; {REPLACE}",
+            "the log {log} was rolled back: it ends before entry {} with {} votes, but had \
+             previously reached entry {} with {} votes; {REPLACE}",
             found.end, found.votes, mark.end, mark.votes
         ),
         Some(_) => return Ok(()),

@@ -1,7 +1,8 @@
-//! One snapshot for all readers between two commits, with the values and short scans that they read.
+//! Shares one RocksDB snapshot among all readers between two commits, and caches the values and short scans that they
+//! read.
 //!
-//! A request reads the same few keys several times, and a snapshot of its own would take RocksDB's mutex twice each time.
-//! A commit updates these lookups and hands them to the next snapshot (decision 50).
+//! A request reads the same few keys several times, and a separate snapshot for each read would lock RocksDB's mutex
+//! twice. A commit updates the cache and passes it on to the next snapshot (decision 50).
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::{Bound, ControlFlow};
@@ -17,10 +18,10 @@ use quick_cache::DefaultHashBuilder;
 use super::generation::Generation;
 use super::state::RocksView;
 
-/// The lookups are forgotten when they outgrow this.
+/// The maximum size of the lookup cache, in bytes. The cache is cleared when it would grow larger.
 const LOOKUPS_BYTES: usize = 2 << 20;
 const VALUE_MAX_BYTES: usize = 16 << 10;
-/// The map's slot and two allocations.
+/// The estimated overhead of a cache entry in bytes: its slot in the map, and two allocations.
 const OVERHEAD_BYTES: usize = 96;
 
 type Rows = Arc<[(Vec<u8>, Vec<u8>)]>;
@@ -44,7 +45,7 @@ pub(super) struct Version {
 struct Lookups {
     values: HashMap<Vec<u8>, Option<Vec<u8>>, DefaultHashBuilder>,
     bytes: usize,
-    /// All rows under a prefix, and their size.
+    /// The cached scans: for each prefix, all of its rows and their size in bytes.
     scans: BTreeMap<Vec<u8>, (Rows, usize)>,
 }
 
@@ -53,7 +54,8 @@ fn size_of_entry(key: &[u8], value: Option<&[u8]>) -> usize {
 }
 
 impl Lookups {
-    /// False if the entry is too large to keep.
+    /// Reserves cache space for an entry, and clears the cache first if it is full. Returns false if the entry is too
+    /// large to cache.
     fn reserve(&mut self, bytes: usize) -> bool {
         if bytes > VALUE_MAX_BYTES {
             return false;
@@ -81,7 +83,8 @@ impl Lookups {
         }
     }
 
-    /// Every cached prefix of `key` is also a prefix of the entry just before it, so each step shortens the key.
+    /// Removes the cached scans whose prefix matches `key`. Any such prefix is also a prefix of the nearest map entry
+    /// before `key`, so each step can shorten the key to the part that the two have in common.
     fn forget_scans_over(&mut self, mut key: &[u8]) {
         while let Some((before, _)) = self
             .scans
@@ -107,7 +110,8 @@ impl Version {
         })
     }
 
-    /// Takes the lookups of `previous`, from which it differs by at most `changes`.
+    /// Takes over the lookup cache of `previous` and updates it. `changes` must include every difference between the
+    /// two versions.
     pub(super) fn after(self, previous: &Version, changes: Changes) -> Version {
         let mut lookups = std::mem::take(&mut *previous.lookups.write());
         lookups.apply(changes);

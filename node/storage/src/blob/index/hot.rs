@@ -1,4 +1,4 @@
-//! Inline blobs that were pulled lately, which are served without a blocking thread.
+//! Caches recently pulled inline blobs in memory, so that they can be served without a blocking thread.
 
 use bytes::Bytes;
 use oci::Digest;
@@ -20,7 +20,8 @@ impl Weighter<Digest, Bytes> for Size {
     }
 }
 
-/// Says nothing about the disk: pins and scrubs do not use it.
+/// An in-memory cache of small blobs. A hit does not prove that the blob is intact on disk, so pinning and scrubbing
+/// bypass the cache.
 pub(in crate::blob) struct HotBodies(Cache<Digest, Bytes, Size>);
 
 impl HotBodies {
@@ -32,7 +33,7 @@ impl HotBodies {
         self.0.get(digest)
     }
 
-    /// `body` must be verified.
+    /// Caches a blob. The caller must already have verified `body`.
     pub(in crate::blob) fn insert(&self, digest: Digest, body: Bytes) {
         self.0.insert(digest, body);
     }

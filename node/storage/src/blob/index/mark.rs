@@ -44,7 +44,8 @@ pub(super) fn check(path: &Path, database: &Database) -> Result<u64, StorageErro
         return Ok(reached);
     }
     let why = format!(
-        "the index in {} was truncated: it has {found} writes, and had {reached}; {REPLACE}",
+        "the index in {} was truncated: it has {found} writes, but previously had {reached}; \
+         {REPLACE}",
         database.path().display()
     );
     Err(StorageError::Refused {

@@ -116,7 +116,7 @@ impl Pass {
         let Ok(usage) = self.disk.usage() else { return };
         #[allow(
             clippy::cast_precision_loss,
-            reason = "a share of the files, nothing exact"
+            reason = "the fraction of files to compact does not need to be exact"
         )]
         let share = (usage.free_bytes / 2) as f64 / total_bytes.max(1) as f64;
         let share = format!("{:.3}", share.clamp(0.0, 1.0));

@@ -28,7 +28,7 @@ const QUEUE_EDITS: usize = 256;
 const BATCH_BYTES: usize = 4 << 20;
 
 /// An edit on its way to the disk.
-#[must_use = "an edit is durable only when its outcome is known"]
+#[must_use = "wait for the result to be sure that the edit is durable"]
 pub(in crate::blob) struct Written(oneshot::Receiver<Result<(), BlobError>>);
 
 impl Written {

@@ -52,7 +52,10 @@ pub(super) async fn followers_see_bytes_as_they_arrive(store: &(impl BlobStore +
     while let Some(seen) = followers.join_next().await {
         let (seen, waits) = seen.expect("no panic");
         assert!(seen == blob);
-        assert!(waits > 1, "the bytes came bit by bit");
+        assert!(
+            waits > 1,
+            "the reader should receive the blob in several parts"
+        );
     }
 }
 
@@ -67,7 +70,7 @@ pub(super) async fn followers_stay_valid_after_the_commit(store: &dyn BlobStore)
             assert_eq!(
                 reader.wait_beyond(0).await,
                 Some(size as u64),
-                "all of it after `digest`"
+                "all bytes should be readable after `digest` returns"
             );
             store
                 .commit(staged, &digest(&blob), ticket(number))
@@ -78,7 +81,7 @@ pub(super) async fn followers_stay_valid_after_the_commit(store: &dyn BlobStore)
             assert_eq!(
                 reader.wait_beyond(5).await,
                 Some(size as u64),
-                "what is there stays readable"
+                "staged bytes should stay readable after the commit"
             );
             let tail = reader
                 .read_at(size as u64 - 1000, usize::MAX)

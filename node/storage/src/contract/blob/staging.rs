@@ -48,7 +48,10 @@ pub(super) async fn blobs_of_every_size_come_back(store: &dyn BlobStore) {
             size.div_ceil(CHUNK_BYTES),
             "{size} bytes"
         );
-        assert!(read_all(&reader).await == blob, "{size} bytes come back");
+        assert!(
+            read_all(&reader).await == blob,
+            "a blob of {size} bytes should be read back unchanged"
+        );
     }
     assert_eq!(
         store.staged_names().await.expect("listed"),
@@ -69,12 +72,15 @@ pub(super) async fn the_way_bytes_arrive_does_not_matter(store: &dyn BlobStore) 
                 .await
                 .expect("appended");
         }
-        staged.append(Bytes::new()).await.expect("nothing is fine");
+        staged
+            .append(Bytes::new())
+            .await
+            .expect("an empty append should succeed");
         assert_eq!(staged.len_bytes(), 1_300_000);
         assert_eq!(
             staged.digest(Algorithm::Sha256).await.expect("hashed"),
             digest(&blob),
-            "pieces of {cut}"
+            "wrong digest after appending pieces of {cut} bytes"
         );
         store
             .commit(staged, &digest(&blob), ticket(number as u64))
@@ -145,7 +151,7 @@ pub(super) async fn the_digest_decides_the_algorithm(store: &dyn BlobStore) {
         assert_eq!(
             store.stat(&digest(&blob)).await.expect("stat"),
             None,
-            "known by the digest asked for only"
+            "the blob should be stored only under the digest that was committed"
         );
     }
 }
@@ -196,7 +202,7 @@ pub(super) async fn a_commit_can_be_repeated(store: &dyn BlobStore) {
     assert_eq!(
         store.staged_names().await.expect("listed"),
         Vec::<String>::new(),
-        "the bytes sent twice are gone"
+        "duplicate uploads should leave no staged data behind"
     );
     assert_eq!(store.list(None, 10).await.expect("listed").len(), 2);
 }
@@ -259,13 +265,16 @@ pub(super) async fn a_discarded_blob_is_gone(store: &dyn BlobStore) {
             store.staged_names().await.expect("listed"),
             Vec::<String>::new()
         );
-        let staged = store.stage("discarded").await.expect("the name is free");
+        let staged = store
+            .stage("discarded")
+            .await
+            .expect("a discarded upload's name should be reusable");
         assert_eq!(staged.len_bytes(), 0);
     }
     store
         .discard_name("never-staged")
         .await
-        .expect("nothing to do");
+        .expect("discarding an unknown upload should succeed");
 }
 
 pub(super) async fn settling_and_going_on(store: &dyn BlobStore) {

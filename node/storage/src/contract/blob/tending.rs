@@ -59,7 +59,11 @@ pub(super) async fn an_unlinked_blob_can_be_adopted_again(store: &dyn BlobStore)
     let opened = cluster.open(TicketKind::Repair);
     for _ in 0..2 {
         let adopted = store.adopt(&stat.digest, opened).await.expect("read");
-        assert_eq!(adopted, Some(stat), "and again: it is only pinned");
+        assert_eq!(
+            adopted,
+            Some(stat),
+            "adopting the blob should succeed, also the second time"
+        );
     }
     assert!(!store.is_in_trash(&stat.digest).await.expect("asked"));
     assert_eq!(
@@ -76,7 +80,7 @@ pub(super) async fn an_unlinked_blob_can_be_adopted_again(store: &dyn BlobStore)
     assert_eq!(
         unlink().await.expect("decided"),
         Unlink::Needed,
-        "the ticket protects it"
+        "an open ticket should prevent the blob's removal"
     );
     cluster.close(opened);
     assert_eq!(unlink().await.expect("decided"), Unlink::Removed);
@@ -154,7 +158,9 @@ pub(super) async fn what_is_here_is_compared_with_what_should_be(store: &dyn Blo
         },
     );
     let wrong = expected.iter_mut().find(|stat| stat.digest == last.digest);
-    wrong.expect("it is there").size_bytes += 1;
+    wrong
+        .expect("the last blob should be in the list")
+        .size_bytes += 1;
     let comparison = compare(expected, None, None).await;
     assert_eq!(comparison.missing, [missing]);
     assert_eq!(comparison.wrong_size, [last.digest]);

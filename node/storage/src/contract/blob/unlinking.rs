@@ -107,7 +107,8 @@ pub(super) async fn a_ticket_newer_than_the_view_protects(store: &dyn BlobStore)
         assert_eq!(
             decided,
             Unlink::Needed,
-            "mutant M3 of protocols.md section 8"
+            "a lagging node must keep a blob whose ticket it has not seen yet (protocols.md \
+             section 8, M3)"
         );
         assert_eq!(unlink(store, &cluster, &blob).await, Unlink::Removed);
     }
@@ -130,7 +131,8 @@ pub(super) async fn every_pin_counts_not_only_the_last(store: &dyn BlobStore) {
             assert_eq!(
                 unlink(store, &cluster, &blob).await,
                 then,
-                "mutant M2 of protocols.md section 8"
+                "a blob must stay until all tickets that pin it are closed (protocols.md section \
+                 8, M2)"
             );
         }
     }

@@ -1,4 +1,5 @@
-//! The last entries of the log in memory. Each is read for every peer and for apply, just after it was written.
+//! Caches the newest log entries in memory. Right after an entry is written, it is read once for each peer and once to
+//! be applied.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -8,7 +9,7 @@ use bytes::Bytes;
 const BYTES_MAX: usize = 1 << 20;
 const ENTRIES_MAX: usize = 1024;
 
-/// Consecutive entries.
+/// A bounded cache of the newest log entries, with consecutive indexes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Recent {
     entries: VecDeque<(u64, Bytes)>,
@@ -31,7 +32,8 @@ impl Recent {
         }
     }
 
-    /// As `LogStore::read`, for a range that the log has. `None` unless its first entry is here.
+    /// Reads like `LogStore::read`; `range` must exist in the log. Returns `None` if the first entry of the range is
+    /// not cached.
     pub(super) fn read(&self, range: &Range<u64>, max_bytes: usize) -> Option<Vec<(u64, Bytes)>> {
         let skipped = usize::try_from(range.start.checked_sub(self.entries.front()?.0)?).ok()?;
         let mut bytes: usize = 0;

@@ -164,7 +164,9 @@ fn an_older_copy_of_the_log_is_refused() {
     vote(&log, 2);
     drop(log);
     std::fs::copy(dir.path().join(HIGH_WATER), old.path().join(HIGH_WATER)).expect("copied");
-    assert!(refusal(&old).contains("5 with 1 votes, and had reached entry 5 with 2 votes"));
+    assert!(
+        refusal(&old).contains("5 with 1 votes, but had previously reached entry 5 with 2 votes")
+    );
 }
 
 #[test]
