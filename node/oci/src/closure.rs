@@ -1,47 +1,51 @@
-//! The closure of an image: its platforms and nested indexes, their blobs, their referrers and cosign's tags.
+//! Walks the closure of an image: its platform manifests and nested indexes, their blobs, their referrers and cosign's
+//! tags.
 //!
-//! Everything that copies or keeps an image walks it here. The caller does the reading, so a walk works on any store.
+//! All code that copies or protects an image uses this walk. The caller reads the manifests, so the walk works with any
+//! store.
 
 use std::collections::{HashSet, VecDeque};
 
 use crate::{Descriptor, Digest, Manifest, Tag};
 
-/// The nesting of indexes that a copy accepts. It holds each of them in memory until its children are stored.
+/// The maximum nesting depth of indexes when copying an image. Each index stays in memory until its children are
+/// stored.
 pub const DEPTH_MAX: usize = 16;
 
-/// What a store knows about one manifest.
+/// The manifests and tags that are related to one manifest.
 #[derive(Clone, Debug, Default)]
 pub struct Links {
-    /// The manifests that it lists.
+    /// The child manifests, if this manifest is an index.
     pub children: Vec<Digest>,
-    /// The manifests whose subject it is.
+    /// The manifests that have this manifest as their subject.
     pub referrers: Vec<Digest>,
-    /// The tags that [name it](Tag::attachment), with their manifests.
+    /// The [attachment tags](Tag::attachment) that refer to this manifest, each with the digest that it points to.
     pub tags: Vec<(Tag, Digest)>,
 }
 
-/// What the caller does next.
+/// The next action that the caller of a walk must perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Look the manifest up and, if it exists, call [`Walk::follow`].
     Read(Digest),
-    /// Everything that the manifest lists has been stored, or does not exist.
+    /// Store the manifest. All of its children that exist have been stored.
     Store(Digest),
-    /// The manifest of this attached tag has been stored, if it exists.
+    /// Set this attachment tag. Its manifest has been stored, if that manifest exists.
     Tag(Tag, Digest),
 }
 
-/// Reads each manifest once, without recursion.
+/// A depth-first traversal that reads each manifest once, without recursion.
 #[derive(Debug, Default)]
 pub struct Walk {
     stack: Vec<Step>,
-    /// Roots and attachments wait for an empty stack: one of them may list an index that is still on it.
+    /// The steps for roots and attachments. They wait until the stack is empty, because they may list an index that is
+    /// still on the stack.
     later: VecDeque<Step>,
     seen: HashSet<Digest>,
 }
 
 impl Walk {
-    /// Starts at these manifests.
+    /// Creates a walk that starts at the manifests in `roots`.
     pub fn new(roots: impl IntoIterator<Item = Digest>) -> Walk {
         Walk {
             later: roots.into_iter().map(Step::Read).collect(),
@@ -49,7 +53,7 @@ impl Walk {
         }
     }
 
-    /// Answers the last [`Step::Read`].
+    /// Queues the manifests and tags that the caller found for the last [`Step::Read`].
     pub fn follow(&mut self, digest: Digest, links: Links) {
         self.stack.push(Step::Store(digest));
         self.stack
@@ -62,12 +66,12 @@ impl Walk {
         }
     }
 
-    /// The manifests read so far, and the steps that wait.
+    /// Returns the number of manifests read so far plus the number of queued steps.
     pub fn size(&self) -> usize {
         self.seen.len() + self.stack.len() + self.later.len()
     }
 
-    /// `None` at the end.
+    /// Returns the next step, or `None` when the walk is complete.
     pub fn step(&mut self) -> Option<Step> {
         loop {
             match self.stack.pop().or_else(|| self.later.pop_front())? {
@@ -81,16 +85,17 @@ impl Walk {
 /// How much of an index a store has. `docker save` and caches keep only the platforms that were pulled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completeness {
-    /// Everything; also of an image.
+    /// The store has all child manifests. A manifest that is not an index is always whole.
     Whole,
-    /// It lacks this many manifests, but has an image.
+    /// The store lacks this many child manifests, but has the image of at least one platform.
     Sparse(usize),
-    /// It has no image. This is the first manifest that it lacks.
+    /// The store has none of the index's images. The digest is that of the first missing manifest.
     Hollow(Digest),
 }
 
 impl Manifest {
-    /// The blobs that a copy carries, each once. A nondistributable layer (`false`) travels only if the source has it.
+    /// Returns the distinct blobs to copy with this manifest, each with a flag that is true if the blob is required. A
+    /// nondistributable layer is optional, and is copied only if the source has it.
     pub fn carried_blobs(&self) -> Vec<(&Descriptor, bool)> {
         let optional = self
             .layers()
@@ -104,12 +109,12 @@ impl Manifest {
         all.filter(|(blob, _)| seen.insert(blob.digest)).collect()
     }
 
-    /// Judges a store that has the listed manifests for which `is_present` holds.
+    /// Returns how complete this index is, given a function that says which child manifests are present.
     pub fn completeness(&self, is_present: impl Fn(&Digest) -> bool) -> Completeness {
         let (present, absent): (Vec<_>, Vec<_>) = self
             .manifests()
             .partition(|child| is_present(&child.digest));
-        // BuildKit's attestations are no images.
+        // BuildKit's attestations have the OS "unknown", and do not count as images.
         let is_image = |child: &&Descriptor| {
             child
                 .platform

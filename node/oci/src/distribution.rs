@@ -2,15 +2,16 @@
 
 use crate::{Digest, ParseError, RepositoryName, Tag};
 
-/// Below the registry's root directory. It holds `repositories/` and `blobs/`.
+/// The directory that contains `repositories/` and `blobs/`, relative to the registry's root directory.
 pub const ROOT: &str = "docker/registry/v2/";
-/// Below the registry's root directory. GitLab writes it once its database holds the tags, and those on disk are stale.
+/// The marker file that GitLab writes once it keeps tags in its database, which makes the tags on disk stale. The path
+/// is relative to the registry's root directory.
 pub const DATABASE_MARKER: &str = "docker/registry/lockfiles/database-in-use";
-/// Why a storage with that marker is refused.
+/// The error message for a storage that contains [`DATABASE_MARKER`].
 pub const DATABASE_REFUSAL: &str =
     "its tags are in GitLab's database; copy the images with `clusterctl sync`";
 
-/// Of a blob or a manifest, below [`ROOT`].
+/// Returns the path of a blob's or manifest's content, relative to [`ROOT`].
 pub fn blob_path(digest: &Digest) -> String {
     format!(
         "blobs/{0}/{1:.2}/{1}/data",
@@ -19,22 +20,23 @@ pub fn blob_path(digest: &Digest) -> String {
     )
 }
 
-/// A file that names a manifest of a repository: a tag, or a revision, which people pull by digest.
+/// A `link` file that points to a manifest. It represents either a tag or a revision, which is a manifest that can be
+/// pulled by digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link<'a> {
-    /// What precedes `repositories/`.
+    /// The part of the path before `repositories/`.
     pub root: &'a str,
-    /// Not validated yet.
+    /// The repository name, not yet validated.
     pub repository: &'a str,
-    /// Not validated yet; `None` for a revision.
+    /// The tag, not yet validated, or `None` for a revision link.
     pub tag: Option<&'a str>,
 }
 
 impl<'a> Link<'a> {
-    /// The longest content that is read.
+    /// The maximum number of bytes to read from a link file.
     pub const MAX_BYTES: u64 = 1024;
 
-    /// `None` for any other file.
+    /// Parses the path of a tag or revision link. Returns `None` for any other file.
     pub fn parse(path: &'a str) -> Option<Link<'a>> {
         let (directory, rest) = path.strip_suffix("/link")?.split_once("/_manifests/")?;
         let (root, repository) = directory.split_once("repositories/")?;
@@ -62,7 +64,8 @@ impl<'a> Link<'a> {
         ))
     }
 
-    /// Its garbage collector deletes manifests and leaves their revisions behind. A tag without a manifest is a loss.
+    /// Returns true for a revision link whose manifest is gone. Docker's garbage collector leaves such links behind, so
+    /// they are harmless. A tag without a manifest, however, means that data was lost.
     pub fn is_leftover(&self, has_manifest: bool) -> bool {
         self.tag.is_none() && !has_manifest
     }

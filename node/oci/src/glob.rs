@@ -10,7 +10,7 @@ pub fn glob_matches(pattern: &str, text: &str) -> bool {
     let Some(last) = pieces.next_back() else {
         return rest.is_empty();
     };
-    // The leftmost place of each piece leaves the most for those behind it.
+    // Match each piece at its leftmost position, which leaves the most text for the following pieces.
     for piece in pieces {
         match rest.find(piece) {
             Some(at) => rest = &rest[at + piece.len()..],
@@ -25,7 +25,8 @@ pub fn globs_overlap(one: &str, other: &str) -> bool {
     if !one.contains('*') || !other.contains('*') {
         return glob_matches(one, other) || glob_matches(other, one);
     }
-    // The stars of each absorb the middle of the other, so only the ends can disagree.
+    // Each pattern's `*` can match the whole middle of the other pattern, so only their literal prefixes and suffixes
+    // can conflict.
     let is_literal = |(a, b): &(u8, u8)| *a != b'*' && *b != b'*';
     let starts = one.bytes().zip(other.bytes()).take_while(is_literal);
     let ends = one

@@ -1,10 +1,10 @@
-//! An image as people and Kubernetes name it, with or without a registry.
+//! Parses image references as users and Kubernetes write them, with or without a registry host.
 
 use std::fmt;
 
 use crate::{Digest, Reference, RepositoryName, Tag};
 
-/// The registry of names without one.
+/// The default registry for image names that have no host.
 pub const DOCKER_HUB: &str = "docker.io";
 const HUB_ALIASES: [&str; 3] = [
     "index.docker.io",
@@ -14,26 +14,27 @@ const HUB_ALIASES: [&str; 3] = [
 const SCHEMES: [&str; 4] = ["oci", "docker", "docker-pullable", "https"];
 const HOST_MAX_BYTES: usize = 253;
 
-/// Why a text names no image.
+/// The error for a string that is not a valid image name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} names no image: {problem}")]
+#[error("{text:?} is not a valid image name: {problem}")]
 pub struct ImageNameError {
     text: String,
     problem: String,
 }
 
-/// `[HOST/]REPOSITORY[:TAG][@DIGEST]`. With both, the digest counts.
+/// An image name of the form `[HOST/]REPOSITORY[:TAG][@DIGEST]`. If both a tag and a digest are given, the tag is
+/// ignored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageName {
-    /// In lower case, with its port unless that is 443.
+    /// The registry host in lower case, including its port unless that is 443.
     pub host: Option<String>,
-    /// At that registry.
+    /// The name of the repository within the registry.
     pub repository: RepositoryName,
-    /// `latest` if the text has none.
+    /// The tag or digest. It defaults to the tag `latest`.
     pub reference: Reference,
 }
 
-/// A host as the first part of a repository's name.
+/// Converts a host to the first component of a repository name, by replacing the colon before its port.
 pub fn host_prefix(host: &str) -> String {
     host.replace(':', "_")
 }
@@ -88,14 +89,18 @@ fn parse(text: &str) -> Result<ImageName, String> {
         .as_deref()
         .is_some_and(|scheme| !SCHEMES.contains(&scheme))
     {
-        return Err("leave out what precedes the registry".to_owned());
+        return Err(
+            "its URL scheme is not supported; start with the registry, as in \
+             docker.io/library/nginx"
+                .to_owned(),
+        );
     } else if text.contains(['$', '{']) {
         return Err(
             "it has a variable; expand it first, as `helm template` and `docker compose config` do"
                 .to_owned(),
         );
     } else if text.contains(char::is_whitespace) {
-        return Err("write one image on each line".to_owned());
+        return Err("it contains whitespace; write one image on each line".to_owned());
     }
     let is_chart = scheme.as_deref() == Some("oci");
     let (named, digest) = rest
@@ -103,12 +108,12 @@ fn parse(text: &str) -> Result<ImageName, String> {
         .map_or((rest, None), |(named, digest)| (named, Some(digest)));
     let (host, path) = split_host(named);
     if host.as_deref().is_some_and(|host| !is_host(host)) {
-        return Err("its registry is no DNS name or IPv4 address".to_owned());
+        return Err("its registry is not a valid DNS name or IPv4 address".to_owned());
     }
     let (repository, tag) = path
         .split_once(':')
         .map_or((path, None), |(repository, tag)| (repository, Some(tag)));
-    // Helm stores the + of a version as _.
+    // Helm replaces `+` in a chart version with `_`, because a tag cannot contain `+`.
     let tag = tag.map(|tag| {
         Tag::parse(&if is_chart {
             tag.replace('+', "_")
@@ -135,7 +140,7 @@ fn parse(text: &str) -> Result<ImageName, String> {
 }
 
 impl ImageName {
-    /// Also takes the prefixes `oci://` and `docker://`.
+    /// Parses an image name, which may start with a scheme such as `oci://` or `docker://`.
     pub fn parse(text: &str) -> Result<ImageName, ImageNameError> {
         parse(text.trim()).map_err(|problem| ImageNameError {
             text: format!("{text:.200}"),

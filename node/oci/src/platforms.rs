@@ -1,4 +1,4 @@
-//! A choice among the platforms of an index.
+//! Selects platforms from a multi-platform index.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,23 +9,23 @@ const SYSTEMS: &str = "aix android darwin dragonfly freebsd illumos ios js linux
 const ARCHITECTURES: &str =
     "386 amd64 arm arm64 loong64 mips mips64 mips64le mipsle ppc64 ppc64le riscv64 s390x wasm";
 const PLATFORMS_MAX: usize = 32;
-/// BuildKit lists an image's attestations beside it, with this annotation.
+/// The annotation with which BuildKit links an attestation in an index to the image that it describes.
 const ATTESTED: &str = "vnd.docker.reference.digest";
 
-/// Why a list of platforms is refused.
+/// The error for an invalid list of platforms.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlatformError {
-    /// Unknown names are refused, since a typing error would select nothing.
+    /// The platform is unknown. It is rejected, because a typo would otherwise silently match nothing.
     #[error(
         "unknown platform {0:?}: use OS/ARCHITECTURE[/VARIANT], such as linux/amd64 or linux/arm/v7"
     )]
     Unknown(String),
-    /// Beyond the limit.
+    /// The list has more than `PLATFORMS_MAX` entries.
     #[error("more than {PLATFORMS_MAX} platforms")]
     TooMany,
 }
 
-/// The wanted platforms; by default all. One without a variant stands for all its variants.
+/// A selection of platforms. The default selects all of them. A platform without a variant matches all of its variants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Platforms(BTreeSet<String>);
 
@@ -49,7 +49,7 @@ fn variant_of(platform: &Platform) -> &str {
         })
 }
 
-/// Of a variant such as `v7` or `v8.2`.
+/// Parses a variant such as `v7` or `v8.2` into its major and minor version.
 fn version(variant: &str) -> Option<(u32, u32)> {
     let number = variant.strip_prefix('v')?;
     let (major, minor) = number.split_once('.').unwrap_or((number, "0"));
@@ -74,7 +74,8 @@ fn normalized(text: &str) -> Option<String> {
 }
 
 impl Platforms {
-    /// Ignores letter case, and accepts the architectures that `uname -m` prints.
+    /// Parses a list of platforms. It ignores letter case, and also accepts the architecture names that `uname -m`
+    /// prints.
     pub fn parse(texts: &[String]) -> Result<Platforms, PlatformError> {
         if texts.len() > PLATFORMS_MAX {
             return Err(PlatformError::TooMany);
@@ -89,17 +90,18 @@ impl Platforms {
             .map(Platforms)
     }
 
-    /// True without a choice.
+    /// Returns true if all platforms are selected.
     pub fn is_all(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Normalized and sorted.
+    /// Returns the names of the selected platforms, normalized and sorted.
     pub fn to_strings(&self) -> Vec<String> {
         self.0.iter().cloned().collect()
     }
 
-    /// The images that machines of the wanted platforms run. Without one of its own variant, a machine takes the next lower.
+    /// Returns the images in `index` that machines of the selected platforms would run. If the exact variant is not
+    /// offered, the next lower one is used.
     fn wanted<'m>(&self, index: &'m Manifest) -> Vec<&'m Descriptor> {
         let mut wanted = Vec::new();
         for name in &self.0 {
@@ -132,7 +134,7 @@ impl Platforms {
         wanted
     }
 
-    /// The first wanted platform whose image is listed and not present.
+    /// Returns the first selected platform whose image is listed in the index but is not present.
     pub fn missing(
         &self,
         index: &Manifest,
@@ -145,7 +147,8 @@ impl Platforms {
             .clone()
     }
 
-    /// The images of other platforms and their attestations. An index that has no wanted platform stays whole.
+    /// Returns the images of unselected platforms, and their attestations. If the index has none of the selected
+    /// platforms, nothing is left out.
     pub fn left_out(&self, index: &Manifest) -> BTreeSet<Digest> {
         let wanted = BTreeSet::from_iter(self.wanted(index).into_iter().map(|child| child.digest));
         if wanted.is_empty() {
@@ -175,13 +178,13 @@ impl Platforms {
         others
     }
 
-    /// Whether the index has platforms, and none of them is wanted.
+    /// Returns true if the index lists platforms, but none of the selected ones.
     pub fn miss(&self, index: &Manifest) -> bool {
         let has_platforms = index.manifests().any(|child| child.platform.is_some());
         !self.is_all() && has_platforms && self.wanted(index).is_empty()
     }
 
-    /// The listed manifests that are not left out.
+    /// Returns the index's child manifests, except for those that the selection leaves out.
     pub fn children(&self, index: &Manifest) -> Vec<Digest> {
         let left_out = self.left_out(index);
         index

@@ -2,17 +2,17 @@
 
 use crate::range::{ByteRange, RangeOutcome, RangeRequest};
 
-/// Most ranges that one request may name: as many as a partial pull of podman asks for.
+/// The maximum number of ranges in one request. It matches the number that podman requests in a partial pull.
 pub const MAX_RANGES: usize = 1024;
 
-/// What to send of a blob.
+/// The parts of a blob to send in response to a `Range` header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RangeSet {
-    /// 200 with everything.
+    /// Send the whole blob, with status 200.
     Full,
-    /// 206 with these ranges, in the order of the request; at least one.
+    /// Send these ranges in the requested order, with status 206. There is at least one range.
     Parts(Vec<ByteRange>),
-    /// 416.
+    /// No range is satisfiable, so respond with status 416.
     Unsatisfiable,
 }
 
