@@ -1,4 +1,4 @@
-//! Work that waits for a disk, or computes for long.
+//! Runs work that blocks on disk I/O or uses the CPU for a long time.
 
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -6,14 +6,14 @@ use tokio::task::JoinHandle;
 use crate::DryRun;
 use crate::task::{Output, Task, Work, erase};
 
-/// Runs `work` away from the async threads, to its end, whoever waits for it.
+/// Runs `work` on a blocking thread. It runs to completion even if the returned task is dropped.
 pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Task<T> {
     Task::new(spawn(erase(work)))
 }
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the one way to a blocking thread"
+    reason = "this is the wrapper that all other code uses instead of spawn_blocking"
 )]
 pub(crate) fn spawn(work: Work) -> JoinHandle<Output> {
     let work = DryRun::inherit_blocking(work);
@@ -24,20 +24,20 @@ pub(crate) fn spawn(work: Work) -> JoinHandle<Output> {
     tokio::task::spawn_blocking(work)
 }
 
-/// A channel that [`blocking`] work fills with [`blocking_send`], at most `ahead` items ahead of its reader.
+/// Creates a channel for [`blocking`] work to fill with [`blocking_send`]. It buffers at most `ahead` items.
 pub fn blocking_channel<T>(ahead: usize) -> (mpsc::Sender<T>, mpsc::Receiver<T>) {
     #[cfg(feature = "simulation")]
     if inline::is_on() {
-        // The reader cannot run before the work has ended.
+        // In a simulation, the reader cannot run until the work has finished, so a full channel would deadlock.
         return mpsc::channel(tokio::sync::Semaphore::MAX_PERMITS);
     }
     mpsc::channel(ahead)
 }
 
-/// Waits for room in a [`blocking_channel`].
+/// Sends an item to a [`blocking_channel`], and blocks while the channel is full.
 ///
 /// # Errors
-/// The reader is gone.
+/// Fails if the receiver was dropped.
 pub fn blocking_send<T>(
     sender: &mpsc::Sender<T>,
     item: T,
@@ -48,7 +48,7 @@ pub fn blocking_send<T>(
     }
 }
 
-/// Threads finish in any order, so a simulation does without them.
+/// Runs blocking work as async tasks in simulations, because threads would finish in a nondeterministic order.
 #[cfg(feature = "simulation")]
 pub(crate) mod inline {
     use std::cell::Cell;

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-/// While nobody announces changes.
+/// How often jobs poll for changes until the first change is announced.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A job may have seen a change that was undone before it was announced.
+/// How often jobs check again without an announcement. A job may have seen a change that was reverted before it could
+/// be announced.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Holds whether it has ever announced.
+/// Notifies jobs of changes. The channel's value is true once any change has been announced.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Announcer(watch::Sender<bool>);
 
@@ -18,7 +19,7 @@ impl Announcer {
         self.0.send_replace(true);
     }
 
-    /// For the changes from now on. The announcer must outlive them.
+    /// Subscribes to future changes. The announcer must outlive the subscription.
     pub(crate) fn subscribe(&self) -> Changes {
         Changes(self.0.subscribe())
     }
@@ -27,7 +28,7 @@ impl Announcer {
 pub(crate) struct Changes(watch::Receiver<bool>);
 
 impl Changes {
-    /// Completes when it is worth looking again.
+    /// Waits until a change is announced or the polling interval has passed.
     pub(crate) async fn next(&mut self) {
         let limit = if *self.0.borrow() {
             RECHECK_INTERVAL

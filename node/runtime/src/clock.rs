@@ -22,7 +22,7 @@ enum Source {
 impl Default for Clock {
     #[expect(
         clippy::disallowed_methods,
-        reason = "the one place that asks the system"
+        reason = "only `Clock` may read the system time"
     )]
     fn default() -> Clock {
         Clock::system()
@@ -55,7 +55,7 @@ impl Clock {
     /// The same time as [`Clock::unix_ms`].
     #[expect(
         clippy::disallowed_methods,
-        reason = "the one place that asks the system"
+        reason = "only `Clock` may read the system time"
     )]
     pub fn wall(&self) -> SystemTime {
         match &self.0 {

@@ -7,10 +7,11 @@ tokio::task_local! {
     static CURRENT: Option<DryRun>;
 }
 
-/// While it is active, the log refuses every proposal of the work that [`DryRun::run`] runs, through whichever handle.
+/// Marks work as a dry run. Until the dry run ends, the log refuses every proposal made inside [`DryRun::run`],
+/// whichever log handle is used.
 ///
-/// Tasks of `Shutdown::spawn` and [`blocking`](crate::blocking) inherit it. `tokio::spawn`, queues and calls to other nodes do not.
-/// Clones are the same dry run.
+/// Tasks started with `Shutdown::spawn` or [`blocking`](crate::blocking) inherit the dry run. `tokio::spawn`, queues
+/// and calls to other nodes do not. Clones refer to the same dry run.
 #[derive(Clone, Debug, Default)]
 pub struct DryRun {
     has_ended: Arc<AtomicBool>,
@@ -22,7 +23,7 @@ impl DryRun {
         CURRENT.scope(Some(self.clone()), work)
     }
 
-    /// Lets the work propose from now on.
+    /// Ends the dry run, so that its work may propose commands from now on.
     pub fn end(&self) {
         self.has_ended.store(true, Ordering::Release);
     }
@@ -32,7 +33,8 @@ impl DryRun {
         DryRun::current().is_some_and(|dry_run| !dry_run.has_ended.load(Ordering::Acquire))
     }
 
-    /// Runs `work` outside any dry run. Only for upkeep that a pull causes too, such as filling a cache or repairing a copy.
+    /// Runs `work` outside any dry run. Use it only for side effects that an ordinary pull has too, such as filling a
+    /// cache or repairing a copy.
     pub fn exempt<F: Future>(work: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(None, work)
     }

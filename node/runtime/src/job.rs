@@ -13,26 +13,27 @@ use crate::changes::Announcer;
 use crate::{Backoff, Clock, Shutdown};
 
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
-/// Outlasts an election, or a restart of the other side.
+/// How long a job may keep failing before it is reported as failing. This is longer than an election or the restart of
+/// a remote service.
 const TOLERANCE: Duration = Duration::from_secs(60);
 const ERROR_MAX_CHARS: usize = 600;
 
-/// A job as one node sees it. Times are Unix milliseconds.
+/// The status of a job on one node. Times are in Unix milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JobStatus {
-    /// Such as `retention` or `sync:NAME`.
+    /// The name of the job, such as `retention` or `sync:NAME`.
     pub name: String,
     /// The pause after a successful run.
     pub interval: Duration,
-    /// Only the leader runs and lists it.
+    /// True if only the leader runs and lists the job.
     pub is_leader_only: bool,
-    /// Since this node started the job.
+    /// The time of the last successful run since this node started the job.
     pub last_success_ms: Option<u64>,
-    /// Time and message; kept after a success.
+    /// The time and message of the last error. A later success does not clear it.
     pub last_error: Option<(u64, String)>,
-    /// Failed runs since the last success.
+    /// The number of failed runs since the last success.
     pub failures: u64,
-    /// The failures have outlasted the job's tolerance.
+    /// True if the job has been failing for longer than is tolerated, which is one minute by default.
     pub is_failing: bool,
 }
 
@@ -46,12 +47,13 @@ struct State {
     clock: Clock,
 }
 
-/// The jobs of a task group.
+/// The background jobs that run in one `Shutdown` task group.
 #[derive(Debug, Default)]
 pub struct Jobs(Mutex<Vec<Weak<Mutex<State>>>>, Announcer);
 
 impl Jobs {
-    /// Wakes the jobs that wait for leadership or for a new state. They poll until this is first called.
+    /// Wakes the jobs that wait for a change of leadership or of the replicated state. Until the first call, those jobs
+    /// poll instead.
     pub fn announce_change(&self) {
         self.1.announce();
     }
@@ -60,7 +62,8 @@ impl Jobs {
         self.1.clone()
     }
 
-    /// By name, without those that wait for leadership.
+    /// Returns the status of each job, sorted by name. Jobs that are waiting for this node to become leader are left
+    /// out.
     pub fn list(&self) -> Vec<JobStatus> {
         let status = |job: Arc<Mutex<State>>| {
             let state = job.lock();
@@ -83,12 +86,12 @@ impl Jobs {
     }
 }
 
-/// Reports on a job from inside a long run.
+/// A handle with which a long run updates the status of its job.
 #[derive(Clone, Debug, Default)]
 pub struct JobProgress(Arc<Mutex<State>>);
 
 impl JobProgress {
-    /// A failure that the run itself retries. `action` follows "failed to" in the log.
+    /// Records a failure that the run will retry by itself. It is logged as "failed to" followed by `action`.
     pub fn stalled(&self, action: &str, error: &str) {
         self.record(action, TOLERANCE, error);
     }
@@ -113,16 +116,21 @@ impl JobProgress {
         status.last_error = Some((now_ms, error));
     }
 
-    /// If the run fails after this, its back-off starts over. The failures still count.
+    /// Records that the run has made progress, so that the back-off is reset if it fails later. The failure count is
+    /// not reset.
     pub fn advanced(&self) {
         self.0.lock().has_advanced = true;
     }
 
-    /// Ends a series of failures. If the run fails after this progress, its back-off starts over.
+    /// Records a success and resets the failure count. If the run fails later, the back-off starts from its shortest
+    /// delay.
     pub fn succeeded(&self) {
         let mut state = self.0.lock();
         if state.tolerated_until.take().is_some() {
-            tracing::info!(job = state.status.name, "the job works again");
+            tracing::info!(
+                job = state.status.name,
+                "the job succeeded after earlier failures"
+            );
         }
         state.has_advanced = true;
         state.status.failures = 0;
@@ -132,7 +140,7 @@ impl JobProgress {
 
 type Condition = Box<dyn Fn() -> bool + Send + Sync>;
 
-/// A job is listed until it is dropped. Call [`Job::run`] in a loop.
+/// A periodic background job. Call [`Job::run`] in a loop. The job appears in the job list until it is dropped.
 pub struct Job {
     state: JobProgress,
     action: &'static str,
@@ -147,7 +155,8 @@ pub struct Job {
 }
 
 impl Job {
-    /// Runs at once, and then `interval` after each success. `action` follows "failed to" in the log.
+    /// Creates a job that is due immediately, and again `interval` after each success. Failures are logged as "failed
+    /// to" followed by `action`.
     pub fn new(
         work: &Shutdown,
         name: impl Into<String>,
@@ -178,7 +187,7 @@ impl Job {
         }
     }
 
-    /// Runs only while `leads`, and cancels a run when that ends.
+    /// Makes the job run only while `leads` returns true. A run is cancelled when the node loses leadership.
     #[must_use]
     pub fn on_leader(mut self, leads: impl Fn() -> bool + Send + Sync + 'static) -> Job {
         self.state().status.is_leader_only = true;
@@ -187,7 +196,8 @@ impl Job {
         self
     }
 
-    /// A run that fails without a quorum counts neither as a failure nor as a success: `health` reports the quorum itself.
+    /// Ignores failures that happen while there is no quorum, because `clusterctl health` already reports a lost
+    /// quorum. Such a run does not count as a success either.
     #[must_use]
     pub fn needing_quorum(mut self, has_quorum: impl Fn() -> bool + Send + Sync + 'static) -> Job {
         self.has_quorum = Some(Box::new(has_quorum));
@@ -203,53 +213,57 @@ impl Job {
         self
     }
 
-    /// Replaces the back-off of 0.5 to 60 s.
+    /// Sets the first and the longest retry delay. The defaults are 0.5 and 60 seconds.
     #[must_use]
     pub fn retrying(mut self, first: Duration, longest: Duration) -> Job {
         self.backoff = Backoff::new(first, longest);
         self
     }
 
-    /// Retries at its usual interval, without a back-off.
+    /// Makes the job retry at its normal interval, without a back-off.
     #[must_use]
     pub fn steady(self) -> Job {
         let interval = self.state().status.interval;
         self.retrying(interval, interval)
     }
 
-    /// `notify_one` on `signal` ends the pause, or the next one if the job is running.
+    /// Makes `signal.notify_one()` start the next run immediately. If the job is running at that moment, it skips its
+    /// next pause.
     #[must_use]
     pub fn woken_by(mut self, signal: Arc<Notify>) -> Job {
         self.signal = signal;
         self
     }
 
-    /// Counts as failing from its first failure, instead of after a minute.
+    /// Reports the job as failing after its first failure, instead of after a minute of failures.
     #[must_use]
     pub fn critical(mut self) -> Job {
         self.tolerance = Duration::ZERO;
         self
     }
 
-    /// Its failures stay warnings: they are for somebody other than the operator to fix.
+    /// Sets whether the job's failures are only ever warnings. Use it for failures that someone other than the operator
+    /// must fix.
     #[must_use]
     pub fn advisory(self, is_advisory: bool) -> Job {
         self.state().is_advisory = is_advisory;
         self
     }
 
-    /// For a run that takes long, and would otherwise show its predecessor's failure.
+    /// Returns a handle for reporting progress. Without it, a long run would keep showing the failure of the previous
+    /// run.
     pub fn progress(&self) -> JobProgress {
         self.state.clone()
     }
 
-    /// Overrides the interval or the back-off, once.
+    /// Schedules the next run after `pause`, overriding the interval or the back-off once.
     pub fn run_next_in(&mut self, pause: Duration) {
         // `sleep` saturates where adding to an `Instant` would overflow.
         self.due = sleep(pause).deadline();
     }
 
-    /// Waits until the job is due, runs `step` and records its outcome. `None` if leadership ended first.
+    /// Waits until the job is due, runs `step` and records its outcome. Returns `None` if the node loses leadership
+    /// before `step` completes.
     pub async fn run<T, E: Display>(
         &mut self,
         step: impl Future<Output = Result<T, E>>,
@@ -285,7 +299,7 @@ impl Job {
         .await;
     }
 
-    /// Waits until the job is due; false if leadership ended first. It may be cancelled.
+    /// Waits until the job is due. Returns false if the node loses leadership first. This method is cancel safe.
     pub async fn wait(&mut self) -> bool {
         if self.state().is_standing_by {
             self.until_leading(true).await;

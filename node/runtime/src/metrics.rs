@@ -1,4 +1,5 @@
-//! Metrics that are recorded where something happens. Those that can be read at any time are collected by the node.
+//! Counters and histograms that are updated when an event happens. Values that can be read at any time are collected by
+//! the node instead.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, Opts};
 
 use crate::Age as _;
 
-/// In seconds: from a cached read to a large layer.
+/// The histogram bucket bounds in seconds. They cover everything from a cached read to the transfer of a large layer.
 const BUCKETS: [f64; 18] = [
     0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
     30.0, 60.0, 300.0,
@@ -18,17 +19,18 @@ const BUCKETS: [f64; 18] = [
 
 static METER: OnceLock<Meter> = OnceLock::new();
 
-/// Also sends histograms to OpenTelemetry. Call it before the first observation.
+/// Exports histograms to OpenTelemetry in addition to Prometheus. Call it before the first observation.
 pub fn export_to(meter: Meter) {
     METER.get_or_init(|| meter);
 }
 
-/// `None` unless metrics are exported.
+/// Returns the OpenTelemetry meter, or `None` if metrics are not exported.
 pub fn meter() -> Option<&'static Meter> {
     METER.get()
 }
 
-/// Adds a metric to the process's registry. A failure is a bug, and costs only that metric.
+/// Adds a metric to the process's Prometheus registry. A failure indicates a bug; it is logged, and only that metric is
+/// lost.
 pub fn register<M: Collector + Clone + 'static>(metric: prometheus::Result<M>) -> Option<M> {
     let registered =
         metric.and_then(|metric| prometheus::register(Box::new(metric.clone())).map(|()| metric));
@@ -41,12 +43,12 @@ pub fn register<M: Collector + Clone + 'static>(metric: prometheus::Result<M>) -
 pub struct Counter<const N: usize>(Option<IntCounterVec>);
 
 impl<const N: usize> Counter<N> {
-    /// Registers it; call once for each name.
+    /// Creates and registers the counter. Call it only once for each name.
     pub fn new(name: &str, help: &str, labels: [&str; N]) -> Self {
         Counter(register(IntCounterVec::new(Opts::new(name, help), &labels)))
     }
 
-    /// Adds to one series.
+    /// Adds `count` to the series with these label values.
     pub fn add(&self, values: [&str; N], count: u64) {
         if let Some(family) = &self.0 {
             family.with_label_values(&values).inc_by(count);
@@ -58,12 +60,13 @@ impl<const N: usize> Counter<N> {
 pub struct Latency<const N: usize> {
     labels: [&'static str; N],
     family: Option<HistogramVec>,
-    /// OpenTelemetry can observe counters and gauges later, but needs every sample of a histogram.
+    /// The OpenTelemetry copy of the histogram. Unlike a counter or gauge, it cannot be read at export time, and must
+    /// be given every sample.
     exported: Option<opentelemetry::metrics::Histogram<f64>>,
 }
 
 impl<const N: usize> Latency<N> {
-    /// Registers it; call once for each name.
+    /// Creates and registers the histogram. Call it only once for each name.
     pub fn new(name: &'static str, help: &'static str, labels: [&'static str; N]) -> Self {
         let options = HistogramOpts::new(name, help).buckets(BUCKETS.to_vec());
         Latency {

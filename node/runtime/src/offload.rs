@@ -27,7 +27,7 @@ pub struct PerCaller {
 }
 
 impl PerCaller {
-    /// `permits` for each caller.
+    /// Creates a limit that gives each caller `permits` permits.
     pub const fn new(permits: usize) -> PerCaller {
         PerCaller {
             permits,
@@ -35,7 +35,7 @@ impl PerCaller {
         }
     }
 
-    /// The caller's permits. They are forgotten once nobody holds or awaits one.
+    /// Returns the caller's semaphore. It is dropped once no task holds or waits for one of its permits.
     pub fn of(&self, caller: &str) -> Arc<Semaphore> {
         let mut callers = self.callers.lock();
         if let Some(known) = callers.get(caller).and_then(Weak::upgrade) {
@@ -48,7 +48,7 @@ impl PerCaller {
     }
 }
 
-/// Slots for requests that compute at the same time.
+/// Limits how many requests can run on blocking threads at the same time.
 #[derive(Debug)]
 pub struct Pool {
     all: Arc<Semaphore>,
@@ -56,7 +56,8 @@ pub struct Pool {
 }
 
 struct Request {
-    /// The caller's, then the pool's: a caller queues for the pool with no more than its share.
+    /// The caller's semaphore and the pool's semaphore. They are acquired in this order, so that one caller cannot fill
+    /// the pool's queue.
     slots: [Arc<Semaphore>; 2],
     woken: Notify,
     is_abandoned: AtomicBool,
@@ -71,7 +72,7 @@ impl Wake for Request {
 impl Request {
     async fn compute(self: Arc<Self>, work: Work) -> Result<Output, JoinError> {
         let [own, all] = self.slots.clone();
-        // They are never closed.
+        // Acquiring cannot fail, because the semaphores are never closed.
         let slots = (own.acquire_owned().await, all.acquire_owned().await);
         let work = move || {
             let _slots = slots;
@@ -90,7 +91,7 @@ impl Drop for AbandonOnDrop {
 }
 
 impl Pool {
-    /// `slots` in all, of which one caller gets at most `each`.
+    /// Creates a pool with `slots` slots, of which one caller may use at most `each`.
     pub fn new(slots: usize, each: usize) -> Pool {
         Pool {
             all: Arc::new(Semaphore::new(slots)),
@@ -98,7 +99,8 @@ impl Pool {
         }
     }
 
-    /// Runs `work` for `caller`. If the result is dropped, `work` is not polled again, and [`abandonment`] reports it.
+    /// Runs `work` in the pool on behalf of `caller`. If the returned future is dropped, `work` is not polled again,
+    /// and the check from [`abandonment`] returns true.
     pub async fn run<F>(&self, caller: &str, work: F) -> F::Output
     where
         F: Future<Output: Send + 'static> + Send + 'static,
@@ -131,7 +133,7 @@ impl Pool {
     }
 }
 
-/// [`crate::blocking`], in a slot of the current request if there is one.
+/// Like [`crate::blocking`], but if it is called from a pooled request, the work counts against the pool's limits.
 ///
 /// # Errors
 /// `work` panicked, or the runtime is shutting down.
@@ -144,14 +146,16 @@ pub async fn blocking<T: Send + 'static>(
 fn in_slot(work: Work) -> Boxed<Result<Output, JoinError>> {
     Box::pin(async move {
         match CURRENT.try_with(Arc::clone) {
-            // In a task: a slot that was granted to the request itself would wait for a poll, which needs a slot.
+            // Acquire the slot in a separate task to avoid a deadlock. The request itself could only use a granted slot
+            // when it is next polled, and that poll needs another slot.
             Ok(request) => tokio::spawn(RequestScope::inherit(request.compute(work))).await?,
             Err(_) => crate::blocking::spawn(work).await,
         }
     })
 }
 
-/// Tells whether the caller of the current request has gone. Tasks that the request has spawned have no caller.
+/// Returns a function that checks whether the caller has abandoned the current request. In tasks that the request has
+/// spawned, the function always returns false.
 pub fn abandonment() -> impl Fn() -> bool {
     let request = CURRENT.try_with(Arc::clone).ok();
     move || {

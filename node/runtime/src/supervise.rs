@@ -1,4 +1,4 @@
-//! One task for each item of a list that changes.
+//! Keeps one task running for each item of a changing list.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -10,7 +10,7 @@ use tokio_util::sync::DropGuard;
 
 use crate::{Job, Shutdown};
 
-/// [`try_supervise`] for a list that can always be read.
+/// Like [`try_supervise`], for a `wanted` function that cannot fail.
 pub fn supervise<K, T, F>(
     work: &Shutdown,
     name: &'static str,
@@ -23,8 +23,10 @@ pub fn supervise<K, T, F>(
     try_supervise(work, name, move || Ok::<_, Infallible>(wanted()), run);
 }
 
-/// The job `name` calls `wanted` after each change, until `work` closes. Starts `run` for each new key, and cancels it when
-/// the key is gone. While `wanted` fails, the job fails and the tasks stay as they are.
+/// Keeps one task running for each key that `wanted` returns, until `work` shuts down.
+///
+/// A job called `name` calls `wanted` after each change. It starts `run` for each new key, and cancels the task of each
+/// key that is gone. If `wanted` fails, the job reports the failure and leaves the running tasks alone.
 pub fn try_supervise<K, T, F, E>(
     work: &Shutdown,
     name: &'static str,

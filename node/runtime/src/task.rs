@@ -1,5 +1,5 @@
-//! Tasks whose types are erased. tokio's code for a task is compiled again for each type of work and of output, in every crate
-//! that awaits it. See decision 70.
+//! Type-erased tasks, which reduce compile time. Otherwise tokio's task code is compiled again for each closure and
+//! output type, in every crate that awaits the task. See decision 70.
 
 use std::any::Any;
 use std::marker::PhantomData;
@@ -16,7 +16,7 @@ pub(crate) fn erase<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
     Box::new(move || Box::new(work()))
 }
 
-/// The outcome of a task, as from a [`JoinHandle`]. The task goes on when this is dropped.
+/// A future for the result of a task, like a [`JoinHandle`]. Dropping it does not cancel the task.
 #[derive(Debug)]
 pub struct Task<T> {
     handle: JoinHandle<Output>,
@@ -41,10 +41,10 @@ impl<T: 'static> Future for Task<T> {
     }
 }
 
-/// The value that [`erase`] has boxed.
+/// Downcasts an output that [`erase`] has boxed back to its original type.
 pub(crate) fn restore<T: 'static>(output: Output) -> T {
     match output.downcast() {
         Ok(value) => *value,
-        Err(_) => unreachable!("a task returned another type than it was started with"),
+        Err(_) => unreachable!("a task's output does not have the expected type"),
     }
 }

@@ -1,16 +1,16 @@
-//! Monotonic time. It is tokio's, so that a paused runtime moves every deadline of a node together.
+//! Monotonic time from tokio's clock, so that pausing the runtime in a test affects all deadlines of a node alike.
 
 use std::time::{Duration, Instant};
 
-/// The present moment, in place of `Instant::now`.
+/// Returns the current time from tokio's clock. Use it instead of `Instant::now`.
 #[inline]
 pub fn now() -> Instant {
     tokio::time::Instant::now().into_std()
 }
 
-/// In place of `Instant::elapsed`, which reads the system's time.
+/// A replacement for `Instant::elapsed` that reads tokio's clock instead of the system's.
 pub trait Age {
-    /// The time since this moment; zero if it lies ahead.
+    /// Returns the time elapsed since this instant, or zero if the instant is in the future.
     fn age(&self) -> Duration;
 }
 

@@ -18,7 +18,8 @@ pub use opentelemetry::trace::SpanKind;
 
 const TRACEPARENT: &str = "traceparent";
 const TRACESTATE: &str = "tracestate";
-/// The size that the W3C recommendation asks to propagate.
+/// The maximum length of a `tracestate` header that is propagated. The W3C recommendation asks for at least this
+/// length.
 const TRACESTATE_MAX_BYTES: usize = 512;
 
 static TRACER: OnceLock<SdkTracer> = OnceLock::new();
@@ -68,7 +69,7 @@ impl TraceContext {
         )
     }
 
-    /// The headers of a call that continues the trace.
+    /// Returns the headers that propagate this trace context to an outgoing call.
     pub(crate) fn headers(&self) -> impl Iterator<Item = (&'static str, String)> {
         let pairs = [
             (TRACEPARENT, self.traceparent()),
@@ -120,7 +121,7 @@ impl Span {
         }
     }
 
-    /// Starts a span only within a trace that is recorded.
+    /// Starts a span under `parent` if that trace is sampled. Otherwise it returns a span that records nothing.
     pub fn child(
         name: impl Into<Cow<'static, str>>,
         kind: SpanKind,
@@ -136,7 +137,7 @@ impl Span {
         }
     }
 
-    /// The parent for further spans.
+    /// Returns the trace context to use as the parent of child spans.
     pub fn context(&self) -> Option<&TraceContext> {
         self.context.as_ref()
     }

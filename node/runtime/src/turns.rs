@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Mutex as Lock, OwnedMutexGuard};
 
-/// Clones share the locks. Waiters are served in order.
+/// A set of async locks, one for each key. Clones share the locks, and waiters are served in arrival order.
 #[derive(Clone)]
 pub struct Turns<K>(Arc<Mutex<HashMap<K, Weak<Lock<()>>>>>);
 
@@ -22,7 +22,7 @@ impl<K: Eq + Hash> Turns<K> {
         self.0.lock()
     }
 
-    /// Marks the key as in use until the result is dropped, without taking a turn.
+    /// Marks the key as in use until the returned value is dropped, without locking it.
     pub fn enter(&self, key: K) -> Arc<Lock<()>> {
         let mut locks = self.locks();
         locks.retain(|_, lock| lock.strong_count() > 0);
@@ -31,14 +31,14 @@ impl<K: Eq + Hash> Turns<K> {
         lock
     }
 
-    /// Whether anybody holds the key, waits for it or has entered it.
+    /// Returns true if a task holds the key's lock, waits for it, or has marked the key with `enter`.
     pub fn is_in_use(&self, key: &K) -> bool {
         self.locks()
             .get(key)
             .is_some_and(|lock| lock.strong_count() > 0)
     }
 
-    /// Holds the key until the result is dropped.
+    /// Locks the key until the returned guard is dropped.
     pub async fn take(&self, key: K) -> OwnedMutexGuard<()> {
         self.enter(key).lock_owned().await
     }
