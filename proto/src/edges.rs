@@ -1,29 +1,32 @@
-//! The state of the edges, as `health`, `status` and the web UI sum it up.
+//! Summarizes the state of the edge nodes for `health`, `status` and the web UI.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::admin::{EdgeSummary, Member, StatusReply};
 
-/// The time that a silent edge gets to accept a connection, in case it has just returned.
+/// The connect timeout for an edge node that is known to be unreachable. It is still tried briefly, in case it has just
+/// returned.
 pub const SILENT_EDGE_CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Member {
-    /// Whether it only caches blobs.
+    /// Returns true if the member is an edge node, which only caches blobs.
     pub fn is_edge(&self) -> bool {
         self.duty == "cache"
     }
 }
 
 impl StatusReply {
-    /// Whether `member` is an edge that may still be absent. One that has only just gone has no absence yet.
+    /// Returns true if `member` is an edge node that has been absent for less than the allowed time. An absence that is
+    /// not recorded yet counts as zero.
     pub fn tolerates_absence(&self, member: &Member) -> bool {
         member.is_edge() && member.absent_ms.unwrap_or(0) < self.max_edge_absence_ms
     }
 }
 
 impl EdgeSummary {
-    /// From each member and its own status, if it has responded. `None` if none of them is an edge.
+    /// Counts the edge nodes by state. Each member comes with its status, or with `None` if it did not respond. Returns
+    /// `None` if no member is an edge.
     pub fn of<'a>(
         members: impl IntoIterator<Item = (&'a Member, Option<&'a StatusReply>)>,
     ) -> Option<EdgeSummary> {

@@ -1,4 +1,5 @@
-//! Every administrative operation, with its gRPC call, REST routes, commands, role and plan.
+//! Lists every administrative operation with its gRPC call, its REST routes, its commands, the required role and its
+//! support for dry runs.
 //!
 //! Tests in `rpc`, `web` and `cli` fail unless each call, route and command is here exactly once.
 
@@ -8,71 +9,76 @@ use Role::{Account, Admin, Maintain, Operator, Owner, Pull, Push};
 /// One row of [`OPERATIONS`].
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
-    /// The gRPC call, as [`admin_path`](crate::admin_path) takes it.
+    /// The name of the gRPC call, in the form that [`admin_path`](crate::admin_path) takes.
     pub call: &'static str,
-    /// Applies to the call. A REST route is open to logins even if its call is not.
+    /// The role that the gRPC call requires. The REST routes accept logged-in users even if the call is only for
+    /// operators.
     pub role: Role,
-    /// Applies to the call, the routes and the commands alike.
+    /// Whether the operation supports plans and dry runs. This is the same for the call, the routes and the commands.
     pub planning: Planning,
-    /// The OpenAPI operation IDs of the REST routes that do the same.
+    /// The OpenAPI operation IDs of the equivalent REST routes.
     pub routes: &'static [&'static str],
     /// The `clusterctl` commands for which this is the main call.
     pub commands: &'static [&'static str],
 }
 
-/// The least role with which a login can use a call. The server only checks for [`Role::Operator`]: any other call must be
-/// unary, and its adapter must pass the caller to a service that authorizes it.
+/// The lowest role that a logged-in user needs for a call.
+///
+/// The server itself only enforces [`Role::Operator`]. Any other call must be unary, and its handler must pass the
+/// caller to a service that checks the permissions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Any account.
+    /// Any account may make the call.
     Account,
-    /// `pull` on the repository.
+    /// The call needs the `pull` role on the repository.
     Pull,
-    /// `push` on the repository.
+    /// The call needs the `push` role on the repository.
     Push,
-    /// `maintain` on the repository.
+    /// The call needs the `maintain` role on the repository.
     Maintain,
-    /// `owner` of the namespace.
+    /// The call needs the `owner` role on the namespace.
     Owner,
-    /// `admin` on `*`.
+    /// The call needs the `admin` role on `*`.
     Admin,
-    /// No login: the call needs a certificate of the cluster.
+    /// The call needs a certificate issued by the cluster. A login is not enough.
     Operator,
 }
 
-/// An operation that deletes, moves a tag or changes a rule has a plan, and so a dry run.
+/// Whether an operation computes a plan of its effects, which makes a dry run possible. Operations that delete, move a
+/// tag or change a rule do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planning {
-    /// Dry runs are refused.
+    /// The operation has no plan, so dry runs are refused.
     NoPlan,
-    /// It has a plan, and deletes nothing.
+    /// The operation has a plan, and deletes nothing.
     Adds,
-    /// It has a plan, and may delete. REST refuses an unknown input that looks like a selection.
+    /// The operation has a plan, and may delete. The REST API refuses an unknown parameter that looks like a filter,
+    /// instead of ignoring it.
     Deletes,
 }
 
 impl Operation {
-    /// The operation of a gRPC call, such as `Content/DeleteTag`.
+    /// Returns the operation for a gRPC call, such as `Content/DeleteTag`.
     pub fn of_call(call: &str) -> Option<&'static Operation> {
         OPERATIONS.iter().find(|one| one.call == call)
     }
 
-    /// The operation of a REST route, such as `delete_tag`.
+    /// Returns the operation for a REST route, such as `delete_tag`.
     pub fn of_route(id: &str) -> Option<&'static Operation> {
         OPERATIONS.iter().find(|one| one.routes.contains(&id))
     }
 
-    /// The operation of a command, such as `tag delete`.
+    /// Returns the operation for a command, such as `tag delete`.
     pub fn of_command(path: &str) -> Option<&'static Operation> {
         OPERATIONS.iter().find(|one| one.commands.contains(&path))
     }
 
-    /// True if it takes a dry run, strictness and a plan ID.
+    /// Returns true if the operation accepts the `dry_run`, `strict` and `plan_id` options.
     pub fn has_plan(&self) -> bool {
         self.planning != NoPlan
     }
 
-    /// True if a login may make the call.
+    /// Returns true if a logged-in user may make the call without an operator's certificate.
     pub fn is_open(&self) -> bool {
         self.role != Operator
     }
@@ -252,7 +258,7 @@ pub const OPERATIONS: &[Operation] = &[
     row("Upgrade/Status",             Operator, NoPlan,  &[],                      &["upgrade status"]),
 ];
 
-/// The commands that make no call.
+/// The `clusterctl` commands that make no gRPC call.
 #[rustfmt::skip]
 pub const LOCAL_COMMANDS: &[&str] = &[
     "backup delete", "backup list", "backup rules", "certs new", "certs operator", "completions", "man", "snapshot inspect",

@@ -1,8 +1,9 @@
-//! A plan, and a reason to keep an image, in words: the same in `clusterctl` and the UI.
+//! Formats plans, and the reasons to keep an image, so that `clusterctl` and the web UI use the same wording.
 
 use crate::admin::{Effect, KeepReason, Plan};
 
-/// The actions of effects, gravest first: each with its verb, its noun and the rest of its phrase.
+/// The actions that a plan's effects can have, most severe first. Each entry has the action's name, followed by the
+/// verb, noun and suffix for the plan's summary.
 const ACTIONS: [(&str, &str, &str, &str); 11] = [
     ("refuse", "refuses pulls of", "tag", ""),
     (
@@ -23,7 +24,7 @@ const ACTIONS: [(&str, &str, &str, &str); 11] = [
 ];
 
 impl Effect {
-    /// Whether it takes an image, a pull or a protection away.
+    /// Returns true if the effect deletes a tag or an image, blocks pulls, or removes a protection.
     pub fn is_loss(&self) -> bool {
         ACTIONS
             .iter()
@@ -31,7 +32,7 @@ impl Effect {
             .any(|(name, ..)| *name == self.action)
     }
 
-    /// Lower is graver.
+    /// Returns the sort position of the effect. More severe effects have lower numbers.
     pub fn rank(&self) -> usize {
         let position = ACTIONS.iter().position(|(name, ..)| *name == self.action);
         position.unwrap_or(ACTIONS.len())
@@ -39,7 +40,7 @@ impl Effect {
 }
 
 impl Plan {
-    /// Such as "changes 1 resource, refuses pulls of 2 tags".
+    /// Returns a one-line summary, such as "changes 1 resource, refuses pulls of 2 tags".
     pub fn summary(&self) -> String {
         let phrase = |verb: &str, count: u64, noun: &str, rest: &str| {
             format!(
@@ -58,7 +59,7 @@ impl Plan {
         all.unwrap_or_else(|| "changes nothing".to_owned())
     }
 
-    /// The changes and effects that are only counted.
+    /// Returns the number of changes and effects that the plan counts but does not list.
     pub fn unlisted(&self) -> u64 {
         let all = self.changed + self.counts.values().sum::<u64>();
         all.saturating_sub((self.changes.len() + self.effects.len()) as u64)
@@ -66,7 +67,7 @@ impl Plan {
 }
 
 impl KeepReason {
-    /// Such as "owners' retention, pruning".
+    /// Returns the kinds of deletion that this reason prevents, as text such as "owners' retention, pruning".
     pub fn deleters(&self) -> String {
         let has = |name: &str| self.stops.iter().any(|one| one == name);
         let words = self.stops.iter().filter_map(|name| match name.as_str() {

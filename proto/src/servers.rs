@@ -1,7 +1,7 @@
-//! Servers for the administrative services without streams, which are quick to compile.
+//! gRPC servers for the unary administrative services, which compile faster than the generated servers.
 //!
-//! A generated server instantiates tonic's framing for each pair of message types. These pass encoded messages through one
-//! instance of it, and respond the same. See decision 70.
+//! A generated server instantiates tonic's framing code for each pair of message types. These servers pass encoded
+//! messages through a single instance of that code, and behave the same. See decision 70.
 
 use std::convert::Infallible;
 use std::marker::PhantomData;
@@ -21,7 +21,7 @@ type Reply = Box<dyn FnOnce(&mut EncodeBuf<'_>) -> Result<(), EncodeError> + Sen
 type Outcome = BoxFuture<Response<Reply>, Status>;
 type Dispatch = Arc<dyn Fn(&'static str, Request<Bytes>) -> Outcome + Send + Sync>;
 
-/// Stands in for the generated server `S`, with its default limits.
+/// A replacement for the generated server `S`, with the same default limits.
 pub struct Server<S> {
     methods: &'static [&'static str],
     dispatch: Dispatch,
@@ -96,7 +96,7 @@ impl<S> Service<http::Request<Body>> for Server<S> {
     }
 }
 
-/// Not generic, so that it is compiled once.
+/// Dispatches a request to its method. This function is not generic, so that it is compiled only once.
 fn serve(
     methods: &'static [&'static str],
     dispatch: Dispatch,
@@ -105,7 +105,8 @@ fn serve(
     let name = request.uri().path().splitn(3, '/').nth(2);
     let method = methods.iter().find(|method| Some(**method) == name);
     Box::pin(async move {
-        // Before the body is read: a newer client learns from this that it must fall back.
+        // Reject an unknown method before reading the body. UNIMPLEMENTED tells a newer client to fall back to an older
+        // call.
         let Some(method) = method else {
             return Ok(Status::unimplemented("").into_http());
         };
@@ -128,7 +129,7 @@ impl UnaryService<Bytes> for Call {
     }
 }
 
-/// The codec that leaves the messages' types to the service.
+/// A codec that passes messages through as bytes, and leaves encoding and decoding to the service.
 struct Encoded;
 
 impl Codec for Encoded {

@@ -1,4 +1,4 @@
-//! The rules by which both `health` and `status` read the nodes' statuses.
+//! Interprets node statuses, so that `clusterctl health` and `clusterctl status` report them in the same way.
 
 use crate::admin::StatusReply;
 
@@ -8,7 +8,7 @@ impl StatusReply {
         self.has_quorum.unwrap_or(self.ready)
     }
 
-    /// The line that reports the node, unless it is ready.
+    /// Returns a message that says why the node is not ready, or `None` if it is ready.
     pub fn unready_line(&self) -> Option<String> {
         let StatusReply {
             node_id, reason, ..
@@ -17,7 +17,8 @@ impl StatusReply {
     }
 }
 
-/// The line that reports a member without a status. `refusal` is empty unless the member responded.
+/// Returns the message for a member that sent no status. `refusal` is the error that the member responded with, or
+/// empty if it was unreachable.
 pub fn absent_line(node_id: u64, refusal: &str) -> String {
     if refusal.is_empty() {
         format!("node {node_id} is unreachable")
@@ -26,7 +27,7 @@ pub fn absent_line(node_id: u64, refusal: &str) -> String {
     }
 }
 
-/// A line for each node and its value of `setting`, unless all values are the same.
+/// Returns one message for each node with its value of `setting`, or no messages if all nodes have the same value.
 pub fn differing(setting: &str, nodes: Vec<(u64, String)>) -> Vec<String> {
     let differs = nodes.windows(2).any(|pair| pair[0].1 != pair[1].1);
     let lines = nodes.into_iter().filter(|_| differs);
@@ -35,7 +36,7 @@ pub fn differing(setting: &str, nodes: Vec<(u64, String)>) -> Vec<String> {
         .collect()
 }
 
-/// What each voter's `[replication]` asks for, if they differ.
+/// Returns one message for each voter with its `[replication]` settings, if the voters' settings differ.
 pub fn differing_replication<'a>(voters: impl Iterator<Item = &'a StatusReply>) -> Vec<String> {
     let configured = voters.filter(|status| status.configured_copies > 0);
     let asked = configured.map(|status| {
