@@ -149,7 +149,7 @@ def test_commands_explain_and_list(cluster):
     denied = attempt(node, "auth", "can-i", "user:gina", "overwrite", "rel/app")
     assert (denied.returncode, denied.stdout) == (
         1,
-        "no: group:release team has create on rel/*, but this needs push\n",
+        "no: group:release team has create on rel/*, but this action needs the role push\n",
     )
     assert {"name": "gina", "groups": ["release team"], "is_disabled": False} in admin(node, "user", "list")
     assert admin(node, "group", "list") == [{"name": "release team", "members": ["user:gina"]}]

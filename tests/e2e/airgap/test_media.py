@@ -88,7 +88,7 @@ def test_damage_is_refused_and_changes_nothing(source, far, key, export, name, l
     Path("x.tar").write_bytes(good)
     with tarfile.open("x.tar", "a") as archive:
         archive.addfile(tarfile.TarInfo("../escaped"))
-    assert "leaves it" in far.refusal("snapshot", "import", "x.tar")
+    assert "contains an unsafe path" in far.refusal("snapshot", "import", "x.tar")
     assert name not in far.registry.request("GET", "/v2/_catalog").body.decode()
     far.registry.absent(f"{name}/app", sha256(layer))
 

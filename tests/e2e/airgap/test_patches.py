@@ -67,7 +67,7 @@ def test_format_2_needs_a_receipt_or_the_flag(source, far, key, export, name):
     words = ["snapshot", "export", "--key", key, "--to", "no-room", *SINCE, "--same-selection"]
     done = run(*source.command(*words), check=False, TMPDIR="absent")
     assert done.returncode == 0
-    assert "travels whole" in done.stderr
+    assert "the whole layer is exported" in done.stderr
 
     export("2", "--since", first, "--layer-deltas")
     assert json.loads(Path("2/argosy/signature.json").read_text())["format"] == 2

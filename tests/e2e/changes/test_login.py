@@ -98,7 +98,7 @@ def test_a_self_signed_certificate_is_trusted_through_the_system(tmp_path):
         (node,) = cluster.nodes
         refused = log_in(node.host, "ann", PASSWORD, "--ca-file", other).stderr
         assert "self-signed" in refused
-        assert "does not hold its CA" in refused
+        assert "does not hold the server's CA" in refused
         run(binary("clusterctl"), "login", node.host, SSL_CERT_FILE=str(file))
 
 

@@ -66,7 +66,7 @@ def test_two_sites_and_a_witness_go_on_without_one_site(world, tmp_path):
     for words in (["health"], ["status"], ["autopilot", "status"]):
         first.says("any one region can be lost", *words)
     page = ["curl", "-sS", "--cacert", world.ca, "-u", f"admin:{world.password}", f"https://{first.host}/ui/cluster"]
-    assert "Any one region can be lost" in run(*page)
+    assert "The cluster can survive the loss of any one region" in run(*page)
 
     assert risks(us) == {"chosen": 0, "unexpected": 0}
     contents.push(first, "before")

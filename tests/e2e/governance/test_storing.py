@@ -87,7 +87,7 @@ def test_retention_explains_itself_and_can_be_undone(cluster, name):
     plan = admin(node, "retention", "run", app, "--dry-run")
     assert {one["tag"]: one["reason"] for one in plan["tags"]} == {
         **dict.fromkeys(("b1", "b2"), f"not kept by the rule {name}/* b*"),
-        **dict.fromkeys(("b3", "b4"), "among the last 2"),
+        **dict.fromkeys(("b3", "b4"), "among the last 2 pushed"),
         "b-keep": "matches *-keep",
         "b-pinned": f"immutable by the rule {app} *-pinned",
         "other": "no rule covers it",

@@ -68,7 +68,7 @@ def test_nothing_is_overwritten(fleet):
         ("init --host a.test --zone Upper", "lower-case"),
         ("init --host a.test --region Upper", "--region: "),
         ("init --host a.test --tls-cert missing --tls-key missing", "No such file"),
-        ("init --host 10.0.0.300", "no address"),
+        ("init --host 10.0.0.300", "not an address"),
         ("init --host a.test --acme nobody --acme-directory https://127.0.0.1:1", "email"),
         ("join argosy-join-v2-AAAA", "truncated"),
     ],

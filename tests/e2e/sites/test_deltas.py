@@ -157,7 +157,7 @@ def test_names_that_match_nothing_are_named(near, far, key, name):
     artifacts.image(near.registry, name, "v1")
     done = attempt(near, "snapshot", "export", "--key", key, "--dry-run", "--repos", f"{name},typo", "--tags", "v1,1.0")
     assert done.returncode == 0
-    assert "no image is selected by: --repos typo, --tags 1.0" in done.stderr
+    assert "no image is selected by these patterns: --repos typo, --tags 1.0" in done.stderr
     far.admin("sync", "add", name, "--from", near.cluster.nodes[0].url, "--repos", name, "--tags", "v1,1.0")
     done = attempt(far, "sync", "run", name)
     assert done.returncode == 0

@@ -123,7 +123,7 @@ def test_a_larger_cluster_is_restored_by_a_command(store, stable_leader):
         third.stop()
         old.members, config = False, third.directory / "config.toml"
         config.write_text(old.configuration(third, store.settings() + BEAT))
-        assert "no counted copy" not in run(binary(), "recover", "--config", config, "--without", "1,2")
+        assert "no recorded copy" not in run(binary(), "recover", "--config", config, "--without", "1,2")
         third.start()
         says(third, "holds the blobs of another cluster")
         for one in old.nodes[:2]:

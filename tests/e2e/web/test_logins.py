@@ -171,7 +171,7 @@ def test_an_administrator_sets_rules_and_rolls_a_release_back(page, secured):
     page.get_by_role("link", name="Dry run").click()
     expect(page.get_by_role("row", name="ruled/app:old")).to_contain_text("delete")
     page.get_by_role("link", name="Scans").click()
-    submit(page, "Save rule", Repositories="ruled/*", Block_from="high")
+    submit(page, "Save rule", Repositories="ruled/*", Block_from_severity="high")
     submit(page, "Confirm")
     page.goto(f"{node.url}/ui/repositories/ruled/app/-/images/live")
     expect(page.get_by_text("Pulls are refused")).to_contain_text(re.compile("has not been scanned|high"))

@@ -56,7 +56,7 @@ def test_an_owner_runs_their_team_in_a_browser(page, node, shop, tmp_path):
     page.get_by_role("link", name=shop.all).click()
     expect(page.get_by_text("of 1.0 GiB")).to_be_visible()
     submit(page, "Add member", Member=f"{shop.name}-dev", Only_on="private/*")
-    expect(page.get_by_role("status")).to_contain_text("reaches beyond")
+    expect(page.get_by_role("status")).to_contain_text("matches repositories outside")
     submit(page, "Add member", Only_on="")
     expect(page.get_by_role("status")).to_contain_text("Added")
     assert caller(member, node).manifest(shop.app, "live").status == 200
@@ -223,7 +223,7 @@ def test_findings_and_pulls_show_where_they_matter(page, secured, node, shop):
     assert json.loads(download.value.path().read_text()) == {"bomFormat": "CycloneDX"}
     page.goto(f"{node.url}/ui/audit")
     assert page.get_by_role("cell", name="scanner").count() == 0
-    page.get_by_label("Scanner too").check()
+    page.get_by_label("Include scanner events").check()
     submit(page, "Filter")
     expect(page.get_by_role("cell", name="scanner").first).to_be_visible()
 
