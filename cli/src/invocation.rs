@@ -8,6 +8,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
 use crate::client::CommandError;
+use crate::program::for_help;
 use crate::review::Review;
 use crate::{empty, output};
 
@@ -23,7 +24,9 @@ pub(crate) fn read(program: &Command, words: &[OsString]) -> Result<ArgMatches, 
     let read = program.clone().try_get_matches_from(words);
     let matches = read.map_err(|error| {
         if !error.use_stderr() {
-            error.exit();
+            // The user asked for help or the version. A second parse renders the shorter form of the help.
+            let shorter = for_help(program.clone()).try_get_matches_from(words);
+            shorter.err().unwrap_or(error).exit();
         }
         CommandError::Usage(explain(program, words, &error))
     })?;

@@ -11,6 +11,7 @@ mod client;
 mod commands;
 mod confirm;
 mod empty;
+mod examples;
 mod hold;
 mod holders;
 mod image_list;
@@ -79,9 +80,9 @@ struct Arguments {
 enum Command {
     /// Log in to a registry, to use its commands with an account's rights.
     Login(commands::login::Arguments),
-    /// End the stored login.
+    /// Log out, and revoke the stored login's token.
     Logout,
-    /// Show who the commands act as.
+    /// Show which account or credentials clusterctl is using.
     Whoami,
     /// Manage the cluster secret and certificates.
     #[command(subcommand)]
@@ -108,7 +109,7 @@ enum Command {
     /// Let the cluster choose its voters and replace dead nodes.
     #[command(subcommand)]
     Autopilot(autopilot::Command),
-    /// List edges, and bring images to them before a rollout.
+    /// List edge nodes (caches at remote sites), and copy images to them before a rollout.
     #[command(subcommand)]
     Edge(edge::Command),
     /// Send clients' blob downloads to the nearest region.
@@ -144,17 +145,17 @@ enum Command {
     /// List and verify the audit log.
     #[command(subcommand)]
     Audit(audit::Command),
-    /// Print events in order, one a line, and optionally wait for more.
+    /// Print events in order, one on each line, and optionally wait for more.
     Events(events::Arguments),
     /// Send events to HTTP endpoints.
     #[command(subcommand)]
     Webhook(webhook::Command),
     #[command(flatten)]
     Policy(policy::Command),
-    /// Name the images that a site needs, so that they are fetched and kept.
+    /// Manage lists of images that the cluster fetches in advance and keeps.
     #[command(subcommand)]
     Imageset(commands::imageset::Command),
-    /// Write the files that make containerd, Docker, podman or k3s pull other registries' images from here.
+    /// Configure containerd, Docker, podman or k3s to use this registry as a mirror.
     MirrorConfig(commands::mirror_config::Arguments),
     /// Cache other registries, such as Docker Hub.
     #[command(subcommand)]
@@ -165,7 +166,7 @@ enum Command {
     /// List and dismiss the images that imports and sync rules have left out.
     #[command(subcommand)]
     Skipped(skipped::Command),
-    /// Show where the space is, and what frees it.
+    /// Show what uses disk space, and how to free it.
     Usage(commands::usage::Arguments),
     /// Inspect, run, pause and resume garbage collection.
     #[command(subcommand)]
@@ -176,7 +177,7 @@ enum Command {
     /// List, delete and restore tags, and show their history.
     #[command(subcommand)]
     Tag(tag::Command),
-    /// List, delete and restore manifests, also untagged ones.
+    /// List, delete and restore manifests, including untagged ones.
     #[command(subcommand)]
     Manifest(manifest::Command),
     /// Create, verify and restore backups.
@@ -203,7 +204,7 @@ enum Command {
     /// Verify stored blobs and manifests against their digests.
     #[command(subcommand)]
     Scrub(scrub::Command),
-    /// Print a shell completion script, for example: source <(clusterctl completions bash).
+    /// Print a shell completion script.
     Completions {
         /// Shell to generate completions for.
         shell: clap_complete::Shell,

@@ -1,4 +1,4 @@
-//! The cluster as its members report it, for `status`, `health` and `member list`.
+//! Collects the status of every member, for the commands `status`, `health` and `member list`.
 
 use std::collections::BTreeMap;
 
@@ -9,35 +9,36 @@ use proto::status::{absent_line, differing_replication};
 use crate::client::{self, CommandError, Endpoints};
 use crate::loss::BrokenImages;
 
-/// Broken images that a summary names.
+/// The maximum number of broken images that a summary lists.
 const IMAGES_SHOWN: usize = 20;
 
-/// A member, and what it said.
+/// A member of the cluster, and its response to a status request.
 pub(crate) struct Row {
     pub(crate) member: Member,
-    /// `None`: the node did not answer.
+    /// The member's status, or `None` if the request failed.
     pub(crate) reply: Option<StatusReply>,
-    /// Why it is of no use although it responds.
+    /// The error message, if the member is reachable but refused the request.
     pub(crate) refusal: Option<String>,
 }
 
 impl Row {
-    /// A summary stands for such edges, because there may be hundreds.
+    /// Returns true if the member is an edge that is up and ready. The output only counts these edges, because a
+    /// cluster may have hundreds.
     pub(crate) fn is_edge_in_order(&self) -> bool {
         let is_ready = self.reply.as_ref().is_some_and(|reply| reply.ready);
         self.member.is_edge() && self.member.state == "up" && is_ready
     }
 }
 
-/// `None` without edges.
+/// Summarises the state of the edges. Returns `None` if the cluster has no edges.
 pub(crate) fn edges(rows: &[Row]) -> Option<EdgeSummary> {
     EdgeSummary::of(rows.iter().map(|row| (&row.member, row.reply.as_ref())))
 }
 
-/// Asks one node who belongs to the cluster, then each of them how it is.
+/// Gets the list of members from one node, and then requests the status of each member.
 pub(crate) async fn look(endpoints: &Endpoints) -> Result<(StatusReply, Vec<Row>), CommandError> {
     let first = client::status(endpoints).await?;
-    // At the same time: several may be dead, and each keeps its asker waiting.
+    // The requests run concurrently, because each dead member would otherwise add its own timeout.
     let members = first.members.iter();
     let mut rows = join_all(members.map(|member| ask(endpoints, &first, member))).await;
     rows.sort_by_key(|row| row.member.id);
@@ -60,19 +61,21 @@ async fn ask(endpoints: &Endpoints, first: &StatusReply, member: &Member) -> Row
     }
 }
 
-/// A member of the first node's cluster that has a quorum; the first node if it has.
+/// Returns the status of a node that has a quorum and belongs to the same cluster as `first`. Prefers `first` itself.
 pub(crate) fn with_quorum<'a>(first: &'a StatusReply, rows: &'a [Row]) -> Option<&'a StatusReply> {
     let replies = rows.iter().filter_map(|row| row.reply.as_ref());
     let mut replies = [first].into_iter().chain(replies);
     replies.find(|reply| reply.cluster_id == first.cluster_id && reply.reaches_quorum())
 }
 
-/// Whether a node lacks the quorum that another has, so that its view of the cluster is outdated.
+/// Returns true if this node has no quorum while another node does, which means that its view of the cluster is
+/// outdated.
 pub(crate) fn is_cut_off(reply: &StatusReply, rows: &[Row]) -> bool {
     !reply.reaches_quorum() && with_quorum(reply, rows).is_some()
 }
 
-/// Replaces the first node's view of the cluster, also in `rows`, if only another node has a quorum.
+/// Returns the status of a node that has a quorum, and updates the members in `rows` from it. Returns `first` if no
+/// node has a quorum.
 pub(crate) fn prefer_quorum(first: StatusReply, rows: &mut [Row]) -> StatusReply {
     let newest = with_quorum(&first, rows).cloned().unwrap_or(first);
     for row in rows {
@@ -83,12 +86,12 @@ pub(crate) fn prefer_quorum(first: StatusReply, rows: &mut [Row]) -> StatusReply
     newest
 }
 
-/// The leader, if it has a quorum.
+/// Returns the leader's ID, as reported by a node that has a quorum.
 pub(crate) fn leader(first: &StatusReply, rows: &[Row]) -> Option<u64> {
     with_quorum(first, rows)?.leader_id
 }
 
-/// Why nodes are not ready.
+/// Returns one line with the reason for each node that is not ready.
 pub(crate) fn unready(rows: &[Row]) -> Vec<String> {
     let reason = |row: &Row| match &row.reply {
         Some(reply) => reply.unready_line(),
@@ -100,7 +103,7 @@ pub(crate) fn unready(rows: &[Row]) -> Vec<String> {
     rows.iter().filter_map(reason).collect()
 }
 
-/// A line for each binary that nodes run.
+/// Returns one line for each version in the cluster, with the nodes that run it.
 pub(crate) fn versions(rows: &[Row]) -> impl Iterator<Item = String> {
     let mut nodes = BTreeMap::<_, (Vec<u64>, usize)>::new();
     for (row, reply) in rows
@@ -126,13 +129,13 @@ pub(crate) fn versions(rows: &[Row]) -> impl Iterator<Item = String> {
     })
 }
 
-/// What each voter's `[replication]` asks for, if they differ.
+/// Describes the voters' `[replication]` settings if they differ between voters.
 pub(crate) fn differing_settings(rows: &[Row]) -> Vec<String> {
     let voters = rows.iter().filter(|row| row.member.voter);
     differing_replication(voters.filter_map(|row| row.reply.as_ref()))
 }
 
-/// The first broken images. Only nodes that report a loss are asked.
+/// Fetches the first page of broken images from the nodes that report lost or damaged blobs.
 pub(crate) async fn broken_images(
     endpoints: &Endpoints,
     first: &StatusReply,
@@ -160,7 +163,7 @@ pub(crate) async fn broken_images(
     broken
 }
 
-/// The first of them, and where to find the rest.
+/// Formats the first broken images, followed by the command that lists the rest.
 pub(crate) fn broken_lines(endpoints: &Endpoints, broken: &BrokenImages) -> Vec<String> {
     let (mut lines, has_more) = broken.lines(IMAGES_SHOWN);
     if has_more {
@@ -172,7 +175,7 @@ pub(crate) fn broken_lines(endpoints: &Endpoints, broken: &BrokenImages) -> Vec<
     lines
 }
 
-/// That any region can be lost, or what would not survive. Nothing for one region.
+/// Describes whether the cluster would survive the loss of a region. Returns no lines for a cluster in a single region.
 pub(crate) fn survival_lines(survival: Option<&proto::admin::Survival>) -> Vec<String> {
     match survival {
         Some(survival) if survival.can_lose_any_region => {

@@ -1,12 +1,12 @@
-//! The command line as people see it: commands by task, examples, and the flags of plans.
+//! Adds to clusterctl's command tree what clap cannot derive: commands grouped by task, examples and the plan options.
 
 use std::fmt::Write as _;
 
 use clap::Command;
 
-use crate::review;
+use crate::{examples, review};
 
-/// Every command is in one.
+/// The headings of the main help page. Every top-level command is listed under exactly one heading.
 const TASKS: [(&str, &[&str]); 8] = [
     ("Log in", &["login", "logout", "whoami"]),
     ("Images", &["repo", "tag", "manifest", "explain", "release"]),
@@ -76,41 +76,9 @@ const TASKS: [(&str, &[&str]); 8] = [
     ),
 ];
 
-const EXAMPLES: [(&str, &str); 25] = [
-    ("login", "https://registry.example.com --username ann"),
-    ("repo list", "shop/"),
-    ("tag list", "shop/api"),
-    ("tag delete", "shop/api:pr-17 --dry-run"),
-    ("tag restore", "shop/api:stable --revision 4711"),
-    ("explain", "shop/api:stable --as robot:shop.ci"),
-    ("release apply", "release.toml --strict"),
-    ("release rewind", "'shop/*' --to '2h ago' --dry-run"),
-    ("immutable add", "'shop/*' 'v*' --strict"),
-    ("quota set", "'shop/*' 500GiB"),
-    ("retention add", "'shop/*' 'pr-*' --keep-last 10 --dry-run"),
-    (
-        "scan set",
-        "'shop/*' --every 24h --block high --exempt robot:shop.ci",
-    ),
-    ("scan wait", "shop/api:build-57"),
-    (
-        "signature set",
-        "'prod/*' --key cosign.pub --require --exempt robot:signer --strict",
-    ),
-    ("get", "--mine > rules/registry.toml"),
-    ("diff", "-f rules/ --prune"),
-    ("apply", "-f rules/ --prune --strict"),
-    ("robot add", "shop.ci --expires 90d"),
-    ("grant add", "robot:shop.ci push 'shop/*'"),
-    ("token create", "ann --role pull --repos 'shop/*'"),
-    ("member add", "4=node4.example.com:5100"),
-    ("imageset apply", "plant -f images.txt --wait"),
-    ("mirror-config", "containerd --to /etc/containerd/certs.d"),
-    ("route add", "10.4.0.0/16 --region asia"),
-    ("backup create", "--to /var/backups/argosy"),
-];
+const GLOBAL_OPTIONS_LINE: &str = "Global options such as --endpoints, --server and --output also apply; see `clusterctl --help`.";
 
-/// Adds to the declared commands what their declarations cannot say.
+/// Groups the top-level commands by task, and adds the examples and the plan options to the subcommands.
 pub(crate) fn complete(program: Command) -> Command {
     let mut listing = String::new();
     for (task, names) in TASKS {
@@ -140,11 +108,32 @@ pub(crate) fn complete(program: Command) -> Command {
 
 fn complete_at(mut command: Command, parents: &str) -> Command {
     let path = format!("{parents}{}", command.get_name());
-    if let Some((_, example)) = EXAMPLES.iter().find(|(name, _)| *name == path) {
-        command = command.after_help(format!("Example:\n  clusterctl {path} {example}"));
+    if let Some(example) = examples::of(&path) {
+        command = command.after_help(format!("Example:\n  {example}"));
     }
     review::with_flags(command, &path)
         .mut_subcommands(|inner| complete_at(inner, &format!("{path} ")))
+}
+
+/// Replaces the global options with one line in the help of every subcommand. Completions and man pages use the
+/// original tree, so that they still offer those options.
+pub(crate) fn for_help(program: Command) -> Command {
+    // When a subcommand has its own copy of a global option, clap keeps that copy and passes it further down.
+    let globals = program
+        .get_arguments()
+        .filter(|option| option.is_global_set());
+    let hidden = Vec::from_iter(globals.map(|option| option.clone().hide(true)));
+    program.mut_subcommands(|command| mention_global_options(command.args(&hidden)))
+}
+
+fn mention_global_options(command: Command) -> Command {
+    let footer = match command.get_after_help() {
+        Some(example) => format!("{example}\n\n{GLOBAL_OPTIONS_LINE}"),
+        None => GLOBAL_OPTIONS_LINE.to_owned(),
+    };
+    command
+        .after_help(footer)
+        .mut_subcommands(mention_global_options)
 }
 
 #[cfg(test)]
@@ -161,17 +150,25 @@ mod tests {
         assert_eq!(declared, grouped);
     }
 
+    fn help_of(command: &str) -> String {
+        let line = format!("clusterctl {command} --help");
+        let parsed = for_help(crate::program()).try_get_matches_from(line.split_whitespace());
+        parsed.unwrap_err().to_string()
+    }
+
     #[test]
-    fn the_examples_parse() {
-        for (path, example) in EXAMPLES {
-            let line = format!("clusterctl {path} {example}")
-                .replace("2h ago", "2h")
-                .replace('\'', "");
-            let words = line.split(' ').take_while(|word| *word != ">");
-            assert!(
-                crate::program().try_get_matches_from(words).is_ok(),
-                "{line}"
-            );
+    fn only_the_main_help_page_describes_the_global_options() {
+        assert!(help_of("").contains("--identity <FILE>"));
+        for command in [
+            "health",
+            "member",
+            "member add -o json",
+            "backup schedule set",
+        ] {
+            let help = help_of(command);
+            assert!(!help.contains("--identity"), "{help}");
+            assert_eq!(help.matches("Global options").count(), 1, "{help}");
         }
+        assert!(help_of("member add").contains("Example:"));
     }
 }

@@ -22,7 +22,7 @@ def render() -> str:
         is_subcommand = " " in command
         if is_subcommand:
             # What all commands share stands once, under the binary.
-            text = re.sub(r"^Global options:\n(?: .*\n|\n)*", "", text, flags=re.M | re.I)
+            text = re.sub(r"^Global options .*\n", "", text, flags=re.M)
             text = re.sub(r"^  (?:-h, --help|help )\s+Print .*\n", "", text, flags=re.M)
             # Each of its commands has a section.
             text = re.sub(r"^Commands:\n(?: .*\n)*", "", text, flags=re.M)
