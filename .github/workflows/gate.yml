@@ -19,13 +19,10 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      # The tests install Debian's packages and start a docker daemon of their own, which needs a volume.
-      - name: Run the gate on Debian
-        run: |
-          rust=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
-          sudo chown -R root: .
-          docker run --rm --init --privileged --volume "$PWD:/argosy" --volume /mnt/argosy:/cache --workdir /argosy \
-            --env CARGO_TARGET_DIR=/cache "rust:$rust-bookworm" sh -c 'rustup component add clippy rustfmt && .ci/run'
+      - uses: ./.github/actions/debian
+        with:
+          command: .ci/run
+          cache: gate
       - name: Pack the logs
         if: failure()
         run: sudo tar --create --gzip --directory /mnt/argosy --file "$RUNNER_TEMP/test-logs.tar.gz" test-logs

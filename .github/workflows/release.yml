@@ -9,9 +9,12 @@ permissions:
 jobs:
   gate:
     uses: ./.github/workflows/gate.yml
+  full:
+    uses: ./.github/workflows/full.yml
   advisories:
     uses: ./.github/workflows/advisories.yml
 
+  # This job uses no build cache, so that the released files depend only on the tagged source.
   build:
     strategy:
       matrix:
@@ -41,7 +44,7 @@ jobs:
 
   # Only this job has the key, and it runs no code of a dependency.
   publish:
-    needs: [gate, advisories, build]
+    needs: [gate, full, advisories, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     environment: release

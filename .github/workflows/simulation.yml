@@ -15,9 +15,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      - name: Run new seeds for an hour on Debian
-        run: |
-          rust=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
-          sudo chown -R root: .
-          docker run --rm --init --volume "$PWD:/argosy" --volume /mnt/argosy:/cache --workdir /argosy \
-            --env CARGO_TARGET_DIR=/cache "rust:$rust-bookworm" tests/simulate --minutes 60
+      - uses: ./.github/actions/debian
+        with:
+          command: tests/simulate --minutes 60
+          cache: simulation
