@@ -12,7 +12,7 @@ from rolling import Load, restart
 from scenarios import scenario
 
 # Feature levels: of each release, and of the program under test.
-LEVELS = {"0.1.0": 2, "0.2.0": 3, "0.3.0": 4, "0.4.0": 5}
+LEVELS = {"0.1.0": 2, "0.2.0": 3, "0.3.0": 4, "0.4.0": 5, "0.5.0": 6}
 LEVEL = 6
 # The program under test knows no more than the first one did.
 OLD = {"FAILPOINTS_FEATURE_LEVEL": "1"}
@@ -92,7 +92,7 @@ def upgrade(version, leader_last):
           "no push that is retried", slow=True)
 def previous_version():
     for leader_last in (True, False):
-        upgrade("0.4.0", leader_last)
+        upgrade("0.5.0", leader_last)
 
 
 @scenario("first-version", "from the first release to this one, skipping those between, the leader last", slow=True)
@@ -110,3 +110,9 @@ def second_version():
 def third_version():
     for leader_last in (True, False):
         upgrade("0.3.0", leader_last)
+
+
+@scenario("fourth-version", "from 0.4.0 to this one, the leader last and first", slow=True)
+def fourth_version():
+    for leader_last in (True, False):
+        upgrade("0.4.0", leader_last)

@@ -1,11 +1,14 @@
-"""A cluster that `init` and `join` made, with one of everything that feature level 4 stores, and `sites`."""
+"""A cluster that `init` and `join` made, with one of everything that feature level 4 stores.
+
+The modules `sites` and `level6` add the records of the later levels.
+"""
 
 import random
 import shutil
 from pathlib import Path
 from typing import Any
 
-from compat import peer, sites
+from compat import level6, peer, sites
 from harness.cluster import wait_for
 from harness.fleet import Fleet, Member
 from harness.images import tar_of, write_layout
@@ -93,6 +96,7 @@ def populate(fleet: Fleet) -> dict[str, Any]:
     }
     wait_for(lambda: first.admin("status")["missing_copies"] == 0, "no copy is missing", 60)
     facts["sites"] = sites.populate(fleet)
+    facts["level6"] = level6.populate(fleet)
     facts["listings"] = listings(first)
     first.admin("backup", "create", "--to", fleet.directory / "backups")
     facts["backups"] = first.admin("backup", "list", "--from", fleet.directory / "backups")

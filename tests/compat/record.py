@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from compat import content, governed, initialized, sites, surface
+from compat import content, governed, initialized, level6, sites, surface
 from compat.peer import peer
 from harness import repeatable, secret
 from harness.cluster import wait_for
@@ -90,6 +90,7 @@ def record_bucket(release: Path, home: Path) -> dict[str, str]:
         blobs += [registry.push_blob("team/app", large), registry.push_blob("team/app", large, sha512(large))]
         paths = ["/v2/team/app/manifests/v1", *(f"/v2/team/app/blobs/{digest}" for digest in blobs)]
         responses = content.responses(registry, paths)
+        wait_for(lambda: any(key.endswith("/argosy/reserve") for key in store.names()), "the bucket's reserve", 30)
         node.stop()
         for key in store.names():
             path = home / "objects" / key
@@ -102,6 +103,7 @@ def record_bucket(release: Path, home: Path) -> dict[str, str]:
 def record_initialized(release: Path, home: Path) -> dict[str, Any]:
     with peer():
         index = sites.export_snapshots(home / "snapshots")
+    level6.export_snapshots(home / "snapshots")
     with peer(), Fleet(home, initialized.PORTS) as fleet, patch.dict(os.environ, initialized.ENVIRONMENT):
         facts = initialized.populate(fleet)
         facts["sites"]["index"] = index

@@ -14,7 +14,7 @@ from compat.peer import URL, peer
 from harness import interface, pki
 from harness.cluster import Cluster, Node, binary, wait_for
 from harness.images import tar_of, write_layout
-from harness.logins import PASSWORD
+from harness.logins import PASSWORD, basic, caller
 from harness.probes import samples
 from harness.registry import OCI_CONFIG, descriptor, encode, expect, sha256
 from harness.remotes import object_store
@@ -147,6 +147,9 @@ class Tour:
         self.call("placement explain", registry.push_blob("team/app"))
         self.call("placement explain", "team/app")
         self.call("edge warm", "team/app:latest")
+        self.call("edge set", "--max-absence", "3d")
+        self.call("explain", "team/app:latest")
+        self.call("explain", "team/app:deleted")
         self.call("placement set", self.node.directory / "rules.toml")
         self.call("tag history", "team/app", "latest")
         self.call("member token", 9)
@@ -161,7 +164,7 @@ class Tour:
             *("repair status", "scrub start", "scrub status", "manifest list-deleted"),
             *("health", "bucket status", "rebalance start", "rebalance status", "rebalance stop"),
             *("job list", "edge list", "autopilot status", "backup schedule status", "skipped list"),
-            *("upgrade hold", "upgrade status", "upgrade finalize", "placement goal", "whoami"),
+            *("upgrade hold", "upgrade status", "upgrade finalize", "placement goal", "whoami", "usage"),
         ):
             self.call(command)
         self.call("manifest restore", "team/app", admin(self.node, "manifest", "list-deleted")[0]["digest"])
@@ -174,6 +177,7 @@ class Tour:
         self.note("backup create", created)
         self.call("backup list", "--from", store)
         self.call("backup fill", "--from", store)
+        self.call("backup verify", "--from", store, "--repair")
         self.note("backup restore", admin(self.cluster.nodes[5], "backup", "restore", created["id"], "--from", store))
         for command in ("backup verify", "backup rules", "backup delete"):
             self.call(command, created["id"], "--from", store)
@@ -271,6 +275,10 @@ class Tour:
                     **NO_SECRET,
                 )
                 self.note(words[0], json.loads(output))
+            expect(caller(basic("ann"), cluster.nodes[0]).request("POST", "/v2/team/app/blobs/uploads/"), 403)
+            call("requests", "--kind", "refused")
+            for image in ("fixed/app:v1", "scanned/app:bad", "signed/app:good", "ci/app:pr-1"):
+                call("explain", image, "--as", "user:ann")
             for command in (
                 *governed.LISTS,
                 *(f"{kind} list" for kind in (*governed.RULES, "webhook", "upstream", "snapshot", "snapshot trust")),
@@ -308,6 +316,8 @@ class Tour:
                 "retention run": "ci/*",
                 "release rollback": "shop-1",
                 "tag delete": "air/app:moved",
+                "usage": "small/*",
+                "manifest delete": "air/* --untagged",
                 "repo delete": "air/app",
                 "immutable remove": "fixed/* v*",
                 "quota remove": "small/*",

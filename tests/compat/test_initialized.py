@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from compat import initialized, sites
+from compat import initialized, level6, sites
 from compat.content import admin, assert_contains
 from compat.initialized import PASSWORD
 from compat.peer import MANIFEST, peer
@@ -116,12 +116,28 @@ def assert_sites_act(fleet, node, edge, recorded):
     assert (len(deleted), deleted[recorded["gone"]]) == (3, ["v1"])
 
 
+def assert_level_6_acts(fleet, node, recorded):
+    def status(tag):
+        return fleet.status(node, f"/v2/spared/app/manifests/{tag}", "--user", f"admin:{fleet.password}")
+
+    assert_contains(level6.listings(node), recorded, "level6")
+    assert status("v2") == 200
+    node.admin("imageset", "remove", "pods")
+    wait_for(lambda: status("v2") == 404, "the tag that the import spared is deleted", 30, pause=0.2)
+    assert status("v1") == 200
+
+
 def test_the_machines_start_and_admit_another(fleet, facts):
-    first, _, third, *edges = fleet.nodes
+    first, second, third, *edges = fleet.nodes
     for node in fleet.nodes:
         run(binary(), "accept-copy", "--data", node.directory / "data")
     run(binary(), "fsck", "--data", *(node.directory / "data" for node in fleet.nodes))
-    for node in fleet.nodes:
+    for node in (first, second, third):
+        node.start()
+    if "level6" in facts:
+        third.wait_ready()
+        assert level6.absence_ms(third) >= level6.ABSENCE_MS
+    for node in edges:
         node.start()
     for node in fleet.nodes:
         node.wait_ready()
@@ -132,6 +148,8 @@ def test_the_machines_start_and_admit_another(fleet, facts):
         wait_for(lambda: sites.lost_regions(first) == [], "the third region is back", 30)
         first.says("any one region can be lost", "health")
         assert_sites_act(fleet, third, *edges, facts["sites"])
+    if "level6" in facts:
+        assert_level_6_acts(fleet, third, facts["level6"])
     fleet.token = first.admin("member", "token")["token"]
     fleet.push(third)
     assert fleet.pull_all(fleet.join())
@@ -160,6 +178,8 @@ def test_the_backup_restores_under_the_same_ca(fleet, facts):
         assert ancestors == [facts["sites"]["registry_id"], facts["cluster_id"]]
         fleet.token = first.admin("member", "token")["token"]
         assert_sites_act(fleet, first, fleet.join(*sites.EDGE), facts["sites"])
+    if "level6" in facts:
+        assert_level_6_acts(fleet, first, facts["level6"])
     first.admin("check")
 
 

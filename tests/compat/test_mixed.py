@@ -40,7 +40,7 @@ def catch_up_by_snapshot(leader, behind):
 
 @pytest.mark.full
 @pytest.mark.parametrize("old", [{1}, {2, 3}], ids=["one-old", "one-new"])
-@pytest.mark.parametrize("version", ["0.3.0", "0.4.0"])
+@pytest.mark.parametrize("version", ["0.3.0", "0.4.0", "0.5.0"])
 def test_each_version_follows_the_other(version, old):
     with stopped_cluster() as cluster:
         odd, second, third = cluster.nodes

@@ -35,7 +35,7 @@ E2E = "tests/e2e tests/compat tests/gate"
 TEST_IMAGE = {"ARGOSY_IMAGE": "argosy:test"}
 RELEASE_IMAGE = {"ARGOSY_IMAGE": "argosy:latest"}
 OPTIMISED = {"ARGOSY_BIN_DIR": "$CARGO_TARGET_DIR/tested/optimised"}
-RELEASES = ("8d152b1", "f5bf4e7", "c304a02", "f708eef5")
+RELEASES = ("8d152b1", "f5bf4e7", "c304a02", "f708eef5", "11d63306")
 
 FIRST = (
     Stage("format", "cargo fmt", "cargo fmt --all --check"),

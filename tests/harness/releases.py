@@ -4,7 +4,7 @@ from pathlib import Path
 
 from .cluster import build_directory
 
-COMMITS = {"0.1.0": "8d152b1", "0.2.0": "f5bf4e7", "0.3.0": "c304a02", "0.4.0": "f708eef5"}
+COMMITS = {"0.1.0": "8d152b1", "0.2.0": "f5bf4e7", "0.3.0": "c304a02", "0.4.0": "f708eef5", "0.5.0": "11d63306"}
 
 
 def binaries(version: str) -> Path:
