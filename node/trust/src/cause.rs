@@ -119,20 +119,18 @@ impl Cause {
 
     /// Returns the cause followed by advice on fixing it. `for_trust` is the advice for an untrusted certificate, which
     /// depends on how the caller configures its CAs.
+    ///
+    /// These texts become warnings of plans, which are hashed into the plan's ID, so their wording must not change.
     pub fn explain(&self, for_trust: &str) -> String {
         let remedy = match self {
             Cause::UnknownIssuer | Cause::SelfSigned => for_trust,
             Cause::OtherName(_) => "use a name that the certificate lists",
             Cause::Expired => "renew it, or correct this machine's clock",
             Cause::NotValidYet => "check the clocks of both machines",
-            Cause::BadCertificate(_) => "issue a new certificate that is valid for a TLS server",
-            Cause::ClientCertificate => {
-                "connect to a port that does not require client certificates"
-            }
+            Cause::BadCertificate(_) => "issue a new one for a TLS server",
+            Cause::ClientCertificate => "connect to a port that does not",
             Cause::NotTls => "check the port, or write http:// if it serves plain HTTP",
-            Cause::Handshake(_) => {
-                "check that the server offers TLS 1.2 or later for this host name"
-            }
+            Cause::Handshake(_) => "check that it serves this name with TLS 1.2 or later",
             Cause::Refused => "check the port, and that the server runs",
             Cause::Unreachable(_) => "check the address, the firewall and the proxy",
         };

@@ -161,6 +161,8 @@ impl Planner {
         }
     }
 
+    /// Adds warnings to the plan. Their text is hashed into the plan's ID, so rewording a warning makes nodes of
+    /// different versions refuse each other's IDs.
     pub(crate) fn warn(&mut self, warnings: impl IntoIterator<Item = String>) {
         for warning in warnings {
             if self.warned.contains(&warning) {

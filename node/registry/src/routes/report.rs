@@ -30,6 +30,8 @@ type Target = (NodeId, String, Verdict);
 
 /// Returns warnings about problems with the routes to `region` that an operator must fix. `routes` is the phrase that
 /// names those routes in the warnings.
+///
+/// These texts become warnings of plans, which are hashed into the plan's ID, so their wording must not change.
 fn warnings(routes: &str, region: &str, targets: &[Target]) -> Vec<String> {
     if targets.is_empty() {
         return vec![format!(
@@ -63,9 +65,8 @@ fn warnings(routes: &str, region: &str, targets: &[Target]) -> Vec<String> {
                 ));
             }
             (None, Verdict::Doubtful(doubt)) => warnings.push(format!(
-                "{routes} redirects to node {node} as in version 0.4.0, without checking that \
-                 clients trust the node's certificate, which may break pulls: {doubt}; otherwise \
-                 remove the route"
+                "{routes} redirects to node {node} as in version 0.4.0, which may break pulls: \
+                 {doubt}; otherwise remove the route"
             )),
         }
     }

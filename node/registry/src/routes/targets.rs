@@ -15,6 +15,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(4);
 const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(120);
 
 /// The reason why downloads are not redirected to a node.
+///
+/// These texts become warnings of plans, which are hashed into the plan's ID, so their wording must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Obstacle {
     #[error("it is unreachable")]
@@ -31,10 +33,7 @@ pub(super) enum Obstacle {
     Certificate,
     #[error("its certificate has expired, or is not valid yet; replace it")]
     Expired,
-    #[error(
-        "it serves plain HTTP, and HTTPS clients are not redirected to plain HTTP; enable TLS on \
-         that node"
-    )]
+    #[error("it serves plain HTTP, and clients of HTTPS are not sent there; enable TLS on it")]
     PlainHttp,
     #[error("clients behind a proxy that terminates TLS may not trust its CA; {VOUCH}")]
     BehindProxy,
@@ -44,7 +43,7 @@ pub(super) enum Obstacle {
     PrivateAddress,
 }
 
-const VOUCH: &str = "if the clients do trust that CA, add the route again with --clients-trust-ca";
+const VOUCH: &str = "if they do, add the route again with --clients-trust-ca";
 
 impl Obstacle {
     /// Returns the value of the `outcome` label in the redirect metric.
