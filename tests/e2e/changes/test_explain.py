@@ -34,7 +34,10 @@ def test_every_door_gives_the_same_explanation(node: Node, name: str) -> None:
         assert phrase in html.unescape(page)
 
     api.get(f"{path}/explanation?as=user:root", 403)
-    assert "can check the access of user:root" in expect(owner.request("GET", f"/ui/{path}?as=user:root"), 200).body.decode()
+    assert (
+        "can check the access of user:root"
+        in expect(owner.request("GET", f"/ui/{path}?as=user:root"), 200).body.decode()
+    )
     assert admin(node, "explain", image, "--as", "anonymous")["pull"]["outcome"] == "refused"
 
     artifacts.image(owner, f"{name}/app", "gone")

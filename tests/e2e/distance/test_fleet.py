@@ -53,7 +53,10 @@ def test_edges_that_are_off(tmp_path):
         # Through an edge, which has not pinged the other.
         assert on.admin("health")["edges"] == {"ready": 1, "not_ready": 0, "unreachable": 1}
         checked = hub.attempt("check")
-        assert (checked.returncode, checked.stderr) == (0, f"clusterctl: skipping edge nodes that are unreachable: node {off.id}\n")
+        assert (checked.returncode, checked.stderr) == (
+            0,
+            f"clusterctl: skipping edge nodes that are unreachable: node {off.id}\n",
+        )
         hub.admin("certs", "status")
         hub.admin("edge", "set", "--max-absence", "1s")
         hub.says("this edge has been absent for", "health")

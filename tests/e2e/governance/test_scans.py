@@ -109,7 +109,9 @@ def test_a_result_says_how_far_it_can_be_trusted(scanner):
         assert admin(node, "scan", "wait", "shop/app:v1")["scans"][0]["findings"]
         admin(node, "scan", "set", "shop/*")
         for _ in range(2):
-            assert "the vulnerability database was built 2020-02-03" in attempt(node, "scan", "run", "shop/app:v1").stdout
+            assert (
+                "the vulnerability database was built 2020-02-03" in attempt(node, "scan", "run", "shop/app:v1").stdout
+            )
         assert "database" in attempt(node, "health").stdout
         assert [one["tags"] for one in admin(node, "scan", "find", "libold")] == [["v1"]]
         assert "sha256:" not in attempt(node, "manifest", "list-deleted", "shop/app").stdout

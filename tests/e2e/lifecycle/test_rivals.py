@@ -78,7 +78,10 @@ def test_health_names_a_volume_that_is_not_mounted(fleet):
     lines = [line for line in peers.read_text().splitlines() if not line.startswith("# volume:")]
     peers.write_text("\n".join([*lines, f"# volume: {data}\n"]))
     second.start()
-    first.says("node 2 does not take part: this node is empty and waits to join: this node's data volume is not mounted", "health")
+    first.says(
+        "node 2 does not take part: this node is empty and waits to join: this node's data volume is not mounted",
+        "health",
+    )
     assert readyz(second) == 503
 
 

@@ -17,7 +17,9 @@ def test_a_wiped_disk_and_a_dead_voter_that_returns(fleet):
     first.wipe()
     first.start()
     second.wait_members({1, 2, 3}, (4,))
-    second.says("this node replaces a former node at the same address, which has not been removed from the voters yet", "health")
+    second.says(
+        "this node replaces a former node at the same address, which has not been removed from the voters yet", "health"
+    )
     assert [readyz(first), readyz(first, "?for=pull")] == [503, 503]
     second.admin("autopilot", "enable")
     second.wait_members({2, 3, 4})

@@ -26,7 +26,7 @@ def test_nine_commands_then_a_wiped_disk_and_two_dead_voters_and_a_restore(tmp_p
                 voters,
                 voters + spares,
             )
-            return "waiting" not in status
+            return "waiting: " not in status
 
         wait_for(is_settled, "autopilot has settled", 40)
 

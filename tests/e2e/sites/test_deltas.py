@@ -173,7 +173,7 @@ def test_an_exported_cache_warns_and_is_served_under_its_namespace(near, far, ke
         expect(near.registry.manifest(f"{name}/org/tool", "v1"), 200)
         wait_for(lambda: near.admin("repo", "list", name) and near.admin("tag", "list", f"{name}/org/tool"), "it", 20)
     done = attempt(near, "snapshot", "export", "--key", key, "--to", "1.tar", "--repos", f"{name}/*")
-    assert "evicts" in done.stderr
+    assert "are evicted" in done.stderr
     far.admin("snapshot", "import", "1.tar")
     assert far.registry.manifest("org/tool", f"v1?ns={name}.test").body == image.body
 

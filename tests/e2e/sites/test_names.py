@@ -146,7 +146,10 @@ def test_an_image_id_that_no_registry_has_only_warns(gap, key):
     status = near.admin("imageset", "apply", "pods", "-f", "pods.json", "--wait")
     assert {one["image"]: one["state"] for one in status["images"]} == {loaded: "skipped", "nginx:1.27": "ready"}
     done = run(*near.command("snapshot", "export", "--key", key, "--imageset", "pods", "--to", "a.tar"), check=False)
-    assert (done.returncode, f"{loaded}, so the snapshot leaves out those optional images" in done.stderr) == (0, True), done
+    assert (done.returncode, f"{loaded}, so the snapshot leaves out those optional images" in done.stderr) == (
+        0,
+        True,
+    ), done
 
 
 def test_a_withdrawn_referrer_goes_although_a_sync_rule_had_copied_it(near, far, key, name):

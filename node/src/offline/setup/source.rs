@@ -305,7 +305,10 @@ mod tests {
             settings["bucket"]["options"].to_string(),
             r#"["aws_server_side_encryption=AES256"]"#
         );
-        assert!(notes[1].ends_with("start: proxy_url."), "{notes:?}");
+        assert!(
+            notes[1].ends_with("start the node: proxy_url."),
+            "{notes:?}"
+        );
     }
 
     #[test]
