@@ -120,8 +120,8 @@ pub struct Access {
     /// Cached permissions, shared by all bearer tokens of a login. The key is the principal or token ID, plus a flag
     /// that is true for users of the htpasswd file.
     permissions: ByteCache<(String, bool), CachedPermissions>,
-    /// Hashes of the credentials that were correct at their last check. Logins with these credentials are never
-    /// throttled, because behind a proxy a legitimate user may share an IP address with an attacker.
+    /// Hashes of the credentials that were correct at their last check. The limit on failed logins does not apply to
+    /// these credentials, because behind a proxy a legitimate user may share an IP address with an attacker.
     pub(crate) accepted: Cache<[u8; 32], ()>,
     pub(crate) refused: Cache<[u8; 32], Refusal>,
     salt: [u8; 32],

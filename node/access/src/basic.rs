@@ -135,7 +135,8 @@ impl Access {
             .is_some()
             {
                 return Err(AccessError::bad(format!(
-                    "user:{name} was removed, and is locked out until `clusterctl user unlock`"
+                    "user:{name} was removed, and is locked out until an administrator runs \
+                     `clusterctl user unlock`"
                 )));
             }
         }

@@ -76,7 +76,7 @@ impl Access {
             (&identity.login, &session.permissions, &identity.scopes)
         else {
             return Err(AccessError::bad(
-                "a bearer token cannot be exchanged for another",
+                "a bearer token cannot be exchanged for another token",
             ));
         };
         let allowed = requested
@@ -172,8 +172,8 @@ impl Access {
         token.ok_or_else(|| AccessError::Unavailable("failed to sign a token".to_owned()))
     }
 
-    /// Returns a token's claims, or `None` if this cluster did not sign it. Expiry is left to the caller, which must
-    /// also check it for cached tokens.
+    /// Returns a token's claims, or `None` unless this cluster signed the token with the given `issuer`. The caller
+    /// must check the expiry time, including for cached tokens.
     pub(crate) fn decode<C: DeserializeOwned>(
         &self,
         issuer: &str,
@@ -214,8 +214,8 @@ impl Access {
         Ok((slot.revision, keys))
     }
 
-    /// Returns an error message if this node cannot read the keys that sign and verify tokens. This happens after a
-    /// restore, for example, until the leader has replaced the keys.
+    /// Returns an error message if authentication is enabled but this node cannot read the keys that sign and verify
+    /// tokens. This happens after a restore, for example, until the leader has replaced the keys.
     pub fn token_obstacle(&self) -> Option<String> {
         let is_needed = matches!(self.mode(), Ok(Mode::Enforced));
         let error = is_needed.then(|| self.token_keys().err()).flatten()?;

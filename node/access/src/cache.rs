@@ -31,7 +31,7 @@ pub(crate) fn of_bytes<K: Eq + Hash, V: Weighed + Clone>(bytes: u64) -> ByteCach
         .weight_capacity(bytes);
     let options = options
         .build()
-        .expect("the cache's item capacity and weight capacity are both set");
+        .expect("the cache's item capacity and weight capacity should both be set");
     Cache::with_options(
         options,
         ByBytes,

@@ -18,7 +18,7 @@ pub enum AccessError {
     /// The credentials are wrong. The reason is for the log: clients must not learn which accounts exist.
     #[error("{0}")]
     BadCredentials(String),
-    /// The caller has the required role, but the bearer token's scope does not cover the request.
+    /// The bearer token's scope does not cover the request. A token with a wider scope may succeed.
     #[error("the token's scope does not cover this request")]
     InsufficientScope,
     /// The caller lacks the required role on the repository.

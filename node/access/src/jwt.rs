@@ -19,7 +19,7 @@ pub(crate) struct PublicKey {
     pub(crate) key: DecodingKey,
 }
 
-/// The public keys of a JSON Web Key Set. Keys of unknown types are skipped.
+/// Parses a JSON Web Key Set and returns its public keys. Keys of unknown types are skipped.
 pub(crate) fn key_set(json: &[u8]) -> Result<Vec<PublicKey>, String> {
     #[derive(Deserialize)]
     struct Set {

@@ -26,8 +26,8 @@ impl TokenLimit {
         }
         let role = match token.role.as_str() {
             "" if token.repositories.is_empty() => Role::Admin,
-            // Default to `maintain`. A token with the `owner` role can create robots that outlive the token, so that
-            // role must be requested explicitly.
+            // A token that lists repositories but no role is limited to `maintain`. The `owner` role must be requested
+            // explicitly, because it can create robots that outlive the token.
             "" => Role::Maintain,
             role => role.parse()?,
         };
@@ -41,8 +41,10 @@ impl TokenLimit {
         Ok(is_limited.then_some(TokenLimit { role, patterns }))
     }
 
-    /// Returns the part of the owner's permissions, `held`, that the token may use. A grant is kept if its repository
-    /// pattern contains one of the token's patterns, or the reverse. The narrower pattern then applies.
+    /// Returns the part of the owner's permissions, `held`, that the token may use.
+    ///
+    /// A grant is kept only if its repository pattern and one of the token's patterns are nested. For example, a grant
+    /// on `team/*` and a token limited to `team/app` give access to `team/app`.
     pub(crate) fn apply(&self, held: &Permissions) -> Permissions {
         let mut limited = Permissions::default();
         limited.subjects.clone_from(&held.subjects);

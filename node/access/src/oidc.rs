@@ -210,7 +210,7 @@ pub(crate) async fn json(request: RequestBuilder) -> Result<Value, String> {
         .json(&body(request).await?)
         .map_err(|error| match error {
             InputError::Json(_) => "the issuer's response is not JSON".to_owned(),
-            error => format!("the issuer's response is refused: {error}"),
+            error => format!("failed to parse the OIDC issuer's response: {error}"),
         })
 }
 
@@ -243,7 +243,7 @@ fn described(error: reqwest::Error) -> String {
     trust::web::describe(&error)
 }
 
-/// A name that starts with `/` is a JSON pointer to a nested claim.
+/// Looks up a claim by name. A name that starts with `/` is a JSON pointer to a nested claim.
 pub(crate) fn claim<'c>(claims: &'c Value, name: &str) -> Option<&'c Value> {
     claims.get(name).or_else(|| claims.pointer(name))
 }

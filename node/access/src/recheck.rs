@@ -40,7 +40,8 @@ impl Access {
         self.require_enabled(&login.subject)?;
         if log::read(&*self.log, |view| login.is_locked(view))? {
             return Err(AccessError::bad(format!(
-                "{} was removed, and is locked out until `clusterctl user unlock`",
+                "{} was removed, and is locked out until an administrator runs `clusterctl user \
+                 unlock`",
                 login.subject
             )));
         }

@@ -166,14 +166,16 @@ impl Access {
         };
         login.removal = login.removal.max(self.bind(&name, identity).await?);
         if claims["_claim_names"].get(&options.groups_claim).is_some() {
-            tracing::warn!(%subject, "the provider sent no groups, because the user has too many");
+            tracing::warn!(%subject, "the identity provider sent no groups, because the user belongs to too many groups");
         }
         self.admit(rand::random(), &sources, login, 0)
     }
 
-    /// Binds a user name to an account at the identity provider, and returns the revision of the binding. Fails if
-    /// another account used the name first: many providers let users choose their name, so the name alone does not
-    /// identify a user.
+    /// Binds a user name to an account at the identity provider, and returns the revision of the binding. Does nothing
+    /// until the cluster's feature level supports bindings.
+    ///
+    /// Fails if another account used the name first. Many providers let users choose their name, so the name alone does
+    /// not identify a user.
     async fn bind(&self, name: &Name, identity: SsoIdentity) -> Result<LogIndex, AccessError> {
         let owner = || {
             log::read(&*self.log, |view| {
@@ -197,7 +199,7 @@ impl Access {
             if all.iter().filter(|bound| bound.body == identity).count() >= NAMES_MAX {
                 return Err(AccessError::bad(format!(
                     "this account has already signed on under {NAMES_MAX} names, which is the \
-                     limit; an administrator can free one with `clusterctl user unbind`"
+                     limit; an administrator can free a name with `clusterctl user unbind`"
                 )));
             }
             let put = resource::put::<SsoIdentities>(

@@ -121,8 +121,9 @@ impl Vault {
         (self.secret)().map_or_else(Vec::new, |secret| secret.key_ids())
     }
 
-    /// Returns true if the cluster secret `old` decrypts the newest of the CAs that this node cannot decrypt, or if
-    /// there is no such CA. Only the newest is checked, because older CAs are retired.
+    /// Checks whether the cluster secret `old` can recover the stored CA. Among the CAs that this node cannot decrypt,
+    /// only the newest is tried, because the older CAs are retired. Returns true if `old` decrypts that CA, or if this
+    /// node can already decrypt every CA.
     pub fn can_adopt_authority(&self, old: Option<&ClusterSecret>) -> Result<bool, ViewError> {
         let keys = self.keys().unwrap_or_default();
         let mut all = log::read(&*self.log, |view| {
@@ -220,8 +221,9 @@ impl Vault {
         )?)
     }
 
-    /// Re-encrypts every readable secret with this node's current cluster secrets. During a rotation, this must run on
-    /// a node that has both the old and the new cluster secret before any node drops the old one.
+    /// Re-encrypts every readable secret with this node's current cluster secrets, and drops the copies encrypted with
+    /// any other. During a rotation, this must run on a node that has both the old and the new cluster secret before
+    /// any node drops the old one.
     pub async fn reseal(&self) -> Result<(), VaultError> {
         let Ok(keys) = self.keys() else { return Ok(()) };
         let all = log::read(&*self.log, |view| {
