@@ -462,6 +462,7 @@ pub(super) fn credentials(parts: &Parts, access: &Access) -> Result<Credentials,
 pub fn warn_about_open_access(address: &str) {
     tracing::warn!(
         address,
-        "anonymous access: anyone who can reach this address can push, pull and delete everything, until `clusterctl auth enable`"
+        "anonymous access: anyone who can reach this address can push, pull and delete \
+         everything, until you run `clusterctl auth enable`"
     );
 }

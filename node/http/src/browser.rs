@@ -67,6 +67,7 @@ pub(super) fn check_origin(parts: &Parts, own_origin: &str, cors: &Cors) -> Resu
     if parts.method.is_safe() || is_own || is_shared {
         return Ok(());
     }
-    let message = "the request came from another site; behind a proxy, pass the Host header on or set http.external_url";
+    let message = "the request came from another site; if the registry is behind a proxy, make the proxy \
+         forward the Host header, or set http.external_url";
     Err(HttpError::named(StatusCode::FORBIDDEN, "DENIED", message))
 }

@@ -35,7 +35,7 @@ const CLIENT_LEFT: u16 = 499;
 /// A request counts as slow if it takes longer than this duration plus the time to transfer its bytes at
 /// [`SLOW_BYTES_PER_MS`].
 const SLOW: Duration = Duration::from_secs(1);
-/// The transfer rate below which a request counts as slow: 80 Mbit/s.
+/// The transfer rate (80 Mbit/s) that determines how much extra time a large request may take before it counts as slow.
 const SLOW_BYTES_PER_MS: u64 = 10_000;
 
 const DETAIL_MAX_CHARS: usize = 300;

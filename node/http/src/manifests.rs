@@ -35,7 +35,9 @@ fn precondition(headers: &HeaderMap) -> Result<Precondition, HttpError> {
         (Some(EntityTags::Any), None) => Ok(Precondition::Exists),
         (Some(EntityTags::Digests(digests)), None) => Ok(Precondition::Matches(digests)),
         (None, Some(EntityTags::Any)) => Ok(Precondition::Absent),
-        (None, Some(EntityTags::Digests(_))) => unusable("If-None-Match takes only * on a write"),
+        (None, Some(EntityTags::Digests(_))) => {
+            unusable("If-None-Match must be * in a write request")
+        }
         (Some(_), Some(_)) => unusable("If-Match and If-None-Match cannot be combined"),
     }
 }

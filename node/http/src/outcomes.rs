@@ -16,10 +16,10 @@ use responses::Fault;
 /// is longer than a failover takes.
 const FAILURES_MIN: u64 = 2;
 const LASTING: Duration = Duration::from_secs(10);
-/// How long failures stay reported after the last one, in addition to that request's duration. If the problem
-/// persisted, a client's retry would have failed within this time.
+/// How long a series of failures stays reported after its last request failed. That request's duration is added, up to
+/// [`DURATION_MAX`]. If the problem persisted, a client's retry would have failed within this time.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
-/// How long failures stay reported after the last one, if a retry of that request has succeeded.
+/// Replaces [`FORGOTTEN_AFTER`] once a request has succeeded for the same operation and repository as the last failure.
 const RECOVERED_AFTER: Duration = Duration::from_secs(5);
 const DURATION_MAX: Duration = Duration::from_secs(30);
 

@@ -29,7 +29,8 @@ use super::{Front, access as gate, browser};
 const QUORUM_WAIT: Duration = Duration::from_secs(1);
 /// The maximum number of API and UI requests that build a response concurrently.
 const TURNS: usize = 16;
-/// The maximum number of concurrent requests for one account, or for one IP address if the caller is anonymous.
+/// The maximum number of concurrent requests for one account, or for one IP address if the caller is anonymous. Long
+/// polls and requests that work without a quorum are not counted.
 const OWN_TURNS: usize = 6;
 /// The concurrency limit for requests that spend most of their time waiting. It applies separately to long polls and to
 /// requests that work without a quorum.
