@@ -210,8 +210,9 @@ impl<'a> Copier<'a> {
         Ok(None)
     }
 
-    /// Returns true if the destination's tag holds signatures that were added there. Cosign keeps all of an image's
-    /// signatures under one tag, so overwriting the tag would lose them.
+    /// Returns true if the destination's tag holds the source's signatures plus others that were added at the
+    /// destination. Cosign keeps all of an image's signatures under one tag, so overwriting the tag would lose the
+    /// added signatures. Fails if the source has new signatures as well.
     async fn has_own_signatures(
         &self,
         pair: &Pair,

@@ -97,8 +97,8 @@ pub struct Image<'a> {
 }
 
 impl<'a> Image<'a> {
-    /// Looks up a tag or manifest. Returns `None` if it does not exist, or if it is a signature or other referrer,
-    /// since those are kept together with their image.
+    /// Looks up a tag or manifest. Returns `None` if it does not exist, or if it is a signature or other referrer.
+    /// Referrers need no tracking, because they stay with their image unless the source withdraws them.
     pub fn find(
         view: &'a dyn MetadataView,
         name: &'a RepositoryName,
@@ -222,8 +222,9 @@ impl<'a> Image<'a> {
         Ok((self.key(), record))
     }
 
-    /// Returns a record that keeps `selector` on a tag after the same source updates the tag, which invalidates the old
-    /// record. Returns `None` if `selector` does not want the tag.
+    /// Returns a record which says that `selector` still wants a tag that is about to be updated from the same source.
+    /// A new record is needed because updating a tag invalidates its old record. Returns `None` if `selector` does not
+    /// want the tag now.
     pub fn carry_over(&self, selector: &str, history: &History) -> Read<Option<Note>> {
         let record = Selected {
             selectors: vec![selector.to_owned()],

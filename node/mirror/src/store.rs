@@ -21,7 +21,7 @@ pub type ByteStream = BoxStream<'static, Result<Bytes>>;
 pub struct Document {
     /// The digest of `body`.
     pub digest: Digest,
-    /// The media type that the source reported.
+    /// The manifest's media type, as the source reported it or as determined from `body`.
     pub media_type: MediaType,
     /// The manifest's bytes, exactly as received.
     pub body: Bytes,
@@ -177,7 +177,8 @@ pub trait Destination: Source {
     ) -> Result<()> {
         self.put_manifest(repository, document, Some(tag)).await
     }
-    /// Stores an index from which some platforms were deliberately not copied. `_left_out` lists their manifests.
+    /// Stores a manifest without a tag. If the manifest is an index, `_left_out` lists the manifests of the platforms
+    /// that were deliberately not copied.
     async fn put_filtered(
         &self,
         repository: &RepositoryName,

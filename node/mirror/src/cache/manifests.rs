@@ -31,10 +31,11 @@ const REMEMBERED: usize = 16_384;
 const PENDING_BYTES: usize = 16 << 20;
 /// How long a pull waits for the upstream to revalidate a tag before the stale cached tag is served.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a stale tag is served before the upstream is tried again. It is also the minimum time between overlapping
-/// attempts to store a manifest.
+/// The longest time for which a stale tag is served before the upstream is tried again. It is also the minimum time
+/// between overlapping attempts to store a manifest.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// The interval at which an image's last pull time is updated, so that most pulls write no Raft log entry.
+/// The interval at which an image's last pull time is updated, so that most pulls write no Raft log entry. A tenth of
+/// the upstream's idle limit is used instead if that is shorter.
 const USE_RESOLUTION: Duration = Duration::from_secs(600);
 const BLOBS_AT_ONCE: usize = 3;
 const IMAGES_AT_ONCE: usize = 8;
@@ -222,7 +223,8 @@ impl Cache {
         Ok((document, until.saturating_duration_since(runtime::now())))
     }
 
-    /// Resolves a tag at the upstream, makes sure that its manifest is cached, and returns the digest.
+    /// Resolves a tag at the upstream and returns its digest. Also fetches the manifest into memory, unless this node
+    /// already has it.
     async fn ask_upstream(&self, target: &Target, tag: &Reference) -> Result<Digest> {
         let remote = self.remote(&target.upstream)?;
         let digest = self.observe(&target.upstream, remote.resolve(&target.remote, tag).await)?;
@@ -281,7 +283,8 @@ impl Cache {
         Ok(())
     }
 
-    /// Resolves a tag at the upstream even if its TTL has not expired. Fails instead of returning a stale digest.
+    /// Resolves a tag at the upstream even if its TTL has not expired, and fails instead of returning a stale digest.
+    /// An immutable tag that is already stored keeps its digest.
     pub(super) async fn resolve_now(
         self: &Arc<Self>,
         target: &Target,
@@ -349,7 +352,7 @@ impl Cache {
                 Ok((digest, runtime::now() + ttl))
             }
             Err(error) if error.is_retryable() => {
-                tracing::warn!(repository = %target.local, %tag, %error, "failed to check a tag upstream; serving the cached one");
+                tracing::warn!(repository = %target.local, %tag, %error, "failed to check a tag upstream; serving the cached tag");
                 LOOKUPS.add([name, "stale"], 1);
                 Ok((stale, runtime::now() + ttl.min(RETRY_INTERVAL)))
             }

@@ -33,8 +33,8 @@ pub struct Place {
     pub repository: RepositoryName,
     /// The upstream from which missing content is fetched. If `None`, only stored content is served.
     pub upstream: Option<Target>,
-    /// True if this place is a fallback for a name without a registry host. An access error must then not mention it,
-    /// since that would reveal that no local repository has the name.
+    /// True if this place was chosen as a fallback, for example because the client named no registry. An access error
+    /// must then not mention the place, since that would reveal that no local repository has the requested name.
     pub is_implied: bool,
 }
 
@@ -163,8 +163,8 @@ fn is_from_snapshot(
     Ok(cached.is_none() && query::manifest(view, name, &digest)?.is_some())
 }
 
-/// Returns the `Place` that serves `target` through the cache. Returns `None` if users have pushed to the local
-/// repository, which is then not a cache.
+/// Returns the `Place` that serves `target` through the cache. Returns `None` if the local repository holds pushed
+/// images rather than cached or imported images.
 pub(super) fn through(
     view: &dyn MetadataView,
     target: Target,

@@ -108,7 +108,9 @@ impl Cache {
                 image.reference.tag().zip(imageset::moved_to(view, member)?)
             && !is_imported_tag(view, &stored, tag)?
         {
-            return Ok(Reach::Shadowed(format!("its tag was set to {digest} here")));
+            return Ok(Reach::Shadowed(format!(
+                "the image's tag was changed to {digest} in this cluster after the import"
+            )));
         }
         let table = self.table()?;
         let (mut is_reached, mut clash) = (false, None);
@@ -116,7 +118,11 @@ impl Cache {
             match request.outcome(view, &table, (&stored, &image.reference))? {
                 Outcome::Same => is_reached = true,
                 Outcome::Other(other) => {
-                    clash.get_or_insert(format!("{} gets {other} by this name", request.clients));
+                    clash.get_or_insert(format!(
+                        "{} gets the repository {other} under this name, instead of the set's \
+                         image",
+                        request.clients
+                    ));
                 }
                 Outcome::Nothing => {}
             }
@@ -125,7 +131,10 @@ impl Cache {
             Some(clash) if is_reached => Reach::Clash(clash),
             Some(clash) => Reach::Shadowed(clash),
             None if is_reached => Reach::Clear,
-            None => Reach::Shadowed(format!("only a pull of {stored} gets it")),
+            None => Reach::Shadowed(format!(
+                "the image can only be pulled as {stored}, and not under the name that the set \
+                 lists"
+            )),
         })
     }
 

@@ -97,8 +97,8 @@ pub(super) struct Table {
 pub struct Target {
     /// The local repository that caches the upstream's repository.
     pub local: RepositoryName,
-    /// True if this upstream was chosen as a fallback, because the request contained neither its name nor its
-    /// namespace.
+    /// True if this upstream was chosen as a fallback: either it is the default upstream, or the repository name starts
+    /// with its registry's host. False if the request selected the upstream by its name or by the `ns` parameter.
     pub is_default: bool,
     pub(super) remote: RepositoryName,
     pub(super) upstream: Arc<Entry>,

@@ -38,7 +38,7 @@ fn check_size(name: &RepositoryName, walk: &Walk) -> Result<()> {
 
 impl Cache {
     /// Caches the upstream's current version of an image, with `platforms`, signatures and referrers, and returns its
-    /// digest. Returns `None` if the repository is not a cache.
+    /// digest. Returns `None` if `name` is not a cache repository, or if the image was imported into it.
     pub async fn fetch_image(
         self: &Arc<Self>,
         name: &RepositoryName,

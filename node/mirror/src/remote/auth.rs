@@ -84,7 +84,7 @@ impl Challenge {
     }
 }
 
-/// Merges space-separated scope lists, keeping their order and dropping duplicates.
+/// Merges space-separated scope lists in order. Drops duplicates and overlong scopes, and keeps at most [`SCOPES_MAX`].
 fn merge_scopes(lists: &[&str]) -> String {
     let mut merged = Vec::new();
     for scope in lists.iter().flat_map(|list| list.split_whitespace()) {

@@ -17,7 +17,8 @@ use super::{IDLE_TIMEOUT, Remote, http, pull_scope, timed_out};
 use crate::store::ByteStream;
 use crate::{MirrorError, Result};
 
-/// The maximum number of consecutive attempts to resume a download without receiving any data.
+/// The number of consecutive resume attempts without any data after which a download counts as stalled. Only background
+/// downloads keep retrying after that.
 const RESUMES_MAX: u32 = 3;
 /// How long a background download keeps retrying without receiving any data. No client is waiting for it, and starting
 /// over could take hours.

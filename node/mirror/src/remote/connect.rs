@@ -51,8 +51,8 @@ impl Connector {
             None if endpoint.username.is_empty() => self.check(endpoint, &RemoteSecret::default()),
             Some(secret) if secret.url == endpoint.url => self.check(endpoint, &secret),
             _ => Err(MirrorError::Invalid(
-                "the stored password or proxy is missing or was saved for a different URL; set it \
-                 together with the URL using `upstream add --replace` or `sync add --replace`"
+                "no password or proxy is stored for this URL; run `upstream add --replace` or \
+                 `sync add --replace` to set the URL together with its password and proxy"
                     .to_owned(),
             )),
         }

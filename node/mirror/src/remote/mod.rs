@@ -88,7 +88,7 @@ pub(crate) struct Remote {
     is_background: bool,
     /// If true, requests ask a remote Argosy cluster for linearizable reads, overriding its configured read level.
     pub(crate) is_linearizable: bool,
-    /// The latest error of a stalled download, or `None` if no download is stalled.
+    /// The latest error of a stalled download. It is cleared when a stalled download resumes.
     pub(crate) stall: tokio::sync::watch::Sender<Option<String>>,
     uploads: Arc<Cache<(RepositoryName, Digest), upload::Upload>>,
     /// Notified whenever an upload sends a chunk, so that stalled uploads can be detected.

@@ -58,8 +58,8 @@ impl Throttle {
 }
 
 impl Remote {
-    /// Sends an authenticated request. Background clients retry after rate limits and brief network failures, unless
-    /// the body is a stream.
+    /// Sends an authenticated request. A background client retries after a rate limit, unless the body is a stream. It
+    /// also retries GET and HEAD requests after a brief network failure.
     pub(super) async fn send(&self, request: RequestBuilder, scopes: &str) -> Result<Response> {
         let (request, mut throttle) = (request.build()?, Throttle::default());
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);

@@ -1,4 +1,4 @@
-//! Incremental sync, which copies only the images named in push and tag events.
+//! Incremental sync, which copies or prunes only the images named in events.
 
 use std::time::Duration;
 

@@ -110,7 +110,8 @@ impl Worker {
     async fn pause(&self) -> Result<bool> {
         tracing::warn!(
             rule = self.name,
-            "the source was restored or replaced; the rule is paused until `sync run`"
+            "the source was restored or replaced, so the sync rule is paused; `clusterctl sync \
+             run` resumes the rule"
         );
         if let Some(stored) = self.progress()? {
             drop(

@@ -89,7 +89,8 @@ impl Kind for Rules {
             "this sync rule pushes to another registry, and only a rule that pulls can prune"
                 .to_owned()
         } else if (1..RATE_MIN).contains(&rule.max_bytes_per_second) {
-            "the rate must be at least 10kB a second; give it a unit, such as 5MB".to_owned()
+            "the rate must be at least 10kB a second; write the rate with a unit, such as 5MB"
+                .to_owned()
         } else if (1..1000).contains(&rule.interval_ms) {
             "the interval must be at least 1s".to_owned()
         } else {
