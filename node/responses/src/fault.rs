@@ -14,8 +14,8 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// Classifies an error that caused a 5xx response or interrupted a download. Returns `None` if it is not the
-    /// cluster's fault.
+    /// Classifies an error that caused a 5xx response or interrupted a download. Returns `None` for errors that
+    /// `clusterctl health` does not count as faults, such as overload.
     pub fn of(error: &RegistryError) -> Option<Fault> {
         let cause = match error {
             RegistryError::NoSpace => "too few nodes have free space",
