@@ -127,7 +127,7 @@ impl Access {
             Some(Source::Server(url)) if invocation::is_typed(matches, "endpoints") => {
                 return Err(CommandError::Usage(format!(
                     "--endpoints and the server {url} may be different clusters; give only one of \
-                     them, or add --identity or --secret-file to use --endpoints"
+                     them. To use --endpoints, add --identity or --secret-file"
                 )));
             }
             None | Some(Source::Server(_))
@@ -202,8 +202,8 @@ fn with_login(
 fn issue(file: &Path, invocation: &mut Invocation) -> Result<Credentials, CommandError> {
     if file == Path::new(installed::OWN_SECRET) && installed::is_installed() {
         note(&format!(
-            "using {}, the secret of a node started without a configuration file, instead of the \
-             credentials of the node configured in {}",
+            "using {}, the secret of a node started without a configuration file. The credentials \
+             of the node configured in {} are not used",
             file.display(),
             installed::CONFIG
         ));

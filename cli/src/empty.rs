@@ -21,8 +21,8 @@ const ACCEPTED: Arguments = &[
     ("token create", &["description"]),
 ];
 
-/// The arguments for which an empty value only causes a warning. These are list filters and optional settings, which
-/// scripts may leave empty on purpose.
+/// The arguments for which an empty value only causes a warning, unless `--strict` is given. These are list filters and
+/// optional settings that do not select what a command changes. Scripts may leave them empty on purpose.
 const WARNED: Arguments = &[
     ("", &["endpoints"]),
     ("audit list", &["principal", "action", "target"]),
@@ -46,8 +46,8 @@ fn lists(arguments: Arguments, path: &str, id: &str) -> bool {
         .any(|(command, ids)| *command == path && ids.contains(&id))
 }
 
-/// Fails if a command-line value or list item is empty or blank, unless the argument is in `ACCEPTED` or `WARNED`.
-/// Returns the warnings for the latter.
+/// Fails if a command-line value or list item is empty or blank. Arguments in `ACCEPTED` are not checked. For arguments
+/// in `WARNED`, returns warnings instead of failing, unless `--strict` is given.
 pub(crate) fn check(program: &Command, matches: &ArgMatches) -> Result<Vec<String>, CommandError> {
     let is_strict = Review::of(matches).strict;
     let mut warnings = Vec::new();

@@ -49,7 +49,7 @@ pub(crate) async fn interrupted() -> CommandError {
     CommandError::Refused("interrupted".to_owned())
 }
 
-/// Renews the hold periodically. Returns only when the cluster reports that the hold has expired.
+/// Renews the hold periodically. Returns only when the cluster reports that the hold is no longer open.
 async fn renew(endpoints: &Endpoints, hold: u64, ttl: Duration) -> CommandError {
     loop {
         tokio::time::sleep(ttl / RENEWALS).await;
@@ -61,7 +61,9 @@ async fn renew(endpoints: &Endpoints, hold: u64, ttl: Duration) -> CommandError 
             && !reply.get_ref().open
         {
             return CommandError::Refused(
-                "the hold on garbage collection expired; retry".to_owned(),
+                "the lease that protects this command's blobs from garbage collection expired; \
+                 run the command again"
+                    .to_owned(),
             );
         }
     }

@@ -165,7 +165,8 @@ impl Holders {
         for round in 1..=ROUNDS {
             if !located.is_known {
                 return Err(CommandError::Refused(format!(
-                    "{digest} was deleted before it was copied: the hold on garbage collection expired; retry"
+                    "{digest} was deleted before it was copied, because the lease that protected \
+                     it from garbage collection expired; run the command again"
                 )));
             }
             if located.addresses.is_empty() {
@@ -282,8 +283,8 @@ impl Download {
 
 fn of_node(status: tonic::Status) -> Failure {
     Failure::Node(match status.code() {
-        Code::NotFound => "it has no copy".to_owned(),
-        Code::DataLoss => "its copy is damaged".to_owned(),
+        Code::NotFound => "the node has no copy of the blob".to_owned(),
+        Code::DataLoss => "the node's copy is damaged".to_owned(),
         _ => status.message().to_owned(),
     })
 }

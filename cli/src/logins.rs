@@ -59,7 +59,7 @@ impl Logins {
         };
         let failed = |reason: String| {
             CommandError::Usage(format!(
-                "{}: {reason}; remove it, and log in again",
+                "{}: {reason}; remove the file, and log in again",
                 path.display()
             ))
         };

@@ -65,8 +65,9 @@ impl OldSecret {
     }
 }
 
-/// Asks the cluster to recover the stored secrets with the old cluster secret. Secrets that cannot be decrypted cause
-/// an error if an old secret was given, and a warning otherwise.
+/// Asks the cluster to recover the stored secrets with the old cluster secret. If a secret cannot be decrypted although
+/// an old secret was given, this fails. Without an old secret, it only warns. An unreadable CA is handled by
+/// `replace_authority` instead.
 pub(crate) async fn adopt(
     endpoints: &Endpoints,
     request: Option<AdoptSecretsRequest>,
@@ -103,9 +104,9 @@ pub(crate) async fn adopt(
 /// because they cannot serve clients without one. The old CA remains stored.
 async fn replace_authority(endpoints: &Endpoints) -> Result<(), CommandError> {
     eprintln!(
-        "clusterctl: warning: the CA that clients trust cannot be decrypted; to get it back, \
-         repeat this command with --old-secret-file and the secret that the cluster had when the \
-         backup was made"
+        "clusterctl: warning: the CA that clients trust cannot be decrypted. To recover the CA, \
+         repeat this command with --old-secret-file. Pass the secret that the cluster had when \
+         the backup was made"
     );
     if !client::status(endpoints).await?.tls_hosts().is_empty() {
         let request = client::request(AuthorityRequest {
@@ -116,7 +117,8 @@ async fn replace_authority(endpoints: &Endpoints) -> Result<(), CommandError> {
             .authority(request)
             .await?;
         eprintln!(
-            "clusterctl: until the old CA is recovered, a new CA is used, which `{}` prints",
+            "clusterctl: a new CA is used until the old CA is recovered; print the new CA with \
+             `{}`",
             endpoints.command("certs ca")
         );
     }

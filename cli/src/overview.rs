@@ -22,8 +22,8 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    /// Returns true if the member is an edge that is up and ready. The output only counts these edges, because a
-    /// cluster may have hundreds.
+    /// Returns true if the member is an edge that is up and ready. The output shows a count of these edges instead of
+    /// listing them, because a cluster may have hundreds.
     pub(crate) fn is_edge_in_order(&self) -> bool {
         let is_ready = self.reply.as_ref().is_some_and(|reply| reply.ready);
         self.member.is_edge() && self.member.state == "up" && is_ready

@@ -27,7 +27,8 @@ fn split(
     if let Some(second) = second {
         return Ok((first.to_owned(), second.to_owned()));
     }
-    // The colon of a digest or of a registry's port does not start a tag.
+    // Reject input such as `app@sha256:abc` or `host:5000/app` when a tag is expected. Splitting at its colon would
+    // give a wrong tag.
     let is_repository = |text: &str| !text.is_empty() && !text.contains([':', '@']);
     let is_suffix = |text: &str| !text.is_empty() && !text.contains(['/', '@']);
     match first.rsplit_once(separator) {

@@ -22,8 +22,8 @@ pub(crate) fn duration_or_zero_ms(text: &str) -> Result<u64, DurationError> {
     }
 }
 
-/// Parses the time after which something is deleted or expires. This is [`duration_ms`] with the stricter checks of
-/// [`input::period`].
+/// Parses the time after which something is deleted or expires. Unlike [`duration_ms`], this rejects the unit `M`,
+/// which could mean minutes or months.
 pub(crate) fn period_ms(text: &str) -> Result<u64, DurationError> {
     input::period(text).and(duration_ms(text))
 }

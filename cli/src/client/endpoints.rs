@@ -35,7 +35,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 #[derive(Clone, Debug)]
 enum Identity {
     Operator(Box<(Credentials, Dialer)>),
-    /// A user's login, which can only connect to the registry's URL, not to the gRPC address of a node.
+    /// A user's login. With a login, clusterctl can connect only to the registry's URL, not to the gRPC address of a
+    /// node.
     Login(Server),
 }
 
@@ -103,7 +104,7 @@ impl Endpoints {
         &self.addresses
     }
 
-    /// Returns a `clusterctl` command line that runs `words` against the same cluster, for the user to copy.
+    /// Returns a command line for the user to copy: `clusterctl`, the flags that select this cluster, and then `words`.
     pub(crate) fn command(&self, words: &str) -> String {
         self.invocation.command(words)
     }
@@ -247,8 +248,8 @@ impl Endpoints {
         })
     }
 
-    /// Connects to a node, skipping nodes that lag behind. Such a node accepts connections, but times out on every
-    /// request that needs up-to-date state.
+    /// Connects to a node. On the first call, skips nodes that have stalled in applying the Raft log. A stalled node
+    /// accepts connections, but times out on every request that needs up-to-date state.
     async fn connect_past_stalled(&self) -> Result<Channel, CommandError> {
         let mut channel = self.connect(None).await?;
         if self.is_probed.swap(true, Ordering::Relaxed) {

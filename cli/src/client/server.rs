@@ -223,7 +223,8 @@ impl Server {
             {
                 (
                     Code::FailedPrecondition,
-                    "; a login needs Argosy 0.4.0 or later, and a proxy must forward /api/"
+                    "; logging in needs Argosy 0.4.0 or later. If a proxy is in front of the \
+                     registry, it must forward requests for /api/"
                         .to_owned(),
                 )
             }

@@ -208,8 +208,8 @@ async fn verify(
             head: format!("{}:{}", chain.last, hex::encode(&chain.last_hash)),
             fault: Some(reply.fault.clone()).filter(|fault| !fault.is_empty()),
         });
-        // Require the next node's chain to contain this node's head. A chain that was rewritten on a single node would
-        // pass if it were only checked by itself.
+        // Require the next node's hash chain to contain this node's latest hash. Checking each node separately would
+        // miss a chain that was rewritten consistently on one node.
         if !has_anchor && reply.fault.is_empty() {
             (anchor.anchor_sequence, anchor.anchor_hash) = (chain.last, chain.last_hash);
         }

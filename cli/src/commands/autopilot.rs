@@ -98,7 +98,7 @@ pub(crate) async fn advise_on_voters(endpoints: &Endpoints, ids: &[u64]) {
 pub(crate) async fn warn_if_enabled(endpoints: &Endpoints) {
     if is_enabled(endpoints).await {
         eprintln!(
-            "clusterctl: autopilot is on and may undo this; see `{}`",
+            "clusterctl: autopilot is on and may undo this change of the voters; see `{}`",
             endpoints.command("autopilot status")
         );
     }

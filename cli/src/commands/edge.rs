@@ -331,8 +331,8 @@ fn report(
             Warmed::json,
         );
     }
-    // An edge that is configured not to cache this image only counts as a failure if the user named its region, or if
-    // all edges exclude the image.
+    // A placement rule may exclude the image from an edge. This counts as a failure only if the user passed `--region`,
+    // or if the image is excluded from all edges.
     let may_exclude =
         arguments.regions.is_empty() && all.iter().any(|one| one.reply.state() != State::Excluded);
     let is_failure = |one: &&Warmed<'_>| match one.reply.state() {

@@ -90,7 +90,8 @@ pub(crate) async fn login(
     arguments: Arguments,
 ) -> Result<(), CommandError> {
     let origin = server::origin(&arguments.url)?;
-    // Using `update` checks that the logins file is writable, so that we do not create a token that we cannot save.
+    // Read with `update` instead of `load`, to check that the logins file is writable. Otherwise we might create a
+    // token that we cannot save.
     let earlier = Logins::update(|logins| logins.servers.get(&origin).cloned())?;
     let ca_pem = match &arguments.ca_file {
         Some(path) => read_text(Some(path))?,
@@ -191,7 +192,10 @@ pub(crate) async fn logout(flags: &Access, format: Format) -> Result<(), Command
         Some(true)
     } else {
         revoke(&login, &origin).await.map_err(|error| {
-            CommandError::Refused(format!("the login is removed here, but its token stays valid until it expires or is revoked: {error}"))
+            CommandError::Refused(format!(
+                "the login is removed from this machine, but revoking its token failed, so the \
+                 token stays valid until it expires or is revoked: {error}"
+            ))
         })?
     };
     match format {

@@ -20,7 +20,8 @@ pub(crate) enum Command {
     List {
         /// Repository name.
         repository: String,
-        /// List only manifests that are not kept by a tag, an index or the subject that they refer to.
+        /// List only manifests that have no tag, are not part of an index, and are not kept as a referrer of another
+        /// manifest.
         #[arg(long)]
         untagged: bool,
     },
@@ -171,8 +172,8 @@ async fn delete_untagged(
     );
     if done.deleted_manifests > 0 {
         println!(
-            "`manifest restore` can bring them back for a limited time, which `gc status` shows; \
-             `gc run --now` frees the space at once"
+            "`manifest restore` can bring the deleted manifests back for a limited time, which \
+             `gc status` shows; `gc run --now` frees the space at once"
         );
     }
     if done.skipped_manifests > 0 {

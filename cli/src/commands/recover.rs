@@ -67,7 +67,7 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
         );
     }
     println!(
-        "Stop all nodes, and never start any but node {node} again. Then run on the host of node \
+        "Stop all nodes. Only node {node} may ever be started again. Then run on the host of node \
          {node}, as the user that runs the node:"
     );
     println!(
@@ -86,8 +86,8 @@ fn print_salvage(plan: &Plan) {
         &plan.grpc_address
     } else {
         println!(
-            "It is a witness and stores no blobs: add a node with a new data directory to receive \
-             the blobs."
+            "That node is a witness and stores no blobs. Add a node with a new data directory to \
+             receive the blobs."
         );
         "NEW_NODE:PORT"
     };

@@ -180,7 +180,8 @@ async fn explain_stall(endpoints: &Endpoints) -> Option<String> {
         .find(|node| matches!(&*node.health, "unreachable" | "dead") && takes_copies(node.id))?
         .id;
     Some(format!(
-        "node {id} is unreachable, so start it, drain it too, or wait until it is marked down"
+        "node {id} is unreachable and cannot receive copies. Start that node, drain it too, or \
+         wait until it is marked down"
     ))
 }
 

@@ -42,7 +42,7 @@ pub(crate) async fn run(
             let (lines, has_more) = broken.lines(usize::MAX);
             lines.iter().for_each(|line| println!("{line}"));
             if has_more {
-                println!("some of these blobs are in more images than can be listed");
+                println!("the list is incomplete: more images may be affected by these blobs");
             }
         }
     }

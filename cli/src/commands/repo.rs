@@ -83,7 +83,8 @@ pub(crate) async fn run(
             match format {
                 Format::Json => println!("{:#}", json!(deleted)),
                 Format::Table => println!(
-                    "deleted {} of {}; garbage collection frees the space once they can no longer be restored",
+                    "deleted {} of {}; garbage collection frees the space once the manifests can \
+                     no longer be restored",
                     counted(deleted.deleted_manifests, "manifest"),
                     wanted.name
                 ),
@@ -160,8 +161,8 @@ fn show(format: Format, one: &Repository) {
     }
 }
 
-/// Deletes a repository. On a terminal, first shows what would be deleted and asks for confirmation, and asks again if
-/// the repository changes in between.
+/// Deletes a repository. On a terminal, first shows what would be deleted and asks for confirmation, unless `--yes`,
+/// `--dry-run` or `--plan` was given. Asks again if the repository has changed in the meantime.
 async fn delete(
     endpoints: &Endpoints,
     format: Format,
@@ -170,7 +171,8 @@ async fn delete(
 ) -> Result<DeleteRepositoryReply, CommandError> {
     let mut review = endpoints.review().clone();
     let call = "Content/DeleteRepository";
-    // The request has no deadline, because deleting each manifest takes a separate Raft log entry.
+    // The request has no deadline, because a large repository takes a long time to delete: each manifest needs its own
+    // Raft log entry.
     let request = || tonic::Request::new(wanted.clone());
     if yes || review.dry_run || !review.plan_id.is_empty() || !std::io::stdin().is_terminal() {
         return Ok(plan::submit(endpoints, format, call, request())

@@ -100,7 +100,7 @@ fn print_tables(replies: &[ScrubStatusReply]) {
         }
         for digest in &reply.damaged_manifests {
             println!(
-                "node {}: manifest {digest} is damaged in its metadata store",
+                "node {}: manifest {digest} is damaged in the node's metadata store",
                 reply.node_id
             );
         }

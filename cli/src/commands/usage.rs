@@ -23,7 +23,7 @@ pub(crate) async fn run(
     format: Format,
     arguments: Arguments,
 ) -> Result<(), CommandError> {
-    // The request has no deadline, because the node reads every manifest.
+    // The request has no deadline, because the node reads every manifest, which can take a long time.
     let wanted = UsageRequest {
         pattern: arguments.pattern.unwrap_or_default(),
         limit: arguments.limit,
@@ -80,8 +80,8 @@ fn print_parts(report: &UsageReport) {
     if report.shared_bytes > 0 {
         let shared = size(report.shared_bytes);
         println!(
-            "{shared} of the untagged, deleted and unfinished data above is shared with other \
-             repositories."
+            "{shared} of the untagged, deleted and unfinished data above is shared with \
+             repositories that this report does not cover."
         );
     }
 }

@@ -65,13 +65,13 @@ pub struct Call {
     pub(super) is_identified: bool,
     /// The scheme and host under which the client reaches the registry.
     pub(super) origin: String,
-    /// True if the client uses HTTPS. The `Origin` header takes precedence, because the browser may have loaded the
-    /// page from a node's own address instead of `http.external_url`.
+    /// True if the client uses HTTPS. This is read from the `Origin` header if there is one, because the browser may
+    /// have loaded the page from a node's own address instead of `http.external_url`.
     pub(super) is_https: bool,
     pub(super) client: IpAddr,
     /// The path that a form was posted to.
     pub(super) posted_to: Option<String>,
-    /// The submitted form values, used to refill the form after an error. Empty otherwise.
+    /// The submitted form values. They are set only when a page is rendered again after an error, to refill its form.
     pub(super) draft: Draft,
     /// The request's dry-run and plan options. Every change made through `services` is checked against them.
     pub(super) review: Review,

@@ -82,7 +82,8 @@ struct Worker {
 /// The messages to deliver in one step of a worker.
 struct Batch {
     stored: Stored<WebhookProgress>,
-    /// The stored progress, advanced past the events that were dropped from the backlog.
+    /// The webhook's delivery progress. Its cursor already skips the events that were dropped because of the backlog
+    /// limit or event retention.
     progress: WebhookProgress,
     messages: Vec<Message>,
     /// The cursor's value once all messages have been delivered.

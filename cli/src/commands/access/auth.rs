@@ -143,7 +143,7 @@ fn print_status(format: Format, status: &AuthStatus) {
     println!("login sources: local users, robots{}", sources.concat());
     if !status.unreachable_nodes.is_empty() {
         println!(
-            "unreachable, so login sources are unknown: node {}",
+            "the login sources of unreachable nodes are unknown: node {}",
             ids(&status.unreachable_nodes)
         );
     }

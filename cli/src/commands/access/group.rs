@@ -13,7 +13,7 @@ use crate::output::{self, Format};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Add members to a group, creating the group if necessary.
+    /// Add members to a group. A group exists for as long as it has members.
     Add {
         /// Group name.
         group: String,

@@ -65,9 +65,8 @@ fn warn(change: &AccessChange) {
     }
     if !change.unconfirmed_nodes.is_empty() {
         eprintln!(
-            "clusterctl: warning: {} did not confirm the change. Until a node has applied the \
-             change, it may serve pulls under the old rules and permissions, if its read level \
-             allows stale reads",
+            "clusterctl: warning: {} did not confirm the change. A node that allows stale reads \
+             may serve pulls under the old rules and permissions until it has applied the change",
             output::node_ids(change.unconfirmed_nodes.iter().copied())
         );
     }

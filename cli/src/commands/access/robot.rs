@@ -16,7 +16,8 @@ const JWKS_MAX_BYTES: u64 = 128 * 1024;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Add a robot and print its token once. With --oidc-issuer, the robot logs in with OIDC ID tokens instead.
+    /// Add a robot and print its token once. With --oidc-issuer, no token is created, and the robot logs in with OIDC
+    /// ID tokens.
     Add {
         /// Robot name.
         name: String,
@@ -152,8 +153,8 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Fails if the node is too old to support teams. Version 0.2.0 would silently ignore the robot's team. That version is
-/// detected by listing the resource kind `disabled`, which it rejects.
+/// Fails if the node is too old to support teams, because version 0.2.0 would silently ignore the robot's team. To
+/// detect that version, we list the resource kind `disabled`, which 0.2.0 does not know.
 async fn require_teams(endpoints: &Endpoints) -> Result<(), CommandError> {
     let probe = request(ListAccessRequest {
         kind: "disabled".to_owned(),

@@ -51,8 +51,9 @@ impl Rotation {
         if !planned.has_all_of(&old) {
             let (file, unfinished) = (file.display(), unfinished.display());
             return Err(CommandError::Refused(format!(
-                "{unfinished} is from an interrupted rotation, but {file} has changed since; remove {unfinished} \
-                 if `clusterctl certs status` shows that all nodes use the secret in {file}"
+                "{unfinished} is from an interrupted rotation, but {file} has changed since then. \
+                 Run `clusterctl certs status`. If all nodes use the secret in {file}, remove \
+                 {unfinished}"
             )));
         }
         let (new, old) = planned.split();
@@ -172,7 +173,7 @@ impl Rotation {
             // A node that was added with the old secret alone, and does not know the leader's any more, knows nobody.
             if !reply.members.is_empty() && ids(&reply) != ids(&first) {
                 return Err(away(
-                    "its member list differs from that of the first node contacted".into(),
+                    "this node's member list differs from that of the first node contacted".into(),
                 ));
             }
             nodes.push(Node {
@@ -222,8 +223,9 @@ impl Rotation {
             let now: BTreeSet<u64> = nodes.iter().map(|node| node.id).collect();
             if let Some(new) = now.difference(&known).next() {
                 return Err(CommandError::Refused(format!(
-                    "node {new} was added during the rotation, possibly with a leaked secret, and was not sent \
-                     the new one; remove it, or retry this command if you trust it"
+                    "node {new} was added during the rotation, possibly with a leaked secret, so \
+                     it was not sent the new secret. If you trust the node, retry this command. \
+                     Otherwise remove the node"
                 )));
             }
             let least = nodes.iter().map(|node| node.step).min();
@@ -321,8 +323,8 @@ pub(super) async fn run(
             json!({ "replaced": nodes, "removed_edges": absent, "old_secret_file": kept.to_string_lossy() })
         ),
         Format::Table => println!(
-            "rotated the secret on every node and in {}; the old secret and the join tokens and operator \
-             certificates issued with it are no longer valid",
+            "rotated the secret on every node and in {}. The old secret is no longer valid, nor \
+             are the join tokens and operator certificates that were issued with it",
             file.display()
         ),
     }

@@ -17,8 +17,8 @@ pub(super) enum InBucket {
 }
 
 impl InBucket {
-    /// Returns the state of the bucket's garbage after a round. If `now` is set, first asks the leader to delete the
-    /// garbage objects.
+    /// Returns the state of the bucket's garbage after a round. With `gc run --now`, first asks the leader to delete
+    /// the garbage objects.
     pub(super) async fn after(endpoints: &Endpoints, now: bool) -> InBucket {
         match insist_through_election(endpoints, async || bucket::status(endpoints).await).await {
             Ok(status) if status.is_in_use && now => {}
@@ -40,8 +40,8 @@ impl InBucket {
         match self {
             InBucket::Waiting if round.deleted_blobs > 0 => {
                 println!(
-                    "the deleted blobs stay in the bucket until their time in the trash is over; \
-                     `gc run --now` frees the space at once"
+                    "the deleted blobs stay in the bucket for a further period (set by \
+                     storage.trash_ttl_ms); `gc run --now` frees the space at once"
                 );
             }
             InBucket::Swept(sweep) => println!(

@@ -150,7 +150,8 @@ fn print_unfinished(done: &GcRunNowReply) {
     }
     if shown > 0 {
         println!(
-            "run this command again after that time, or add --abandon-pushes to free the space now"
+            "run this command again after the time shown above, or add --abandon-pushes to free \
+             the space now"
         );
     } else if done.kept_for_pushes > 0 {
         // No repositories are listed if images also use the kept blobs, or if the node is older than 0.5.0.

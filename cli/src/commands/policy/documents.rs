@@ -36,8 +36,8 @@ pub(crate) struct Get {
     /// Resource kinds to print, such as quota or grant. The default is all. Resources that cannot be created without a
     /// secret are printed as comments.
     kinds: Vec<String>,
-    /// For an administrator, print only resources created by administrators. For a team owner, print only those of your
-    /// teams.
+    /// For an administrator, omit the resources that team owners created. For a team owner, print only the resources
+    /// that the owners of your teams created.
     #[arg(long)]
     mine: bool,
 }
@@ -85,7 +85,7 @@ fn read_directory(directory: &Path, depth: usize, files: &mut Vec<NamedDocument>
         } else if matches!(extension.as_str(), "yaml" | "yml") {
             // Fail instead of skipping the file, because `--prune` would otherwise delete the resources that it lists.
             return Err(CommandError::Usage(format!(
-                "{}: YAML is not read; write it as TOML or JSON",
+                "{}: YAML is not supported; convert the file to TOML or JSON",
                 path.display()
             )));
         }
@@ -104,8 +104,8 @@ fn read_directory(directory: &Path, depth: usize, files: &mut Vec<NamedDocument>
 }
 
 impl Files {
-    /// Reads the files and builds the request. The request has no deadline, because applying a new quota has to measure
-    /// all the content that it covers.
+    /// Reads the files and builds the request. The request has no deadline, because a new quota makes the node measure
+    /// the existing content, which can take a long time.
     fn request(&self, dry_run: bool) -> Result<Request<ApplyRequest>, CommandError> {
         let mut wanted = ApplyRequest {
             dry_run,

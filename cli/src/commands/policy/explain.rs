@@ -57,7 +57,7 @@ fn text(reply: &ImageExplanation) -> String {
         let stops = if reason.stops.is_empty() {
             String::new()
         } else {
-            format!(" (protects it from {})", reason.deleters())
+            format!(" (protects the image from {})", reason.deleters())
         };
         facts.push(("kept:", format!("{}{stops}", reason.text)));
     }

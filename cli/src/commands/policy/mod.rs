@@ -81,7 +81,8 @@ async fn apply_entry(
         document: json!({ kind: [entry] }).to_string(),
         ..ApplyRequest::default()
     };
-    // The request has no deadline, because applying a new quota has to measure all the content that it covers.
+    // The request has no deadline, because a new quota makes the node measure the existing content, which can take a
+    // long time.
     match plan::submit(endpoints, format, "Policies/Apply", Request::new(wanted)).await {
         Ok(reply) => Ok(reply.into_inner()),
         Err(CommandError::Refused(text)) => {
@@ -163,7 +164,7 @@ fn with_exempt(mut entry: Value, exempt: Vec<String>) -> Value {
 
 async fn remove(endpoints: &Endpoints, format: Format, kind: &str, name: String) -> Outcome {
     let done = format!("removed the {kind} rule {name}");
-    // The request has no deadline, because planning the removal reads every tag that the rule covers.
+    // The request has no deadline, because the node reads every tag that the rule covers, which can take a long time.
     change(
         endpoints,
         format,

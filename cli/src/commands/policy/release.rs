@@ -112,7 +112,8 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
 
 async fn rewind(endpoints: &Endpoints, format: Format, wanted: Rewind) -> Outcome {
     let (Rewind { repositories, to }, dry_run) = (wanted, endpoints.review().dry_run);
-    // The request has no deadline, because the node reads every tag of the matching repositories.
+    // The request has no deadline, because the node reads every tag of the matching repositories, which can take a long
+    // time.
     let wanted = tonic::Request::new(RewindRequest {
         repositories,
         to,

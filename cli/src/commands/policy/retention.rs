@@ -173,7 +173,8 @@ fn show(done: &RetainReply, dry_run: bool) {
         println!("untagged images {verb}: {}", done.deleted_untagged);
     }
     println!(
-        "tags {verb}: {}, kept: {}; that frees {freed} once they can no longer be restored",
+        "tags {verb}: {}, kept: {}; that frees {freed} once the deleted images can no longer be \
+         restored",
         done.deleted_tags, done.kept_tags
     );
     if !uncovered.is_empty() {
@@ -182,8 +183,8 @@ fn show(done: &RetainReply, dry_run: bool) {
     }
     if done.shared_bytes > 0 {
         println!(
-            "{} of their layers stay, because other images use them. `clusterctl usage` shows the \
-             space held by untagged images, such as old build caches",
+            "{} of the deleted images' layers stay, because other images use them. `clusterctl \
+             usage` shows the space held by untagged images, such as old build caches",
             output::size(done.shared_bytes)
         );
     }

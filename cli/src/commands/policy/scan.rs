@@ -157,7 +157,7 @@ async fn wait(endpoints: &Endpoints, format: Format, text: &str, timeout: Durati
     } else if verdict.scans.iter().any(|scan| !scan.error.is_empty()) {
         output::remark(
             "warning",
-            "the scan failed, but no rule blocks pulls of the image because of that",
+            "the scan failed, but pulls of the image are still allowed",
         );
     }
     Ok(())

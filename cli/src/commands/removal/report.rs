@@ -17,8 +17,8 @@ pub(super) async fn print(
     let ask_totals = async || totals_of_leader(endpoints).await;
     let totals = match is_forced {
         true => Some(client::insist_through_election(endpoints, ask_totals).await),
-        // A removal without --force loses no blobs. Check anyway, because it may have completed an interrupted forced
-        // removal.
+        // A removal without --force loses no blobs. Check for lost blobs anyway, because this command may have
+        // completed a forced removal that was interrupted.
         false => ask_totals().await.ok().map(Ok),
     };
     let forced_totals = totals.as_ref().filter(|_| is_forced);

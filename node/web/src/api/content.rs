@@ -234,7 +234,8 @@ async fn roll_back_tag(
 
 #[derive(Deserialize, IntoParams)]
 struct Untagged {
-    /// If true, list only manifests that are not kept by a tag, an index or the subject that they refer to.
+    /// If true, list only manifests that have no tag, are not part of an index, and are not kept as a referrer of
+    /// another manifest.
     untagged: Option<bool>,
 }
 

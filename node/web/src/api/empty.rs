@@ -54,7 +54,8 @@ fn warnings(uri: &Uri, body: &[u8]) -> Vec<String> {
 pub(crate) fn review(review: &Review, sent_path: &str, uri: &Uri, body: &[u8]) -> Review {
     let mut options: ReviewOptions = review.options().clone();
     options.warnings.extend(warnings(uri, body));
-    // Warn about a trailing slash: if `$NAME` is unset, `repositories/shop/$NAME` addresses the repository `shop`.
+    // Warn about a trailing slash. If a script sends `repositories/shop/$NAME` with `$NAME` unset, the request would
+    // change the repository `shop`.
     if sent_path.ends_with('/') {
         let text = "the last segment of the path is empty, and was ignored";
         options.warnings.push(text.to_owned());

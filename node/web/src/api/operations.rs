@@ -188,7 +188,7 @@ async fn dry_run_gc(call: Extension<Call>, Query(page): Query<After>) -> Result<
     ))
 }
 
-/// Run one round of garbage collection.
+/// Run one round of garbage collection, which removes the data that is due now.
 #[utoipa::path(post, path = "/gc/run", tag = "operations", responses((status = OK, body = GcRound)))]
 async fn run_gc(call: Extension<Call>) -> Result<Json<GcRound>> {
     Ok(Json(call.services.gc.run(&call.who).await?))

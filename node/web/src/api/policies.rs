@@ -57,7 +57,8 @@ struct Named {
 
 #[derive(Deserialize, IntoParams)]
 struct Retaining {
-    /// The repositories to apply the rules to, as a pattern. Defaults to all.
+    /// The repositories to apply the rules to, as a pattern. Defaults to all repositories or, for a team owner, those
+    /// of their teams.
     repositories: Option<String>,
 }
 

@@ -367,7 +367,7 @@ pub(super) fn show_token(
         &SecretPage {
             title: "New token",
             secret: &token,
-            usage: "Use it as the password:",
+            usage: "Use this token as the password:",
             command: &command,
             back,
         },

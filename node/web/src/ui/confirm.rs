@@ -42,8 +42,8 @@ pub(crate) fn review_of(body: &[u8]) -> Review {
     let plan_id = if dry_run { "" } else { form.get(PLAN_FIELD) };
     Review::new(ReviewOptions {
         dry_run,
-        // Skip the confirmation for forms with a password, because the page would have to embed the password. These
-        // forms do not delete anything.
+        // Skip the confirmation for forms with a password, because the confirmation page would have to embed the
+        // password. These forms do not delete anything.
         asks: plan_id.is_empty() && form.is("password", ""),
         plan_id: plan_id.to_owned(),
         ..ReviewOptions::default()

@@ -97,7 +97,8 @@ fn file_name(text: &str) -> String {
 }
 
 impl ImagePage<'_> {
-    /// Returns the reason why the current user's pull of this image would be refused, if it would be.
+    /// Returns the reason why the current user may not pull this image. Returns `None` if no refusal is known, or if
+    /// the page explains another account's access.
     fn refusal(&self) -> Option<&str> {
         let pull = self.explanation.as_ref().ok()?.pull.as_ref()?;
         let is_own = self.wanted.principal.trim().is_empty();
@@ -126,13 +127,13 @@ impl ImagePage<'_> {
     }
 }
 
-/// If the image was deleted, adds to the error how it was deleted and by whom.
+/// If the requested tag or image was deleted, adds to the error how it was deleted and by whom.
 fn with_deletion(error: HttpError, explanation: Option<&ImageExplanation>) -> HttpError {
     let deleted = explanation.filter(|one| one.state == "deleted");
     let Some(change) = deleted.and_then(|one| one.last_change.as_ref()) else {
         return error;
     };
-    let mut message = format!("it was {}", change.action);
+    let mut message = format!("the tag or image was {}", change.action);
     if !change.by.is_empty() {
         message += &format!(" by {}", change.by);
     }

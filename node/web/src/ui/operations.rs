@@ -172,8 +172,8 @@ async fn run_gc(call: Extension<Call>) -> Result<Response> {
             ""
         };
         format!(
-            "Finished a round: purged {}, removed {} from repositories to blobs, marked {} for \
-             deletion and deleted {}, which frees {}.{why}",
+            "Finished a round: purged {}, removed {} between repositories and blobs, marked {} \
+             for deletion and deleted {}. This frees {}.{why}",
             round.purged_manifests.counted("manifest"),
             round.removed_links.counted("link"),
             round.condemned_blobs.counted("blob"),

@@ -167,8 +167,8 @@ struct BackupsPage {
 }
 
 impl BackupsPage {
-    /// Returns the backup schedule. A schedule from the leader's configuration file is only recorded in the backup
-    /// progress, so that is the fallback.
+    /// Returns the backup schedule. If none is stored, returns the schedule in the backup progress record, which may
+    /// come from the leader's configuration file.
     fn schedule(&self) -> Option<&proto::resource::BackupSchedule> {
         self.status
             .schedule

@@ -17,8 +17,8 @@ use crate::call::Call;
 use crate::error::Result;
 
 const PAGE: usize = 50;
-/// The page size when sorting by size or push time. It is larger because only the repositories of one page can be
-/// sorted.
+/// The page size when sorting by size or push time. It is large because repositories are sorted only within a page.
+/// Sorting all of them would require measuring every repository.
 const SORTED_PAGE: usize = 1000;
 
 pub(super) fn routes() -> Router {
