@@ -23,7 +23,7 @@ pub use duration::{DurationError, duration, period, show_duration};
 pub use limits::{InputError, Limits};
 pub use members::{Members, members};
 pub use moment::moment;
-pub use plural::{counted, plural};
+pub use plural::{counted, duration_in_words, plural};
 pub use print::{printable, printable_lines, without_password};
 pub use rate::bytes_per_second;
 pub use scrub::{scrubbed, without_logins};

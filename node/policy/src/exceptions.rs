@@ -72,8 +72,9 @@ impl ManifestRequest<'_> {
         !self.is_head && self.reference.tag().is_none() && self.is_scoped_for(Action::Push)
     }
 
-    /// Chooses the error for a refused request. A HEAD request from a client that may push gets 404, because 403 would
-    /// abort a push, and 200 would let a runtime start its cached copy of the image.
+    /// Chooses the error for a refused request. A HEAD request from a client that may push gets 404, unless the client
+    /// seems to be deleting. A 403 would abort a push, and a 200 would let a runtime start its cached copy of the
+    /// image.
     fn refusal(&self, reason: String) -> PolicyError {
         // Before deleting a manifest, oras checks for it with a pull-only token. It would take a 404 to mean that the
         // manifest is already deleted.

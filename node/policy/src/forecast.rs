@@ -16,8 +16,8 @@ pub enum Forecast {
     Allowed,
     /// A rule refuses the pull for the given reason.
     Refused(String),
-    /// The outcome cannot be predicted, because the manifest is deleted or an upstream registry would have to be
-    /// contacted.
+    /// The outcome cannot be predicted, for example because the manifest is deleted or an upstream registry would have
+    /// to be contacted.
     Unknown,
 }
 
@@ -54,8 +54,8 @@ impl Policies {
         }
     }
 
-    /// Returns the image that holds the scanner's database, if that image exists in the state of `before` but not in
-    /// this service's state.
+    /// Returns the image that holds the scanner's database if the simulated change deletes it. `before` is the service
+    /// for the state before the change.
     pub fn loses_scan_database(&self, before: &Policies) -> Option<&(RepositoryName, Reference)> {
         let database @ (name, reference) = self.scan_database()?;
         let has = |state: &Policies| {

@@ -312,8 +312,9 @@ impl Policies {
         Ok(None)
     }
 
-    /// Checks a stored manifest against `rules`. Returns the reason why pulls are refused, if they are, and whether a
-    /// trusted key has signed the manifest. The second value is `None` if there are no signature rules.
+    /// Checks a stored manifest against `rules`, and returns two values. The first is the reason for refusing pulls, or
+    /// `None` if pulls are allowed. The second is whether a trusted key has signed the manifest, or `None` if there are
+    /// no signature rules.
     pub async fn evaluate(
         &self,
         rules: &Rules,
@@ -340,8 +341,8 @@ impl Policies {
         ))
     }
 
-    /// Returns an image's signature checks and scan results, and the reason why pulls are refused, if they are. For an
-    /// index, the scan results are those of its platforms.
+    /// Returns an image's signature checks, its scan results, and any reason why its pulls are refused. For an index,
+    /// the scan results are those of its first `PLATFORMS_SHOWN` stored platforms.
     pub async fn inspect(
         &self,
         repository: &RepositoryName,

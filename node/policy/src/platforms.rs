@@ -16,8 +16,8 @@ pub(crate) const LISTED_MAX: usize = 1024;
 pub(crate) struct Platform {
     pub(crate) digest: Digest,
     pub(crate) is_stored: bool,
-    /// True if the pull must be refused until this image has been scanned. False if the scan might never happen,
-    /// because the platform is missing from a sparse index or is fetched on demand by a cache.
+    /// True if a blocking scan rule refuses the pull until this image has been scanned. False if the scan might never
+    /// happen, because the platform is missing from a sparse index or is fetched on demand by a cache.
     pub(crate) needs_scan: bool,
 }
 

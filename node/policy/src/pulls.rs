@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 
 use crate::Policies;
 
-/// When pulls of this many images are buffered, the node writes them without waiting for the next interval.
+/// The number of images with buffered pulls at which the node writes the pulls without waiting for the next interval.
 const EARLY: usize = 10_000;
 /// The maximum number of images with buffered pulls. Pulls of further images are dropped, which should happen only
 /// while the log is unavailable.
@@ -109,8 +109,8 @@ fn merged(one: LastPull, other: LastPull) -> LastPull {
 fn plan(view: &dyn MetadataView, pulled: &[(Image, LastPull)]) -> Result<ChangeResources> {
     let (mut change, log_time_ms) = (ChangeResources::default(), Some(query::time(view)?.0.0));
     for ((repository, digest), pull) in pulled {
-        // Skip manifests that no longer exist. A pull record is deleted together with its manifest, so theirs would
-        // never be deleted.
+        // Skip manifests that no longer exist. A pull record is only deleted together with its manifest, so a record
+        // written now would stay forever.
         if query::manifest(view, repository, digest)?.is_some() {
             let name = image_name(repository, digest);
             let (known, revision) = resource::get::<Pulls>(view, &name)?

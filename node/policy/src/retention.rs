@@ -30,7 +30,8 @@ pub use self::plan::{Retentions, UNTAGGED};
 use crate::Policies;
 
 const LISTED_MAX: usize = 10_000;
-const UNTAGGED_REASON: &str = "untagged, and not pulled within the retention period";
+const UNTAGGED_REASON: &str =
+    "the image is untagged, and was not pulled within the retention period";
 const PLANS_MAX: usize = 3;
 const COMMANDS_AT_ONCE: usize = 4;
 
@@ -38,22 +39,6 @@ metadata::plain_kind! {
     /// Marks scheduled retention as paused until an operator resumes it. It is set after a restore, because restored
     /// tags look old and unused.
     pub Paused(proto::resource::RetentionPause) = "retention-pause"
-}
-
-/// Formats a duration for an explanation, such as "14 days" or "1 hour 30 minutes". It is rounded up to whole seconds.
-pub fn duration_in_words(ms: u64) -> String {
-    let mut seconds = ms.div_ceil(1000);
-    let mut parts = Vec::new();
-    for (unit, length) in [("day", 86_400), ("hour", 3600), ("minute", 60)] {
-        if seconds >= length {
-            parts.push(input::counted(seconds / length, unit));
-            seconds %= length;
-        }
-    }
-    if seconds > 0 || parts.is_empty() {
-        parts.push(input::counted(seconds, "second"));
-    }
-    parts.join(" ")
 }
 
 fn commands(name: &RepositoryName, plan: &Plan) -> Vec<ExpireTags> {
@@ -204,7 +189,8 @@ pub fn preview(
     Ok(tally.finish())
 }
 
-/// Calls `visit` with the reason for each tag and each untagged image that retention would delete in `view`.
+/// Calls `visit` for each tag and each untagged image that retention would delete, and passes it the reason. `view` may
+/// be a simulated state that contains unsaved rules.
 pub fn each_expired(
     view: &dyn MetadataView,
     name: &RepositoryName,

@@ -64,7 +64,7 @@ impl Question {
                 _,
             ) => "the image that this artifact is attached to".to_owned(),
             (_, Some(tag)) => format!("the tag {tag}"),
-            (_, None) => "it".to_owned(),
+            (_, None) => "this manifest".to_owned(),
         };
         let side = |by_owner: &bool| {
             if *by_owner {
@@ -74,9 +74,9 @@ impl Question {
             }
         };
         let mut text = match reason {
-            Reason::Tag(_) => format!("the tag {name} points to it"),
-            Reason::Index(_) => format!("it is part of the index {name}"),
-            Reason::Subject(_) => format!("it is attached to the image {name}"),
+            Reason::Tag(_) => format!("the tag {name} points to this manifest"),
+            Reason::Index(_) => format!("this manifest is part of the index {name}"),
+            Reason::Subject(_) => format!("this manifest is attached to the image {name}"),
             Reason::Immutable { tag, .. } => {
                 format!("the rule {name} makes the tag {tag} immutable")
             }
@@ -94,7 +94,7 @@ impl Question {
             Reason::Immutable { by_owner: true, .. } | Reason::Set { by_owner: true, .. }
         );
         if yields {
-            text += ", but an administrator's retention rule can still delete it";
+            text += ", but an administrator's retention rule can override this protection";
         }
         let stopped = Deleter::ALL
             .into_iter()
@@ -204,7 +204,7 @@ impl Governance {
         let (now, _) = query::time(view)?;
         Ok(due.map(|due| {
             let minutes = due.0.saturating_sub(now.0).div_ceil(60_000);
-            let left = retention::duration_in_words(minutes.saturating_mul(60_000));
+            let left = input::duration_in_words(minutes.saturating_mul(60_000));
             format!("garbage collection will delete this untagged manifest in {left}")
         }))
     }

@@ -29,8 +29,8 @@ const MAGIC_NUMBERS: [(usize, &[u8]); 9] = [
 /// The kind of content in a manifest's config blob.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Config {
-    /// The config may describe a runnable image. Holds the diff IDs, or `None` if they are missing or JSON parsers
-    /// could disagree on them.
+    /// The config may describe a runnable image. Holds the diff IDs, or `None` if they are missing, malformed or too
+    /// long, or if JSON parsers could disagree on them.
     Image(Option<Vec<Digest>>),
     Other,
 }
@@ -87,7 +87,8 @@ fn values<'j>(json: &'j [u8], keys: &[&str]) -> Option<Vec<&'j RawValue>> {
         .ok()
 }
 
-/// Returns true if `start` is the beginning of an archive, a file system image or a WebAssembly module.
+/// Returns true if `start` is the beginning of compressed data, a tar archive, a file system image or a WebAssembly
+/// module.
 pub(super) fn is_unpackable(start: &[u8]) -> bool {
     let has =
         |(at, magic): &(usize, &[u8])| start.get(*at..).is_some_and(|rest| rest.starts_with(magic));

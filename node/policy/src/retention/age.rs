@@ -9,8 +9,8 @@ use metadata::query::{self, TagRecord};
 use metadata::view::{MetadataView, ViewError};
 use oci::{RepositoryName, Tag};
 
-/// Imported tags whose source timestamps are at most this far apart count as equally new. If the source's files were
-/// copied without their timestamps, such small differences only reflect the order of the file names.
+/// The largest difference between source timestamps at which two imported tags count as equally new. If the source's
+/// files were copied without their timestamps, such small differences only reflect the order of the file names.
 const SAME_TIME_MS: u64 = 2000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +20,8 @@ enum Origin {
     Here,
     /// The tag was imported, and had been set in the source registry at this time, in Unix milliseconds.
     Dated(u64),
-    /// The tag was copied individually or rolled back, so it is older than its last change by an unknown amount.
+    /// The tag's true age is unknown, for example because the tag was copied individually or rolled back. It may be
+    /// much older than its last change.
     Unknown,
 }
 

@@ -11,13 +11,14 @@ use super::plan::Plan;
 
 #[derive(Default)]
 pub(super) struct Freed {
-    /// The manifests to be deleted: the expired untagged images, and the manifests that only the deleted tags
-    /// reference.
+    /// The manifests to be deleted: the expired untagged images, and the manifests that only deleted tags and deleted
+    /// indexes reference.
     pub(super) manifests: Vec<Digest>,
     /// Pairs of a deleted index and one of its platform manifests that is kept.
     pub(super) unlisted: Vec<(Digest, Digest)>,
     pub(super) bytes: u64,
-    /// The size of the deleted manifests' blobs that are not freed, because other images still use them.
+    /// The total size of the blobs that the deleted manifests reference, but that are kept because other images or
+    /// repositories still use them.
     pub(super) shared_bytes: u64,
 }
 

@@ -53,7 +53,7 @@ pub fn outlook(
             .protecting_digest(digest, Deleter::retention(!rule.body.by_owner))?
             .is_none()
     {
-        let period = super::duration_in_words(rule.body.untagged_ms);
+        let period = input::duration_in_words(rule.body.untagged_ms);
         let reason = Reason::Retention {
             rule: rule.name.clone(),
             by_owner: rule.body.by_owner,
@@ -114,8 +114,8 @@ pub fn expiring_rule(
     Ok(threat(&rules, &Reasons::of(view, name)?, tag)?.map(|rule| rule.name.clone()))
 }
 
-/// Returns a rule that may eventually delete the tag. Returns `None` if the tag is protected, or matches a rule's
-/// `keep_tags`.
+/// Returns a rule that may eventually delete the tag. Returns `None` if no rule covers the tag, or if the tag is
+/// protected, belongs to an attachment, or matches a rule's `keep_tags`.
 fn threat<'r>(
     rules: &'r [Stored<RetentionRule>],
     reasons: &Reasons<'_>,

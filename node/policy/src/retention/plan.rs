@@ -100,7 +100,7 @@ fn kept_by(
         is_recent.then(|| {
             format!(
                 "{what} within the last {}",
-                super::duration_in_words(window_ms)
+                input::duration_in_words(window_ms)
             )
         })
     };
@@ -177,8 +177,8 @@ pub(super) fn covers(rule: &Stored<RetentionRule>, tag: &Tag) -> bool {
     glob_matches(policy::patterns(&rule.name).1, tag.as_str())
 }
 
-/// Returns whether the administrators' or the owners' rules decide about a tag. If an administrator's rule covers the
-/// tag, owners' rules are ignored, so that owners can neither keep nor delete more than that rule says.
+/// Returns whose rules apply to a tag: the administrators' or the owners'. If an administrator's rule covers the tag,
+/// owners' rules are ignored. Owners could otherwise weaken that rule by keeping or deleting more tags.
 pub(super) fn deleter_of(rules: &[Stored<RetentionRule>], tag: &Tag) -> Deleter {
     Deleter::retention(
         rules
@@ -200,8 +200,8 @@ struct Judge<'a> {
     reasons: &'a Reasons<'a>,
     times: Times,
     ranks: Vec<Ranking>,
-    /// Caches, for each manifest, the image set that protects it from owners' rules and the set that protects it from
-    /// administrators' rules. The lookup is slow if many indexes list the manifest, and many tags may repeat it.
+    /// A cache of the image sets that protect each manifest: one against owners' rules, and one against administrators'
+    /// rules. The lookup is slow if many indexes list the manifest, and many tags may point to the same manifest.
     sets: HashMap<Digest, [Option<Reason>; 2]>,
 }
 
@@ -222,8 +222,8 @@ impl Judge<'_> {
         Ok(sets[usize::from(overrides_owners)].clone())
     }
 
-    /// Evaluates the rules for a tag. Returns the reason to keep it, if any, and the reason to delete it if nothing
-    /// keeps it.
+    /// Evaluates the rules for a tag, and returns a reason to keep it and a reason to delete it. The reason to keep
+    /// takes precedence. Both are `None` for an ordinary tag that no rule covers.
     fn by_rules(
         &mut self,
         aged: &Aged,
@@ -231,11 +231,11 @@ impl Judge<'_> {
     ) -> Read<(Option<Reason>, Option<String>)> {
         let (view, name) = (self.view, self.name);
         if let Some((subject, _)) = aged.tag.attachment() {
-            // Delete an attachment's tag only if its image was deleted from this repository. An image that is merely
-            // absent may be in another repository, or not pushed yet.
+            // Delete an attachment's tag only if its image was deleted from this repository and can no longer be
+            // restored. An image that is merely absent may be in another repository, or not pushed yet.
             let is_purged = query::was_purged(view, name, &subject)?;
-            let deleted =
-                is_purged.then(|| "the image that it is attached to was deleted".to_owned());
+            let deleted = is_purged
+                .then(|| "the image that this artifact is attached to was deleted".to_owned());
             return Ok((self.reasons.subject(subject)?, deleted));
         }
         let mut kept = None;

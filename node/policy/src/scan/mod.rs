@@ -148,8 +148,8 @@ fn objection(rule: &ScanRule, result: &ScanResult, now_ms: u64) -> Option<String
             None if result.omitted.is_some_and(|severity| severity >= least) => {
                 "it has too many findings".to_owned()
             }
-            // After a failed rescan, the previous result stays valid until it is two scan intervals old, so that a
-            // single failure does not block pulls.
+            // After a failed rescan, the previous result stays valid, so that a single failure does not block pulls. If
+            // the rule has a scan interval, that result expires when it is two intervals old.
             None if !result.error.is_empty()
                 && (1..now_ms.saturating_sub(result.scanned_unix_ms) / 2)
                     .contains(&rule.interval_ms) =>
@@ -248,8 +248,9 @@ pub fn affected(
     affected_at(view, id, after, u64::MAX, is_visible)
 }
 
-/// Returns a page of the stored images with a finding whose vulnerability ID or package name is `id`. Only repositories
-/// that pass `is_visible` are searched.
+/// Returns a page of the stored images with a finding whose vulnerability ID or package name is `id`. Images whose list
+/// of findings was truncated are included too, because they may be affected. Only repositories that pass `is_visible`
+/// are searched.
 pub fn affected_at(
     view: &dyn MetadataView,
     id: &str,

@@ -14,8 +14,8 @@ use proto::resource::{ScanCounts, ScanResult};
 
 use super::Read;
 
-/// The maximum number of other repositories that are searched for a scan result of the same digest. It is small because
-/// the search runs during pulls.
+/// The maximum number of scan results from other repositories that are compared for one digest. It is small because the
+/// comparison runs during pulls.
 const LENDERS_MAX: usize = 8;
 const RESULTS_AT_ONCE: usize = 1000;
 
@@ -62,8 +62,8 @@ pub(super) fn result(
     Ok(stored.map(|stored| stored.body).unwrap_or_default())
 }
 
-/// Returns the finding counts from the image's own scan result or, if it has none, from the newest result for the same
-/// digest in another repository.
+/// Returns the finding counts from the image's own scan result. If there is none, uses the newest successful scan of
+/// the same digest among the first `LENDERS_MAX` results from other repositories.
 pub fn counts_of(
     view: &dyn MetadataView,
     name: &RepositoryName,

@@ -166,8 +166,8 @@ impl Trivy {
         read(&work.join("report.json")).await
     }
 
-    /// Returns the time at which the vulnerability database was built, in Unix milliseconds. Returns `None` if the
-    /// database is not local, as with `--server`.
+    /// Returns the time at which the vulnerability database was built, in Unix milliseconds. Returns `None` if that
+    /// cannot be read from the local database, for example because Trivy runs with `--server`.
     async fn database_time(&self) -> Option<u64> {
         let file = read(&self.options.directory.join("db/metadata.json"))
             .await

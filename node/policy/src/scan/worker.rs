@@ -90,8 +90,9 @@ impl Policies {
         }
     }
 
-    /// Scans the next batch of images. Keeps returning an error while the last scan of any image covered by a rule has
-    /// failed, unless the image itself caused the failure.
+    /// Scans the next batch of images. After a scan fails for an image that a rule covers, every round returns an error
+    /// until a new scan of that image succeeds or is no longer needed. Failures that the image itself caused are
+    /// ignored.
     async fn scan_round(
         &self,
         trivy: &Trivy,

@@ -14,8 +14,8 @@ use crate::{Policies, Pull, class, gate};
 
 pub use formats::check_any;
 
-/// The maximum number of manifests and signature blobs that are read to verify one pull. The next constant is the limit
-/// for an upstream registry.
+/// The maximum number of stored manifests and signature blobs that are read to verify one pull against one rule.
+/// `UPSTREAM_READS_MAX` applies instead in a pull-through cache.
 const READS_MAX: usize = 1000;
 const UPSTREAM_READS_MAX: usize = 128;
 const ENVELOPE_MAX_BYTES: usize = 256 << 10;
