@@ -40,7 +40,7 @@ struct Question {
 
 impl Governance {
     /// Explains why an image is kept, and whether it can be pulled and pushed. Requires the role `pull`. Administrators
-    /// may check the access of any account, and owners that of their teams' robots.
+    /// may check the access of any account. Owners may check the access of their teams' robots.
     #[crate::boxed]
     pub async fn explain(
         &self,
@@ -240,8 +240,9 @@ fn event_at(view: &dyn MetadataView, index: LogIndex) -> Result<Option<Event>> {
     Ok(event.filter(|event| event.revision == index.0))
 }
 
-/// Returns `expired` if retention made the deletion at `index`, and `deleted` otherwise. The event's principal cannot
-/// tell them apart, because a manual retention run is recorded under the user who started it.
+/// Returns `expired` if the audit log shows that retention made the deletion at `index`, and `deleted` otherwise. The
+/// event's principal does not identify retention, because a manual retention run is recorded under the user who started
+/// it.
 fn deletion(view: &dyn MetadataView, index: LogIndex) -> Result<&'static str> {
     let is_retention =
         event_at(view, index)?.is_some_and(|event| event.detail == event::BY_RETENTION);

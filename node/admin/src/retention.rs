@@ -28,8 +28,8 @@ impl Governance {
         let has_signature_rules = self
             .admin
             .look(|view| Ok(!resource::list::<Signatures>(view, "", None, 1)?.is_empty()))?;
-        // A retention run plans each repository as it goes. A separate dry run is needed first only if the review could
-        // stop the run, or if signature rules must be checked against the state before the deletions.
+        // A retention run plans each repository as it goes, so it usually needs no dry run first. The exceptions are a
+        // review that could stop the run, and signature rules, whose checks need the state from before the deletions.
         if !dry_run && !self.admin.review.may_hold() && !has_signature_rules {
             let done = self.run_retention(principal, patterns, false, None).await?;
             self.admin

@@ -139,8 +139,8 @@ impl Catalog {
                 {
                     let deleted = input::counted(deleted, "manifest");
                     let reason = format!(
-                        "somebody has pushed to {name} since you confirmed its deletion, so the \
-                         delete stopped after {deleted}"
+                        "the deletion of {name} stopped after {deleted}, because somebody has \
+                         pushed to the repository since you confirmed the deletion"
                     );
                     return Err(AdminError::Precondition(reason));
                 }

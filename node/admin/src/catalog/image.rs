@@ -66,8 +66,8 @@ pub struct Platform {
     pub name: String,
     /// The digest of the platform's manifest.
     pub digest: String,
-    /// The total size of the platform's image. Absent if its manifest is not in the repository or is too large to
-    /// parse.
+    /// The total size of the platform's image. Absent if its manifest is not in the repository, or exceeds the
+    /// request's limits on parsing.
     pub size_bytes: Option<u64>,
 }
 

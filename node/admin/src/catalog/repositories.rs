@@ -15,8 +15,8 @@ use super::{Catalog, unknown};
 use crate::{Principal, Result};
 
 const PAGE_MAX: usize = 1000;
-/// The size of a repository with at most this many objects (tags, manifests and blobs) is computed on every request.
-/// The size of a larger repository is cached for one millisecond per object, up to `USAGE_MAX_AGE`.
+/// The largest number of objects (tags, manifests and blobs) for which a repository's size is computed on every
+/// request. The size of a larger repository is cached for one millisecond per object, up to `USAGE_MAX_AGE`.
 const EXACT_OBJECTS_MAX: u64 = 500;
 const USAGE_MAX_AGE: Duration = Duration::from_secs(60);
 

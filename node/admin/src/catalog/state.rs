@@ -28,8 +28,8 @@ const VERDICT_MAX_AGE: Duration = Duration::from_secs(10);
 /// registry or on a node that is down.
 const RULES_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The result of a rule check: the reason why pulls are refused, if they are, and whether a trusted key has signed the
-/// image (`None` if no signature rule applies).
+/// The result of a rule check. The first value is the reason for refusing pulls, or `None` if pulls are allowed. The
+/// second is whether a trusted key has signed the image, or `None` if no signature rule applies.
 type Verdict = (Option<String>, Option<bool>);
 
 pub(super) struct States {

@@ -62,8 +62,8 @@ impl<'v> Manifests<'v> {
         }))
     }
 
-    /// Returns an image's kind, total size and platforms. Returns `None` if the manifest does not exist, or if it or
-    /// one of its children is too large to parse.
+    /// Returns an image's kind, total size and platforms. Returns `None` if the manifest does not exist. Also returns
+    /// `None` if the manifest or a child is invalid or too large, or if the request's byte budget runs out.
     pub(super) fn summary(&mut self, digest: &Digest) -> Result<Option<ImageSummary>> {
         let (mut summary, mut sizes) = (None, BTreeMap::new());
         let mut pending = vec![*digest];

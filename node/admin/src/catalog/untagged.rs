@@ -20,7 +20,8 @@ use crate::change::PROPOSALS_AT_ONCE;
 use crate::plan::{self, Action, Planner, Pulls};
 use crate::{AdminError, Principal, Result, blocking, deadline};
 
-/// Once a plan deletes this many manifests, the remaining repositories are left for a later request.
+/// The number of manifests at which a plan stops adding repositories. The remaining repositories are left for a later
+/// request.
 const PLANNED_MAX: usize = 200_000;
 const IN_USE_MS: u64 = 7 * 86_400_000;
 

@@ -152,8 +152,10 @@ impl Tally {
         *self.stored.entry(part).or_default() += bytes * copies;
     }
 
-    /// Adds the bytes of unfinished uploads to their repositories. A report on the whole registry does not add them to
-    /// `stored`, because it uses each node's own upload total, which includes replicas.
+    /// Adds the bytes of unfinished uploads to their repositories.
+    ///
+    /// In a report on the whole registry, these bytes are not added to `stored`. That report uses the upload totals of
+    /// the nodes instead, because those include replicas.
     fn add_uploads(&mut self, patterns: &[RepositoryPattern], locals: &Locals) {
         let rows = self.rows.iter().enumerate();
         let mut rows = BTreeMap::from_iter(rows.map(|(at, row)| (row.name.clone(), at)));

@@ -19,8 +19,8 @@ fn verdict(outcome: &str, reason: impl ToString) -> Result<RequestVerdict> {
     })
 }
 
-/// Returns the name of the account whose access is checked. It is empty for an operator who names no account; the
-/// results then apply to any account with the required role.
+/// Returns the name of the account whose access is checked. The name is empty if the request names no account and the
+/// caller, such as an operator, has no session. The results then apply to any account with the required role.
 pub(super) fn principal(question: &Question) -> String {
     let own = question
         .caller
@@ -61,8 +61,8 @@ impl Governance {
                     let mut decision = self.admin.decide(view, (subject, &[]), needed, name)?;
                     if matches!(subject, Subject::User(_)) && subject.created(view)?.is_none() {
                         decision.reason += &format!(
-                            "; there is no local account {subject}, so any groups that it gets \
-                             from an external login were not checked"
+                            "; there is no local account {subject}, and this check ignores any \
+                             groups that the user gets from an external login"
                         );
                     }
                     // Only administrators see the full reason, because it names a grant that may belong to another
@@ -84,15 +84,15 @@ impl Governance {
                 (None, None) => Ok(Decision {
                     is_allowed: true,
                     reason: format!(
-                        "for any account that has the role {needed} or a higher role on this \
-                         repository"
+                        "the request needs an account with the role {needed} or a higher role on \
+                         this repository"
                     ),
                 }),
             })
     }
 
-    /// Returns the reason why the scan or signature rules refuse the pull, if they do, taking the principal's
-    /// exemptions into account. The inner result is an error if the rules could not be checked.
+    /// Returns the reason why the scan or signature rules refuse this principal's pull, or `None` if they allow it. The
+    /// principal's exemptions are taken into account. The inner result is an error if the rules could not be checked.
     async fn judge_rules(
         &self,
         question: &Question,
@@ -182,8 +182,8 @@ impl Governance {
             ),
             (Ok(None), None) if target.is_some() && question.reference.tag().is_some() => verdict(
                 "unknown",
-                "the cached image may be pulled, but the tag may now point to a different image \
-                 in the upstream registry",
+                "the rules allow a pull of the cached image, but the tag may now point to a \
+                 different image in the upstream registry",
             ),
             (Ok(None), None) => verdict("allowed", format!("{}{pending}", access.reason)),
         }

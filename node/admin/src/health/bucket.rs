@@ -7,8 +7,8 @@ use metadata::view::MetadataView;
 use crate::Result;
 
 const DAY_MS: u64 = 86_400_000;
-/// The age of old object versions above which `health` warns. Every heartbeat adds a version of `argosy/owner`, so over
-/// half a million accumulate in this time.
+/// How long the bucket may keep old object versions before `health` warns. Every heartbeat adds a version of the object
+/// `argosy/owner`, so over half a million accumulate in this time.
 const VERSION_AGE_MAX_MS: u64 = 35 * DAY_MS;
 
 pub(super) fn warnings(view: &dyn MetadataView, now_ms: u64) -> Result<Vec<String>> {
@@ -22,10 +22,10 @@ pub(super) fn warnings(view: &dyn MetadataView, now_ms: u64) -> Result<Vec<Strin
         .is_some_and(|one| now_ms.abs_diff(one.body.rolled_back_unix_ms) < DAY_MS);
     let lines = [
         piles_up.then_some(
-            "the bucket has versioning enabled, so old versions of the object argosy/owner pile \
-             up: the cluster rewrites it at every heartbeat. Turn versioning off, or add a \
-             lifecycle rule that expires noncurrent versions. This warning ends once a version \
-             has expired",
+            "old versions of the object argosy/owner pile up, because the bucket has versioning \
+             enabled and the cluster rewrites that object at every heartbeat. Turn versioning \
+             off, or add a lifecycle rule that expires noncurrent versions. This warning ends \
+             once a version has expired",
         ),
         went_back.then_some(
             "the bucket went back in time to an older state within the last 24 hours, perhaps \

@@ -38,8 +38,8 @@ impl Admin {
             findings
                 .cluster_warnings
                 .extend(admin.look(crate::retention_pause::is_paused)?.then(|| {
-                    "retention is paused because the cluster was restored; check what it would \
-                     delete with `clusterctl retention run --dry-run`, then run `clusterctl \
+                    "retention is paused because the cluster was restored. Run `clusterctl \
+                     retention run --dry-run` to see what would be deleted, and then `clusterctl \
                      retention resume`"
                         .to_owned()
                 }));
@@ -70,8 +70,8 @@ impl Admin {
                 .extend(admin.unreadable_secrets()?.iter().map(|name| {
                     format!(
                         "cannot decrypt the stored secret {name}, because it is encrypted with \
-                         another cluster secret; enter the credentials again for the upstream, \
-                         sync rule, webhook or backup schedule that uses it"
+                         another cluster secret. Enter the credentials again for the affected \
+                         upstream, sync rule, webhook or backup schedule"
                     )
                 }));
             Ok(findings)
@@ -155,8 +155,8 @@ fn note_skipped(findings: &mut Findings, skipped: &SkippedImages) {
     );
     if skipped.is_paused {
         warnings.push(format!(
-            "{source} is paused because the cluster was restored, recovered or copied; resume it \
-             with `clusterctl sync run NAME`"
+            "{source} is paused because this cluster or the sync rule's source was restored, \
+             recovered, copied or replaced; resume the rule with `clusterctl sync run NAME`"
         ));
     }
 }

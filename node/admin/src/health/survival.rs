@@ -78,9 +78,9 @@ pub(super) async fn note_links(findings: &mut Findings, node: NodeId, registry: 
 /// Returns warnings about the risks of losing a region. If the operator has chosen to survive only the loss of a zone,
 /// the risks that follow from this choice are omitted.
 pub(super) fn warnings(survival: &Survival) -> Vec<String> {
-    let choose = "this cluster has several regions and no survival goal; run `clusterctl placement goal \
-         region` if it must survive the loss of a whole region, or `clusterctl placement goal \
-         zone` if surviving the loss of one zone is enough";
+    let choose = "this cluster has several regions and no survival goal. To survive the loss of a whole \
+         region, run `clusterctl placement goal region`. If surviving the loss of one zone is \
+         enough, run `clusterctl placement goal zone`";
     let risks = survival
         .risks
         .iter()

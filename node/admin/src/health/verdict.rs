@@ -108,22 +108,23 @@ pub(crate) fn speaker<'a>(own: &'a StatusReply, others: &'a [StatusReply]) -> &'
 }
 
 /// Returns a sort key for how reliable a node's view of the cluster is. Leadership and quorum contact rank above the
-/// applied index, because a partitioned node can have the newest state and still fail to reach its peers.
+/// applied index, because a node with broken network links can have the newest state and still fail to reach its peers.
 fn authority(status: &StatusReply) -> (bool, bool, u64) {
     let has_quorum = status.reaches_quorum();
     let is_leader = has_quorum && status.leader_id == Some(status.node_id);
     (is_leader, has_quorum, status.applied_index)
 }
 
-/// Returns a warning if most voters did not respond. This node cannot tell whether they are down or it is partitioned
-/// from them, and an unnecessary recovery would split the cluster.
+/// Returns a warning if most voters did not respond. This node cannot tell dead voters from a network partition, and a
+/// recovery during a partition would split the cluster.
 fn unseen_quorum(own: &StatusReply, all: &[&StatusReply]) -> Option<String> {
     let voters = &own.voter_sets.last()?.nodes;
     let is_silent = |id: &&u64| all.iter().all(|status| status.node_id != **id);
     (voters.iter().filter(is_silent).count() > voters.len() / 2).then(|| {
         format!(
-            "node {} may only be cut off from the other voters, which may still have a quorum; \
-             run `clusterctl health` against one of them before you recover the cluster",
+            "node {} may only be cut off by a network partition, and the other voters may still \
+             have a quorum. Before you recover the cluster, run `clusterctl health` against \
+             another voter",
             own.node_id
         )
     })
@@ -162,8 +163,8 @@ fn absent_members(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
         match (successor.filter(|_| !address.is_empty()), &*member.refusal) {
             (Some(new), _) => format!(
                 "node {id} is gone: {address} has rejoined as node {}, perhaps because its disk \
-                 was replaced. Autopilot removes the old node if it is enabled; otherwise run \
-                 `clusterctl member remove {id}`",
+                 was replaced. If autopilot is enabled, it will remove the old node. Otherwise, \
+                 run `clusterctl member remove {id}`",
                 new.id
             ),
             (None, "") => absent_line(id, "") + &edges::overdue(own, member),

@@ -95,7 +95,8 @@ impl Planner {
         }
     }
 
-    /// Counts `more` effects without listing them. Returns true if the plan still has room to list the first of them.
+    /// Counts `more` effects without listing them. Returns true if the first of these effects may be listed, because
+    /// fewer than `EFFECTS_MAX` effects with the same action came before it.
     pub(crate) fn count(&mut self, action: Action, more: u64) -> bool {
         if more == 0 {
             return false;

@@ -36,8 +36,8 @@ struct Check {
     after: Digest,
 }
 
-/// The pulls that a change may block or unblock. They are collected while a metadata view is held, and checked after it
-/// is released.
+/// The pulls that a change may block or unblock. They are collected while a metadata view is held, and checked after
+/// the view is released.
 #[derive(Default)]
 pub(crate) struct Pulls {
     checks: Vec<Check>,
@@ -377,7 +377,7 @@ impl Check {
 enum Refused {
     /// A tag that could be pulled before the change.
     Working,
-    /// A tag that the change creates or moves, and that could not be pulled before either.
+    /// A tag that is new, or that was not known to be pullable before the change.
     Published,
     /// A digest that is listed in an image set.
     Deployed,

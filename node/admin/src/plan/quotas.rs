@@ -16,11 +16,12 @@ use oci::RepositoryName;
 use super::Planner;
 use crate::Result;
 
-/// The maximum number of `CountQuota` commands that a plan simulates. Each counts 500 blobs, and together they use
-/// about 60 MiB of memory.
+/// The maximum number of `CountQuota` commands that a plan simulates. Each command counts 500 links from repositories
+/// to blobs. Together the commands use about 60 MiB of memory.
 const STEPS_MAX: usize = 400;
 
-/// Adds a warning if the quota in `put` would already be full. `names` are the repositories that the quota covers.
+/// Adds a warning if the quota in `put` would already be full, or may be full but covers too many blobs to count.
+/// `names` are the repositories that the quota covers.
 pub(super) fn note_quota(
     [view, after]: [&dyn MetadataView; 2],
     put: &PutResource,

@@ -19,12 +19,12 @@ pub struct ReviewOptions {
     pub strict: bool,
     /// If not empty, the change is made only if its plan has this ID.
     pub plan_id: String,
-    /// If true, the change is held for a person to confirm, unless it only creates resources and has no other effects
-    /// or warnings.
+    /// If true, the change is held for a person to confirm. The exception is a change that only creates resources, and
+    /// has no other effects or warnings.
     pub asks: bool,
     /// Warnings about the request itself, which are appended to the plan's warnings.
     pub warnings: Vec<String>,
-    /// The reason why the request is invalid, if it is. This error is delayed until the plan is reviewed, so that an
+    /// A validation error in the request, if any. The error is delayed until the plan is reviewed, so that an
     /// unauthorized caller gets the permission error instead.
     pub objection: Option<String>,
 }
@@ -52,7 +52,8 @@ pub enum Held {
 pub struct Review {
     options: Arc<ReviewOptions>,
     outcome: Option<Arc<Mutex<Outcome>>>,
-    /// Blocks the request's proposals to the log until its plan is accepted.
+    /// The guard that blocks the request's proposals to the log until its plan is accepted. It is only used if the
+    /// options could stop the change.
     dry_run: DryRun,
 }
 
@@ -90,7 +91,7 @@ impl Review {
         }
     }
 
-    /// Allows the change of a web form that computes no plan. Returns an error if the caller requested a dry run.
+    /// Lets a web form that computes no plan make its change. Returns an error if the caller requested a dry run.
     pub fn proceed_without_plan(&self) -> Result<()> {
         if self.options.dry_run {
             return Err(Invalid("this form has no preview".to_owned()).into());

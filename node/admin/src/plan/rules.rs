@@ -202,7 +202,7 @@ fn unmatched(
     {
         let mut is_matched = names.is_empty() && !pattern.contains(".*");
         for name in names {
-            // Ignore cosign's attachment tags, because rules never apply to them.
+            // Ignore cosign's attachment tags, because a rule's tag pattern never covers them.
             let is_wanted = |tag: &str| {
                 glob_matches(pattern, tag)
                     && Tag::parse(tag).is_ok_and(|tag| tag.attachment().is_none())
