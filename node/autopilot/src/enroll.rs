@@ -35,8 +35,8 @@ fn unreachable(Member { node, grpc_address }: &Member) -> AutopilotError {
 }
 
 impl Autopilot {
-    /// Reserves a node ID that has never been used, choosing `preferred` if it is free. Returns `None` if this node is
-    /// not part of a cluster itself.
+    /// Reserves a node ID that has never been used, choosing `preferred` if it is free. Returns `None` if the node that
+    /// handles this request is not part of a cluster either.
     pub async fn assign_id(
         &self,
         address: &str,
@@ -134,7 +134,8 @@ impl Autopilot {
             return Ok(Admission::Member);
         } else if known.assigned_to.is_empty() {
             return refuse(format!(
-                "this cluster did not assign node ID {node}; empty its data directory to join"
+                "this cluster did not assign node ID {node}; before the node can join, you must \
+                 empty its data directory"
             ));
         }
         let autopilot = self.clone();
@@ -186,9 +187,9 @@ impl Autopilot {
             return Ok(());
         }
         Err(AutopilotError::Refused(format!(
-            "node {node} was removed, and keeps its data because some blobs have no reachable \
-             copy in the cluster; its disk may hold the last copies, which `argosy salvage` can \
-             recover"
+            "node {node} was removed, but keeps its data because some blobs have no reachable \
+             copy in the cluster. The node's disk may hold the last copies, which `argosy \
+             salvage` can recover"
         )))
     }
 }

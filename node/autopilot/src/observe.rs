@@ -39,9 +39,10 @@ pub(crate) struct History {
     watched: Duration,
     contacts: BTreeMap<NodeId, (Contact, Duration)>,
     voters: (Vec<Vec<NodeId>>, Duration),
-    /// The last time at which any node reported contact with each node.
+    /// For each node, the last time at which the connectivity reports showed it to be alive.
     heard: BTreeMap<NodeId, Duration>,
-    /// The nodes that can reach more voters and spares than the leader, each with the time at which that began.
+    /// The blob-storing nodes that can reach more voters and spares than the leader, each with the time at which that
+    /// began.
     ahead: BTreeMap<NodeId, Duration>,
 }
 

@@ -56,7 +56,7 @@ impl Health {
 /// How many voters and spares a node can reach, compared with the leader. Better connectivity sorts first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reach {
-    /// The node has been able to reach more peers than the leader for at least 10 seconds.
+    /// The node stores blobs, and has been able to reach more peers than the leader for at least 10 seconds.
     More,
     #[default]
     Same,
@@ -70,21 +70,22 @@ pub(crate) struct Node {
     pub(crate) profile: NodeProfile,
     pub(crate) health: Health,
     pub(crate) reach: Reach,
-    /// True if this node was in contact, within the last `replace_after`, with the leader or with a voter or spare that
-    /// the leader can reach.
+    /// True if the leader knows that this node was alive within the last `replace_after`. The leader may know this from
+    /// its own contact, or from the report of a voter or spare.
     pub(crate) is_heard: bool,
     pub(crate) is_voter: bool,
     pub(crate) is_draining: bool,
     /// True if the node is marked down or never registered. Its blob copies then do not count as replicas.
     pub(crate) is_down: bool,
-    /// True if enough nodes would remain to accept pushes after this node is drained.
+    /// True if autopilot may drain this node. A drain must leave enough nodes to accept pushes, and must not lower the
+    /// number of copies that a push waits for.
     pub(crate) can_drain: bool,
     /// True if the orchestrator is removing this node in a scale-down.
     pub(crate) is_leaving: bool,
     /// True if autopilot, rather than an operator, started draining this node.
     pub(crate) is_retired: bool,
     pub(crate) is_rebalanced: bool,
-    /// For a draining node, the number of its blobs that have too few copies on healthy nodes.
+    /// For a draining node, the number of its blobs that have too few copies on other healthy nodes.
     pub(crate) needed_blobs: u64,
     /// The number of `needed_blobs` that have no copy on any healthy node.
     pub(crate) last_copies: u64,
@@ -162,7 +163,7 @@ impl Cluster {
     }
 
     /// Chooses the next action, giving priority to changes of the voters. While autopilot is disabled, it only handles
-    /// an orchestrator's scale-down.
+    /// an orchestrator's scale-down, and stops draining the nodes that it had retired once they are stable again.
     pub(crate) fn plan(&self) -> Plan {
         let mut waiting = Vec::new();
         if tolerance(&self.voters()).is_none() {
@@ -260,7 +261,8 @@ impl Cluster {
         waiting.extend(is_elsewhere.then(|| {
             format!(
                 "cannot move leadership to the preferred region: no stable voter in region {} is \
-                 both eligible to lead and able to reach as many nodes as the current leader",
+                 suitable. The new leader must store blobs, must not be draining or leaving, and \
+                 must reach as many nodes as the current leader",
                 self.settings.leader_region
             )
         }));

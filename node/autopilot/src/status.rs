@@ -12,8 +12,8 @@ use runtime::Age as _;
 use crate::plan::{Cluster, Node, Plan, list, tolerance};
 use crate::{Autopilot, Report, Result};
 
-/// How long a member is considered to have an empty disk after it requested a new ID. Such a node repeats its request
-/// more often than this.
+/// How long a member is considered to have an empty disk after a new ID was requested from its address. An empty node
+/// repeats its request more often than this.
 const EMPTY_FOR: Duration = Duration::from_secs(30);
 
 pub(crate) fn of(cluster: &Cluster, plan: &Plan) -> AutopilotStatus {
@@ -124,9 +124,9 @@ impl Autopilot {
                 (!empty.is_empty() && 2 * empty.len() >= voters.len()).then(|| list(empty))
             })?;
         Some(format!(
-            "voters {empty} came back with empty disks, so the cluster cannot form a quorum and \
-             autopilot cannot repair it; mount their old disks, or run `clusterctl recover` and \
-             follow its plan"
+            "voters {empty} came back with empty disks, so the cluster cannot form a quorum. \
+             Autopilot cannot repair this. Mount the old disks of those voters, or run \
+             `clusterctl recover` and follow its plan"
         ))
     }
 }

@@ -81,8 +81,8 @@ fn is_unwanted(node: &Node) -> bool {
     node.health.is_gone() || node.is_draining
 }
 
-/// Returns true if the node counts toward raising the number of voters. An unreachable voter does not: it may be dead,
-/// and adding voters would use up the spare that should replace it.
+/// Returns true if the node can justify a larger number of voters. An unreachable voter cannot, because it may be dead.
+/// Adding voters would then use up the spare that should replace it.
 fn supports_growth(node: &Node) -> bool {
     node.health.is_reachable() && !node.is_draining
 }
@@ -110,8 +110,9 @@ fn count(cluster: &Cluster, candidates: &[&Node]) -> usize {
     }
 }
 
-/// Returns the largest number of voters for which no single region has a majority, and most voters store blobs. Returns
-/// `None` if that is impossible or not required. Nodes without a region are treated as one region.
+/// Returns the largest number of voters that meets two conditions: no single region has a majority, and most voters
+/// store blobs. Returns `None` if there is no such number, or if the voters need not be spread across regions. Nodes
+/// without a region are treated as one region.
 fn count_across_regions(cluster: &Cluster, candidates: &[&Node]) -> Option<usize> {
     let usable = Vec::from_iter(candidates.iter().filter(|node| !is_unwanted(node)));
     let regions = BTreeSet::from_iter(usable.iter().map(|node| &node.profile.region));
@@ -150,8 +151,9 @@ fn is_eligible(node: &Node) -> bool {
     node.profile.blobs != BlobDuty::Cache && !node.is_draining && !node.is_leaving
 }
 
-/// Returns true if a non-voter could soon replace a draining voter. A new leader does not know yet which nodes are
-/// reachable, so it counts every node that is not marked down.
+/// Returns true if a non-voter could soon replace a draining voter. Just after the leader or the voters have changed,
+/// any node that is not marked down counts as reachable, because a new leader does not know yet which nodes it can
+/// reach.
 pub(crate) fn has_spare(cluster: &Cluster) -> bool {
     let is_there =
         |node: &Node| node.health.is_reachable() || (cluster.is_changing && !node.is_down);
