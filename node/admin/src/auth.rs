@@ -44,7 +44,8 @@ pub struct Decision {
 pub struct ClusterSources {
     /// For each login source, the nodes that are configured with it.
     pub nodes: BTreeMap<LoginSource, Vec<NodeId>>,
-    /// The nodes that could not be reached, and whose login sources are therefore unknown.
+    /// The nodes whose login sources are unknown, because they are unreachable or reported a source that this version
+    /// does not recognize.
     pub unreachable: Vec<NodeId>,
 }
 
@@ -127,11 +128,13 @@ impl Admin {
             {
                 return Err(AdminError::Precondition(format!(
                     "cannot disable authentication: a login source ({source}) of node {node} \
-                     keeps authentication on; remove it from every node's configuration first"
+                     keeps authentication on; remove that source from every node's configuration \
+                     first"
                 )));
             } else if let Some(node) = all.unreachable.first() {
                 return Err(AdminError::Precondition(format!(
-                    "node {node} is unreachable, and may have a login source that keeps authentication on; start or remove it first"
+                    "node {node} is unreachable, and may have a login source that keeps \
+                     authentication on; start or remove that node first"
                 )));
             }
         }

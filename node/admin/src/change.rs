@@ -15,8 +15,8 @@ use crate::{Admin, AdminError, Principal, Result, deadline, documents};
 pub(crate) const PROPOSALS_AT_ONCE: usize = 64;
 const ATTEMPTS: usize = 5;
 const ARCHIVE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
-const NOT_ARCHIVED: &str = "the change is in effect, but the bucket does not have it yet, so the change would be lost if \
-     the node's disk failed now";
+const NOT_ARCHIVED: &str = "the change is in effect, but the bucket does not have it yet. If the node's disk failed now, \
+     the change would be lost";
 
 /// The result of an administrative change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -95,8 +95,8 @@ impl From<Vec<Command>> for Proposal {
     }
 }
 
-/// Runs `attempt` up to `ATTEMPTS` times. An attempt plans and proposes a change, and returns `None` to be retried if a
-/// concurrent change made its plan stale.
+/// Calls `attempt`, which plans and proposes a change, up to `ATTEMPTS` times. If a concurrent change has made its plan
+/// stale, `attempt` returns `None` and is called again.
 pub(crate) async fn replanning<T, F>(attempt: impl Fn() -> F) -> Result<T>
 where
     F: Future<Output = Result<Option<T>>>,
@@ -237,8 +237,8 @@ impl Admin {
         &self,
         task: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
-        // Metadata reads fail once a request has been abandoned, so the plan may be incomplete and must not be
-        // committed.
+        // Do not commit if the client has abandoned the request. Metadata reads have been failing since then, so the
+        // plan may be incomplete.
         if runtime::offload::abandonment()() {
             return Err(AdminError::Unavailable(Stopped.to_string()));
         }

@@ -34,7 +34,8 @@ pub enum AdminError {
     AuthOff,
     /// Retention has removed events that the caller has not seen.
     #[error(
-        "retention has removed the events after {since}; read the current state again and continue with since={oldest}"
+        "retention has removed some of the events after event {since}; read the current state \
+         again, and then continue with since={oldest}"
     )]
     EventsGone {
         /// The sequence number after which the caller asked to read.

@@ -142,8 +142,8 @@ impl Governance {
         let lists = parse::resources(&Vec::from_iter(
             files.chain([("", request.document.as_str())]),
         ))?;
-        // A JSON document with a single entry is treated as a direct command, because `user disable` and the UI send
-        // that form.
+        // `user disable` and the UI send a JSON document with a single entry. For such a request, disabling an unknown
+        // account is an error. In a file, it is only a warning.
         let is_command = parse::is_json(&request.document)
             && lists.len() == 1
             && lists.values().all(|entries| entries.len() == 1);

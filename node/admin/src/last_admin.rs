@@ -77,8 +77,8 @@ impl Admin {
                 .filter(|rule| rule.role == Role::Admin && rule.repositories.matches_all())
                 .map(|rule| rule.subject)
             {
-                // The members of an LDAP or OIDC group cannot be listed, so the group itself counts as an
-                // administrator.
+                // A group without local members may come from LDAP or OIDC, where its members cannot be listed. The
+                // group itself then counts as an administrator.
                 Some(Subject::Group(group))
                     if has_directory && members(before, &group)?.is_empty() =>
                 {

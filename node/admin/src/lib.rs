@@ -92,7 +92,8 @@ pub trait Peers: Send + Sync + 'static {
     /// Waits until every member has applied `revision`, and returns those that did not confirm it in time.
     async fn await_revision(&self, revision: LogIndex) -> Vec<NodeId>;
 
-    /// Returns the login sources configured on each member. The value is `None` for an unreachable member.
+    /// Returns the login sources configured on each of the other members. The value is `None` for an unreachable
+    /// member.
     async fn login_sources(&self) -> Vec<(NodeId, Option<Vec<String>>)>;
 }
 

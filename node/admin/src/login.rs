@@ -26,7 +26,8 @@ impl Principal {
 
 impl Admin {
     /// Issues a credential for later requests. A local user gets a stored token, which `token list` shows. A user from
-    /// another login source gets a session like those of the web UI.
+    /// another login source gets a session like those of the web UI. A caller who authenticated with a stored token
+    /// gets no new credential.
     #[crate::boxed]
     pub async fn login(&self, principal: &Principal) -> Result<LoginReply> {
         let mut reply = LoginReply {

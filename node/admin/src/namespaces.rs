@@ -38,7 +38,8 @@ pub struct Namespace {
     pub robots: Vec<(Stored<Robot>, bool)>,
     /// The tokens of the namespace's robots.
     pub tokens: Vec<ListedToken>,
-    /// The policy rules that overlap the namespace. Rules created by an administrator are marked read-only.
+    /// The policy rules that overlap the namespace. A rule is marked read-only if an administrator created it, or if it
+    /// also covers repositories outside the namespace.
     pub rules: Vec<DescribedResource>,
 }
 

@@ -327,7 +327,7 @@ impl Governance {
                     self.registry.require_deletes()?;
                 }
                 let problem = if stored.body.is_rolled_back {
-                    "it was rolled back already".to_owned()
+                    "the release was rolled back already".to_owned()
                 } else if draft.set(&repository, Tag::parse(&one.tag)?, before)?
                     != Digest::parse(&one.after).ok()
                 {
@@ -383,8 +383,8 @@ impl Governance {
                     refusal
                 } else {
                     format!(
-                        "its referrer or attachment {digest} is refused, and must be signed, \
-                         fixed or deleted first: {refusal}"
+                        "the image's referrer or attachment {digest} is refused, and must be \
+                         signed, fixed or deleted first: {refusal}"
                     )
                 };
                 return Err(AdminError::Forbidden(format!(

@@ -116,8 +116,8 @@ fn require_own_imports(view: &dyn MetadataView, name: &str, namespace: &str) -> 
     })?;
     found.pop().map_or(Ok(()), |one| {
         Err(AdminError::Precondition(format!(
-            "{} holds imported images of {}, which would be served as those of {namespace} if \
-             this upstream were added; choose another name or --namespace",
+            "{} holds imported images of {}. With this upstream, they would be served as those of \
+             {namespace}; choose another upstream name or another --namespace",
             one.repository, one.host
         )))
     })
@@ -172,7 +172,7 @@ pub(crate) fn complete_document(
     Ok(())
 }
 
-/// All resources of a kind once `puts` are applied.
+/// Returns all resources of kind `K` as they will be after `puts` are applied. Fails if there would be too many.
 fn after<K: Kind>(
     view: &dyn MetadataView,
     puts: &[PutResource],
@@ -229,7 +229,7 @@ fn too_many(kind: &str) -> AdminError {
     ))
 }
 
-/// Returns the command that creates a resource. Fails if the resource exists and `replace` is false.
+/// Returns the command that creates or replaces a resource. Fails if the resource exists and `replace` is false.
 fn put<K: Kind>(
     view: &dyn MetadataView,
     name: &str,
@@ -268,7 +268,7 @@ impl Remotes {
     ) -> Result<Command> {
         if endpoint.username.is_empty() != secret.password.is_empty() {
             return Err(Invalid(
-                "a username and a password must be given together, but only one of them was"
+                "a username and a password must be given together, but one of them is missing"
                     .to_owned(),
             )
             .into());

@@ -39,8 +39,8 @@ impl Admin {
         Ok(self.access.vault().has_lost(access::vault::AUTHORITIES)?)
     }
 
-    /// Re-encrypts the stored secrets that the old cluster's secret can decrypt, and replaces unusable token keys.
-    /// Returns the names of the secrets that are still unreadable.
+    /// Re-encrypts the operator-supplied secrets, CAs and ACME secrets that the old cluster's secret can decrypt, and
+    /// replaces unusable token keys. Returns the names of the operator-supplied secrets that are still unreadable.
     #[crate::boxed]
     pub async fn adopt_secrets(
         &self,

@@ -198,9 +198,9 @@ impl Remotes {
             }
             if others >= ARCHIVES_MAX {
                 return Err(Invalid(format!(
-                    "cannot record the skipped images: the limit is reached, because \
-                     {ARCHIVES_MAX} archives have skipped images; dismiss some first with \
-                     `clusterctl skipped dismiss`"
+                    "cannot record the skipped images: {ARCHIVES_MAX} archives have skipped \
+                     images already, which is the limit; dismiss some with `clusterctl skipped \
+                     dismiss`"
                 ))
                 .into());
             }

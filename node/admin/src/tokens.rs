@@ -165,7 +165,8 @@ fn make_room(
         .map(|token| resource::delete_stored::<Tokens>(token)))
 }
 
-/// Returns the changes that update outdated last-used times, and that delete the usage records of revoked tokens.
+/// Returns the changes that update the outdated last-used times of tokens. Whenever a token gets its first usage
+/// record, the records of revoked tokens are also deleted.
 fn plan_uses(view: &dyn MetadataView, uses: &[(String, u64)]) -> Result<ChangeResources> {
     let (mut change, mut grows) = (ChangeResources::default(), false);
     for (id, unix_ms) in uses {

@@ -134,9 +134,9 @@ pub(crate) fn note_overdue(findings: &mut Findings, status: &BackupScheduleStatu
                 .cluster_warnings
                 .extend((progress.unpruned_backups > 0).then(|| {
                     format!(
-                        "the backup store {} denies deletes, and has {} more than the schedule \
-                         keeps; run `clusterctl backup delete --keep N` with credentials that may \
-                         delete, or raise the schedule's --keep",
+                        "the backup store {} denies deletes, so it has {} more than the schedule \
+                         should keep. Run `clusterctl backup delete --keep N` with credentials \
+                         that allow deletes, or raise the schedule's --keep",
                         schedule.store,
                         counted(progress.unpruned_backups, "backup")
                     )

@@ -38,7 +38,7 @@ use crate::snapshot::TrustedKeys;
 use crate::teams::Authority;
 use crate::{AdminError, Result};
 
-/// The maximum number of resources of each kind.
+/// The maximum number of resources of each kind, except grants and memberships.
 const RESOURCES_MAX: usize = 10_000;
 
 /// The changes that applying a document would make.
@@ -277,7 +277,7 @@ fn prune<K: Described>(
     };
     changes.notes.extend((spared > 0).then(|| {
         format!(
-            "not pruned, because {side} made them: {spared} of the kind {}",
+            "resources of the kind {} that {side} created are not pruned ({spared} kept)",
             K::NAME
         )
     }));

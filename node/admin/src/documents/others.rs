@@ -53,8 +53,8 @@ impl Described for Grants {
         _: &str,
         grant: &pb::Grant,
     ) -> Result<Option<String>, ViewError> {
-        // Warn only if the higher role existed before the change. Replacing a role with a higher one removes the lower
-        // role on purpose.
+        // Warn that the removal has no effect only if the subject also had the higher role before the change. Otherwise
+        // this is a promotion, which removes the lower role on purpose.
         Ok(crate::grants::outranked(before, grant)?.and(crate::grants::outranked(after, grant)?))
     }
 

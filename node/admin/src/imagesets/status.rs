@@ -33,10 +33,14 @@ fn image(
         ) {
             (Reach::Shadowed(reason), _) => ("shadowed", reason),
             (Reach::Clash(clash), None) => ("ready", clash),
-            (Reach::Clash(clash), Some(digest)) => {
-                ("ready", format!("its tag now points to {digest}; {clash}"))
-            }
-            (Reach::Clear, Some(digest)) => ("ready", format!("its tag now points to {digest}")),
+            (Reach::Clash(clash), Some(digest)) => (
+                "ready",
+                format!("the image is ready, but its tag now points to {digest}; {clash}"),
+            ),
+            (Reach::Clear, Some(digest)) => (
+                "ready",
+                format!("the image is ready, but its tag now points to {digest}"),
+            ),
             (Reach::Clear, None) => ("ready", String::new()),
         },
         Standing::Fetching => ("fetching", String::new()),
@@ -190,7 +194,7 @@ pub(crate) fn note_findings(view: &dyn MetadataView, findings: &mut Findings) ->
             let size = bytesize::ByteSize(report.size_bytes).display().iec();
             match report.state() {
                 State::TooLarge => findings.cluster_problems.push(format!(
-                    "the image set {name} of {size} does not fit node {node}: {}",
+                    "the image set {name} ({size}) does not fit node {node}: {}",
                     report.detail
                 )),
                 State::Incomplete => findings.cluster_warnings.push(format!(

@@ -63,8 +63,7 @@ pub(crate) fn parse(text: &str) -> std::result::Result<(String, Vec<Move>), Inva
                 .filter(|tag| targets.insert((repository.clone(), tag.clone())));
             let tag = tag.ok_or_else(|| {
                 Invalid(
-                    "target: expected a tag that no other entry has as its target, written as \
-                     REPOSITORY:TAG"
+                    "target: expected REPOSITORY:TAG, and a different target in each entry"
                         .to_owned(),
                 )
             })?;

@@ -308,7 +308,10 @@ impl Past {
                         pushed_at: mirror::known_age(earlier),
                     });
                 } else {
-                    self.skip(format!("{name}:{tag}"), "it has moved since the rewind");
+                    self.skip(
+                        format!("{name}:{tag}"),
+                        "the tag has moved since the rewind",
+                    );
                 }
             }
         })?;

@@ -106,7 +106,7 @@ pub(super) fn find(
     if found.len() > 1 {
         let teams = Vec::from_iter(found.iter().map(|one| patterns(&one.name).1)).join(", ");
         return Err(AdminError::Precondition(format!(
-            "several teams have a release {name}; choose the team among {teams}"
+            "several teams have a release {name}; specify one of these teams: {teams}"
         )));
     }
     found

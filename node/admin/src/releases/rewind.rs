@@ -308,11 +308,12 @@ impl Governance {
         });
         let mut past = planned.await?;
         let problem = match past.skipped.first() {
-            _ if stored.body.is_rolled_back => Some("it was rolled back already".to_owned()),
+            _ if stored.body.is_rolled_back => {
+                Some("the rewind was rolled back already".to_owned())
+            }
             Some(first) => Some(format!("{}: {}", first.name, first.reason)),
             None => (past.tags.len() as u64 != rewind.moved_tags).then(|| {
-                "the histories of its tags no longer reach back to the time of the rewind"
-                    .to_owned()
+                "the tag histories no longer reach back to the time of the rewind".to_owned()
             }),
         };
         if let Some(problem) = problem {

@@ -11,7 +11,8 @@ use oci::{Digest, RepositoryName};
 
 use crate::Result;
 
-/// The first thing that happened to a manifest after the target time. Not recorded if it was a push.
+/// The first audit event of a manifest after the target time of a rewind. A manifest whose first event is a push or a
+/// tag update has no such value.
 pub(super) enum Earliest {
     Deleted(LogIndex),
     Restored,

@@ -54,7 +54,7 @@ impl Remotes {
         self.admin
             .change(principal, |view| {
                 resource::get::<Rules>(view, name)?
-                    .ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
+                    .ok_or_else(|| AdminError::NotFound(format!("the sync rule {name}")))?;
                 Ok(Proposal {
                     last: Some(resource::delete::<Rules>(name, None)),
                     ..vec![
@@ -75,7 +75,7 @@ impl Remotes {
         loop {
             let read = self.admin.read(principal, |view| {
                 let rule = resource::get::<Rules>(view, name.as_str())?
-                    .ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
+                    .ok_or_else(|| AdminError::NotFound(format!("the sync rule {name}")))?;
                 Ok(match resource::get::<Progress>(view, name.as_str())? {
                     Some(stored) => (stored.body, stored.revision),
                     None => (
@@ -114,7 +114,7 @@ impl Remotes {
                 Ok(resource::get::<Rules>(view, name.as_str())?)
             })
             .await?;
-        let rule = rule.ok_or_else(|| AdminError::NotFound(format!("the sync {name}")))?;
+        let rule = rule.ok_or_else(|| AdminError::NotFound(format!("the sync rule {name}")))?;
         Ok(Box::pin(sync::verify(&self.cache, rule)).await?)
     }
 

@@ -84,7 +84,8 @@ impl Snapshots {
         let lagging = self.admin.peers.await_revision(revision).await.into_iter();
         verdict.warnings.extend(lagging.map(|node| {
             format!(
-                "node {node} did not confirm the import; it shows the tags once it has caught up"
+                "node {node} did not confirm the import, and will show the imported tags once it \
+                 has caught up"
             )
         }));
         Ok(Some(ImportReport {

@@ -82,9 +82,9 @@ pub(super) struct Cut<'a> {
     next: State,
     repositories: Vec<Repository>,
     files: BTreeMap<Digest, u64>,
-    /// The blobs of the manifests that the destination is missing. Without the manifests, it cannot report whether it
-    /// has these blobs. They are sent again unless they are also in `certain`, the blobs of the manifests that it still
-    /// has.
+    /// The blobs of manifests that the destination has reported as missing. The destination may lack these blobs too,
+    /// but cannot name them without the manifests. They are sent again, unless they are also in `certain` because the
+    /// destination has another manifest that references them.
     doubtful: BTreeSet<Digest>,
     certain: BTreeSet<Digest>,
 }

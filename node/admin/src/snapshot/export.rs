@@ -254,7 +254,7 @@ fn read<T>(
     })?;
     outcome.unwrap_or_else(|| {
         Err(AdminError::Internal(
-            "the checkpoint was not read".to_owned(),
+            "failed to read the checkpoint".to_owned(),
         ))
     })
 }

@@ -167,7 +167,8 @@ impl Snapshots {
                 if let Some((upstream, registry)) = cache.mistaken_for(&repository, host)? {
                     return Err(AdminError::Precondition(format!(
                         "{repository} has images of {host}, which the upstream {upstream} would \
-                         serve as if they came from {registry}; import it with --map {prefix}={}",
+                         serve as if they came from {registry}; import the snapshot with --map \
+                         {prefix}={}",
                         host_prefix(host)
                     )));
                 }

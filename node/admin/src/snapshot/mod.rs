@@ -47,7 +47,8 @@ const RECORDS_MAX: usize = mirror::selection::History::RECORDS_MAX;
 pub struct Snapshots {
     admin: Admin,
     registry: Arc<Registry>,
-    /// The pull-through cache, used to map the upstream image names in an image set to local repositories.
+    /// The pull-through cache, which knows the registry of each upstream and the image that a name such as
+    /// `docker.io/library/nginx` refers to in this cluster.
     cache: Option<Arc<Cache>>,
     /// Allows only one export or import at a time, because each holds a whole inventory in memory.
     turn: Arc<Semaphore>,
@@ -119,7 +120,7 @@ impl Snapshots {
         planned.await
     }
 
-    /// Returns the records of the exported snapshots and of the imported snapshots, each oldest first.
+    /// Returns the records of the finished exports and of the imports, each oldest first.
     #[crate::boxed]
     pub async fn list(
         &self,

@@ -137,7 +137,7 @@ impl PrunePlan<'_> {
             .is_some_and(|record| record.subject.is_some());
         Ok(
             match reasons.protecting_digest(*digest, Deleter::Pruning)? {
-                Some(set @ Reason::Set { .. }) => Some(format!("it is {set}")),
+                Some(set @ Reason::Set { .. }) => Some(format!("the manifest is {set}")),
                 _ if is_referrer && self.is_local(name, digest)? => {
                     Some("somebody else has stored it here".to_owned())
                 }

@@ -21,7 +21,7 @@ pub enum ImportStatus {
     BaseMissing,
     /// The import needs content that is neither in the cluster nor in the archive.
     ContentMissing,
-    /// The import would overwrite tags that were changed in this cluster.
+    /// The import would change tags that were changed in this cluster, or that are immutable here.
     Conflicts,
 }
 

@@ -54,8 +54,8 @@ impl Listing {
         if imageset::moved_to(view, &member)?.is_some() {
             remark(Remark::Moved);
         }
-        // If Docker Hub has a repository with the same name as a locally pushed image, do not export the pushed image
-        // under the Docker Hub name.
+        // An image name without a host also counts as a Docker Hub name. If this cluster serves a different image under
+        // that Docker Hub name, export the pushed image only under its local name.
         let is_local = ImageName::parse(&name)
             .is_ok_and(|line| line.host.is_none() && line.repository == repository);
         let rival = cache
@@ -113,21 +113,22 @@ pub(super) fn resolved(
                 format!("no registry has {some}, so the snapshot leaves out those optional images")
             }
             Remark::Stale => format!(
-                "the image set has only an earlier digest of {some}, because the last update \
-                 failed or the tag was deleted"
+                "the image set may be out of date for {some}, because the last update failed or \
+                 the tag was deleted. The snapshot contains the last known digest"
             ),
             Remark::Outside => format!(
                 "the image set covers only {}, and leaves out {some}",
                 set.body.team
             ),
             Remark::Moved => format!(
-                "the image set has an earlier digest than the tag of {some}. Importing the \
-                 snapshot may move that tag back at the destination; apply the set again to \
-                 export the current digest"
+                "tags have moved since the image set was resolved, for {some}. The snapshot \
+                 contains the earlier digests, so importing it may move those tags back at the \
+                 destination. Apply the set again to export the current digests"
             ),
             Remark::Renamed => format!(
-                "Docker Hub has a repository of the same name as {some}, so the destination \
-                 cluster serves the pushed image only under its local name"
+                "the destination will serve some pushed images only under their local names, \
+                 because the same names under docker.io/ refer to different images in this \
+                 cluster. This affects {some}"
             ),
         });
     }

@@ -196,7 +196,9 @@ impl Importer<'_> {
         match cache.mistaken_for(repository, host)? {
             Some((upstream, registry)) if member.is_none() => {
                 Err(AdminError::Precondition(format!(
-                    "{} would be stored in {repository}, which the upstream {upstream} serves as an image of {registry}; import it with --map {upstream}={}",
+                    "{} would be stored in {repository}, where the upstream {upstream} would \
+                     serve it as an image of {registry}; import the snapshot with --map \
+                     {upstream}={}",
                     image.name,
                     host_prefix(host)
                 )))
@@ -240,8 +242,8 @@ impl Importer<'_> {
             .find(is_rival)
         {
             import.warnings.insert(format!(
-                "{original}:{} is another image in {}; pulls of that name get whichever of the \
-                 two images was imported last",
+                "the name {original}:{} already refers to another image in {}; pulls of that name \
+                 get whichever of the two images was imported last",
                 other.tag, other.repository
             ));
         }

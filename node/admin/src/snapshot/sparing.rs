@@ -58,10 +58,10 @@ impl<'a> Selector<'a> {
             .selectors(&self.history)?
             .into_iter()
             .find(|one| *one != self.name);
-        Ok(other.map(|other| format!("{} selects it", selection::describe(&other))))
+        Ok(other.map(|other| format!("{} selects the image", selection::describe(&other))))
     }
 
-    /// Returns the record which notes that this import would have pruned the image but kept it. `kept` lists the
+    /// Returns a record saying that this import would have pruned the image, but had to keep it. `kept` lists the
     /// manifests that were kept from pruning. `changes` must be sorted.
     pub(super) fn spare(
         &self,
@@ -98,7 +98,7 @@ impl<'a> Selector<'a> {
         )?)
     }
 
-    /// Returns records which note that this import also selects images that someone else has already stored here.
+    /// Returns records that mark images as also selected by this import, if someone else has already stored them here.
     /// `changes` must be sorted.
     pub(super) fn confirm(
         &self,

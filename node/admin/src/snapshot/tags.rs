@@ -34,7 +34,8 @@ pub struct TagChange {
     pub current: Option<Digest>,
     /// The digest that the tag has in the archive, or `None` if the source deleted the tag.
     pub wanted: Option<Digest>,
-    /// True if the tag was changed in this cluster, or is immutable here.
+    /// True if the tag was changed in this cluster, or is immutable here. Always false for a deletion when pruning is
+    /// off.
     pub is_conflict: bool,
     /// True if the import applies this change. False for a conflict that is not overwritten, and for a deletion when
     /// pruning is off.
@@ -54,7 +55,7 @@ pub(super) struct TagPlan<'a> {
     pub(super) on_conflict: OnConflict,
     pub(super) prune: bool,
     /// True if the snapshot contains an image set. Only image sets say which registry their images come from, so only
-    /// they may overwrite cached tags.
+    /// they can overwrite cached tags without a conflict.
     pub(super) is_set: bool,
     pub(super) tag_unix_ms: &'a [u64],
 }

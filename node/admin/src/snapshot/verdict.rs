@@ -250,7 +250,7 @@ impl Job {
             let set = reasons.sets_naming(&reference)?.into_iter().next();
             if change.is_applied && change.wanted.is_none() && verdict.signer.is_some() {
                 let reason = match &set {
-                    Some(set) => Some(format!("it is {set}")),
+                    Some(set) => Some(format!("the tag is {set}")),
                     None => selector.other(name, reference.clone())?,
                 };
                 if let Some(reason) = reason {
@@ -403,7 +403,8 @@ impl Job {
                 format!("--map {}", record.maps.join(" --map "))
             };
             return Err(AdminError::Precondition(format!(
-                "the base {base} was imported with {maps}; import this delta with the same mapping"
+                "the base snapshot {base} was imported with {maps}; import this delta with the \
+                 same mapping"
             )));
         }
         let of_source = history

@@ -27,7 +27,11 @@ fn require_known_issuer(view: &dyn MetadataView, trust: &OidcTrust) -> Result<()
         && resource::select::<Robots, _>(view, None, 1, |robot| robot.body.oidc.filter(is_same))?
             .is_empty()
     {
-        return Err(AdminError::Forbidden("no robot trusts this issuer yet; give its keys as jwks, or have an administrator add the first such robot".to_owned()));
+        return Err(AdminError::Forbidden(
+            "no robot trusts this issuer yet; give the issuer's keys as jwks, or have an \
+             administrator add the first robot for this issuer"
+                .to_owned(),
+        ));
     }
     Ok(())
 }
@@ -134,7 +138,8 @@ impl Delegated for Webhooks {
             authority.require(pattern)?;
             if !team.contains(pattern) {
                 return Err(Invalid(format!(
-                    "the webhook belongs to {}, which does not contain {pattern}",
+                    "the webhook belongs to the team {}, but {pattern} matches repositories \
+                     outside that team",
                     webhook.team
                 ))
                 .into());

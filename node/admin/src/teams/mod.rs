@@ -34,8 +34,8 @@ pub(crate) trait Delegated: Kind {
         false
     }
 
-    /// Returns true if an owner created the resource. With `apply --prune`, administrators do not delete owners'
-    /// resources, and vice versa.
+    /// Returns the resource's `by_owner` flag, or false if this kind has none. With `apply --prune`, administrators do
+    /// not delete owners' resources, and vice versa.
     fn is_by_owner(_: &Self::Body) -> bool {
         false
     }
@@ -46,7 +46,7 @@ pub(crate) trait Delegated: Kind {
         false
     }
 
-    /// Checks a resource that an owner wants to write, and marks it as belonging to the owner's team.
+    /// Checks a resource that an owner wants to write, and sets its `team` or `by_owner` field.
     fn adopt(_: &dyn MetadataView, _: &Authority, _name: &str, _: &mut Self::Body) -> Result<()> {
         Ok(())
     }
@@ -186,8 +186,9 @@ impl Authority {
         self.owns(K::scope(&stored.name, &stored.body).unwrap_or_default())
     }
 
-    /// Returns true if the caller manages the resource, and it was created by the caller's kind of user (administrator
-    /// or owner). A team's robots count as created by owners.
+    /// Returns true if the caller manages the resource and counts as its creator. Any administrator counts as the
+    /// creator of what administrators created, and likewise for owners. A team's robots count as created by owners, and
+    /// imported resources by nobody.
     pub(crate) fn has_made<K: Delegated>(&self, stored: &Stored<K::Body>) -> bool {
         let is_owners = K::is_by_owner(&stored.body) || !K::team(&stored.body).is_empty();
         self.manages::<K>(stored) && is_owners != self.is_admin() && !K::is_imported(&stored.body)
@@ -228,8 +229,10 @@ impl Authority {
         }
     }
 
-    /// Checks that the caller may write `body`, and marks it as an owner's resource if the caller is an owner. The
-    /// check is only valid if the write is conditional on the resource's revision in `view`.
+    /// Checks that the caller may write `body`. If the caller is a repository owner, also sets the `team` or `by_owner`
+    /// field of `body`.
+    ///
+    /// The check depends on the stored resource, so the write must fail if that resource has changed since `view`.
     pub(crate) fn admit<K: Delegated>(
         &self,
         view: &dyn MetadataView,
@@ -311,8 +314,8 @@ impl Authority {
             .filter(move |inner| !self.patterns().iter().any(|outer| is_wider(outer, inner)))
     }
 
-    /// Returns the team that a new robot or webhook belongs to. This is `wanted` or, if that is empty, an owned
-    /// pattern. In both cases `name` must start with the team's name prefix.
+    /// Returns the team that a new robot, webhook or image set belongs to. This is `wanted` or, if that is empty, an
+    /// owned pattern. In both cases `name` must start with the team's name prefix.
     fn team_named(&self, name: &str, wanted: &str) -> Result<String> {
         let owned = self.patterns().iter().map(RepositoryPattern::as_str);
         let teams: Vec<&str> = if wanted.is_empty() {
