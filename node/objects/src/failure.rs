@@ -83,7 +83,10 @@ pub fn is_full(error: &Error) -> bool {
 
 /// The error for a response that came from a proxy or another web server instead of the object store.
 #[derive(Debug, thiserror::Error)]
-#[error("a proxy or another server responds with a page of its own instead of the store")]
+#[error(
+    "the response is a web page from a proxy or another server, and did not come from the object \
+     store"
+)]
 pub(crate) struct Page {
     /// True if the status was 404. The object may really be absent, because a proxy can replace the store's 404
     /// response with its own page.

@@ -85,8 +85,8 @@ struct Transport {
     profile: Profile,
     observer: Option<Observer>,
     was_reached: AtomicBool,
-    /// True after an upload has timed out. Later uploads get a longer timeout, because buffering may hide their
-    /// progress on a slow link.
+    /// Set when a large upload times out, and cleared when one finishes quickly. While it is set, uploads get a longer
+    /// timeout, because buffering may hide their progress on a slow link.
     is_slow: AtomicBool,
 }
 
