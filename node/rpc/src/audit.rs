@@ -13,8 +13,8 @@ use super::caller::open;
 use super::reply::{OPERATOR, Reply};
 use super::status::of_admin;
 
-/// How long a response is delayed until its audit event is committed. After that, for example without a quorum,
-/// recording continues in the background.
+/// The maximum time that a response waits for its audit event to be committed. If that takes longer, for example
+/// without a quorum, recording continues in the background.
 const RECORD_WAIT: Duration = Duration::from_secs(2);
 
 /// Lets admin handlers write audit events for actions that do not go through the Raft log.

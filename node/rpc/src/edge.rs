@@ -109,7 +109,9 @@ impl Edge for EdgeService {
             (WarmState::Ready, 0) => (State::Ready, String::new()),
             (WarmState::Ready, absent) => (
                 State::Partial,
-                format!("the image is incomplete: the cluster lacks {absent} of its platforms"),
+                format!(
+                    "the image is incomplete: the cluster lacks {absent} of the image's platforms"
+                ),
             ),
             (WarmState::Fetching, _) => (State::Fetching, progress.error.unwrap_or_default()),
             (WarmState::Excluded, _) => (

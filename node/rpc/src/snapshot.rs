@@ -30,8 +30,8 @@ use super::status::of_admin;
 const CUT_TIMEOUT: Duration = Duration::from_secs(10);
 /// An import is aborted if its client sends nothing for this long, so that it does not block other imports and exports.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The maximum size of a request message. It must fit the missing digests of an import receipt, or a batch of manifests
-/// that ends with one of the maximum size.
+/// The maximum size of a request message. It leaves room for the list of missing digests from an import receipt, and
+/// for the largest allowed manifest together with a batch of others.
 const MESSAGE_MAX_BYTES: usize = 32 << 20;
 /// The maximum number of list items in one response message.
 const PAGE: usize = 2000;
