@@ -19,8 +19,8 @@ macro_rules! kind {
 }
 
 kind! {
-    /// The heartbeats that this cluster has written to the bucket, which it uses to verify that it still owns the
-    /// bucket.
+    /// The heartbeats that this cluster has written, or was about to write, to the bucket. The cluster uses them to
+    /// verify that it still owns the bucket.
     History(BucketHistory) = "bucket-history"
 }
 kind! {

@@ -69,7 +69,8 @@ pub fn retention(view: &dyn MetadataView) -> Result<EventRetention, ViewError> {
     Ok(stored.map_or(DEFAULT_RETENTION, |stored| stored.body))
 }
 
-/// Returns the sequence numbers and hashes at the start and the end of the event table.
+/// Returns the bounds of the event table: the sequence numbers and hashes of the last removed event and of the newest
+/// event.
 pub fn chain(view: &dyn MetadataView) -> Result<EventChain, ViewError> {
     Ok(scan::load(view, &key::single(Table::EventChain))?.unwrap_or_default())
 }

@@ -74,8 +74,9 @@ impl Floors {
     /// Lowers the cached bounds so that scans find `key`. It must be called for every key that is written.
     pub fn lower(&mut self, key: &[u8]) {
         let floors = self.0.get_mut();
-        // Any cached prefix of `key` is also a prefix of the nearest map entry before `key`. Each step can therefore
-        // shorten the search key to the part that the two have in common.
+        // Find all cached prefixes of `key` by searching the sorted map backwards. Any such prefix is also a prefix of
+        // the nearest entry before `key`, so each step can shorten the search key to the part that it shares with that
+        // entry.
         let mut end = Bound::Included(key);
         while let Some((prefix, floor)) = floors
             .range_mut::<[u8], _>((Bound::Unbounded, end))

@@ -13,7 +13,7 @@ use crate::view::{MetadataView, ViewError};
 const WATCHED_MS: u64 = 30 * 24 * 3600 * 1000;
 
 crate::plain_kind! {
-    /// The members that the cluster had before its last recovery.
+    /// The members, other than edge nodes, that the cluster had before its last recovery.
     pub Former(FormerMembers) = "former-members", const IS_BOOKKEEPING: bool = true;
 }
 

@@ -262,7 +262,8 @@ pub enum Standing {
     Ready,
     /// The fetch has not started yet, or is in progress.
     Fetching,
-    /// The image is complete at its last known digest, but could not be resolved again, for the given reason.
+    /// The image is complete at its last known digest, but its tag was deleted or could not be resolved again. The
+    /// string gives the reason.
     Stale(String),
     /// The image is absent or incomplete, for the given reason.
     Missing(String),
@@ -270,8 +271,8 @@ pub enum Standing {
     Outside,
 }
 
-/// Returns true if the image is optional and no registry has it. Such an image neither fails its set nor stops an
-/// export.
+/// Returns true if the image is optional and was not found. A registry's refusal of access also counts as not found.
+/// Such an image neither fails its set nor stops an export.
 pub fn is_skipped(member: &SetMember) -> bool {
     member.is_skipped && member.digest.is_empty() && !member.error.is_empty()
 }
@@ -315,12 +316,14 @@ pub fn standing(
     Ok(match lacking(view, &name, digest, platforms)?.first() {
         _ if !is_failed && !member.fetching.is_empty() => Standing::Fetching,
         Some(_) if is_failed => Standing::Missing(error),
-        Some(lacking) if *lacking == digest => Standing::Missing("it was deleted".to_owned()),
+        Some(lacking) if *lacking == digest => {
+            Standing::Missing("the image was deleted".to_owned())
+        }
         Some(lacking) => Standing::Missing(format!(
             "the image's index lists manifest {lacking}, which is not in the repository"
         )),
         None if is_failed => Standing::Stale(error),
-        None if !has_tag => Standing::Stale("its tag was deleted".to_owned()),
+        None if !has_tag => Standing::Stale("the image's tag was deleted".to_owned()),
         None => Standing::Ready,
     })
 }

@@ -28,7 +28,7 @@ pub enum Deleter {
     OwnerRetention,
     /// A sync rule, an import or the scanner, when it removes content that its source no longer has.
     Pruning,
-    /// The pull-through cache, when it evicts images to free space.
+    /// The pull-through cache, when it evicts images.
     Eviction,
     /// Garbage collection of untagged manifests.
     Collection,

@@ -10,7 +10,7 @@ pub enum Backup {
     Access,
     /// Rules and other settings, with the state that belongs to them.
     Settings,
-    /// Records of past activity.
+    /// Records of past activity, such as pull times and scan results.
     Records,
     /// The kind is not in backups, but is kept when a cluster is loaded from its bucket. The kind's name must start
     /// with `bucket`.

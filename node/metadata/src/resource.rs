@@ -39,7 +39,7 @@ pub trait Kind {
     type Body: Message + Default;
     /// The name of the kind. It is part of stored keys and events, so it must never change.
     const NAME: &'static str;
-    /// The feature level at which every node acts on this kind.
+    /// The feature level from which all nodes support this kind.
     const FEATURE_LEVEL: u32 = RESOURCES_LEVEL;
     /// True if backups include this kind. The value comes from [`kinds::KINDS`], and is true for a kind that is not
     /// listed there.

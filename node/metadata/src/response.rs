@@ -186,7 +186,7 @@ pub enum Rejection {
     #[error("blob deletion is suspended while a backup is running")]
     BlobsHeld,
     /// What should be restored is there.
-    #[error("nothing to restore: it is not deleted")]
+    #[error("nothing to restore: the tag or manifest is not deleted")]
     NotDeleted,
     /// The rules of placement were changed since the proposer read them.
     #[error("the placement rules changed concurrently and are now at revision {current}")]

@@ -160,8 +160,8 @@ impl Layout<'_> {
         risks.extend(unlabelled.map(|(id, _)| {
             risk(
                 format!(
-                    "node {id} has no region, so it is unknown which region's outage would affect \
-                     it; set node.region"
+                    "node {id} has no region, so Argosy cannot tell which regional outage would \
+                     affect the node; set node.region"
                 ),
                 false,
             )
@@ -261,8 +261,8 @@ impl Layout<'_> {
             Some(voter) => format!("voter {voter} does not respond, so start or replace it"),
             None => self
                 .remedy(
-                    "autopilot spreads the voters over the regions, provided that it is enabled \
-                     and each region has a node that all other nodes can reach",
+                    "autopilot spreads the voters over the regions. Check that autopilot is \
+                     enabled, and that each region has a node that all other nodes can reach",
                 )
                 .to_owned(),
         }

@@ -64,8 +64,9 @@ fn deleter(scope: &Scope<'_, '_>, command: &ExpireTags) -> Deleter {
     cause.unwrap_or(Deleter::retention(command.overrides_owners))
 }
 
-/// Deletes a manifest and its children, except for any that another tag, an index, a subject or an image set still
-/// needs. Referrers are deleted later, once their subject can no longer be restored.
+/// Deletes a manifest and its children. A manifest is skipped if another tag, an index, a subject or an image set still
+/// needs it, or if it was pushed after the command was planned. Referrers are deleted later, once their subject can no
+/// longer be restored.
 fn delete_unneeded(
     scope: &mut Scope<'_, '_>,
     repository: RepositoryId,

@@ -1,4 +1,4 @@
-//! Applies changes to resources, and rejects anonymous writes once authentication is on.
+//! Applies changes to resources. Once authentication is on, it also rejects client writes that have no principal.
 
 use prost::Message as _;
 use proto::record::Resource;
@@ -90,8 +90,8 @@ pub(super) fn check_revision(scope: &Scope<'_, '_>, expected: LogIndex) -> Resul
     Ok(())
 }
 
-/// Rejects an anonymous client write if authentication is on. A node that has not applied `auth enable` yet still
-/// proposes such writes, so they must be checked again here, in log order.
+/// Rejects a client write that has no principal, if authentication is on. A node that has not applied `auth enable` yet
+/// still proposes such writes, so they must be checked again here, in log order.
 pub(super) fn check_principal(scope: &Scope<'_, '_>) -> Result<(), Refusal> {
     let is_client_write = matches!(
         scope.entry.command.inner(),

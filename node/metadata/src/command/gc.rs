@@ -88,7 +88,8 @@ pub struct UnneededManifest {
 
 /// Restores a deleted manifest with its former tags, except for tags that have been created again.
 ///
-/// The manifest must not have been purged, and all of its blobs and child manifests must be in the repository.
+/// The manifest must not have been purged, and all of its blobs must be in the repository. Its child manifests must be
+/// there too, unless the manifest was stored as an index that may be incomplete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreManifest {
     /// The repository from which the manifest was deleted.

@@ -18,8 +18,8 @@ pub struct Publish {
     /// The record of the import or release, written atomically with the other changes. An import is rejected if any
     /// resource has changed since `planned_at`.
     pub record: Option<PutResource>,
-    /// The manifests to delete, in this order, after all other changes. No tag or index may still need them. Needs
-    /// feature level 4.
+    /// The manifests to delete, in this order, after all other changes. They must not be listed by any index. They must
+    /// also have no tags, unless `removes_tags` is set. Needs feature level 4.
     pub removed: Vec<DeleteManifest>,
     /// The deleted manifests to restore, in this order, before the tags are changed. Their former tags are not
     /// restored. Needs feature level 4.

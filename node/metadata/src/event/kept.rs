@@ -19,8 +19,8 @@ crate::plain_kind! {
     pub(crate) Chain(EventChain) = "kept-chain", const IS_BOOKKEEPING: bool = true;
 }
 
-/// Returns true if the event should outlive the table's count limit. Events that a non-administrator can cause at will
-/// never do. `apply` uses this function, so changing it needs a new feature level.
+/// Returns true if the event should be kept after the table's count limit removes it. This excludes all events that a
+/// non-administrator can cause at will. `apply` uses this function, so changing it needs a new feature level.
 pub(crate) fn is_administrative(event: &Event) -> bool {
     let is_by_user = event.principal.starts_with("user:");
     match event.action.split_once('.').unwrap_or_default() {
@@ -48,7 +48,8 @@ pub(crate) fn hash(previous: &[u8], event: &Event) -> Bytes {
     )
 }
 
-/// Returns the numbers and hashes at the start and the end of the chain of kept events.
+/// Returns the bounds of the chain of kept events: the numbers and hashes of the last removed event and of the newest
+/// event.
 pub fn chain(view: &dyn MetadataView) -> Result<EventChain, ViewError> {
     Ok(resource::get::<Chain>(view, SINGLETON)?
         .map(|stored| stored.body)

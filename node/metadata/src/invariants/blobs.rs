@@ -25,8 +25,8 @@ fn blobs(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         let agrees = blob.unlinked_since.is_none() == is_linked;
         checker.expect(
             agrees,
-            "a blob is marked as unlinked although a repository links it, or is not marked \
-             although none does",
+            "a blob is marked as unlinked although a repository links it, or an unlinked blob \
+             lacks that mark",
             key,
         );
         let agrees = blob.condemned_since.is_none() || blob.unlinked_since.is_some();
@@ -202,7 +202,7 @@ fn links(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         checker.expect(
             agrees,
             "a blob link is marked as unreferenced although a live or deleted manifest references \
-             it, or is not marked although none does",
+             it, or an unreferenced link lacks that mark",
             key,
         );
         if let Some(since) = link.unreferenced_since {

@@ -4,7 +4,7 @@ use super::domain::regions;
 use super::{Acknowledgement, PlacementTerms, Standing, Tally, Topology, count, is_in_bucket};
 use crate::ids::{NodeId, RuleId};
 
-/// The lowest number to which a small or lost region can reduce the copies that a push requires.
+/// The lower bound on the copies that a push requires, when that number is reduced because a region is small or lost.
 const FLOOR: usize = 2;
 
 impl Topology {
@@ -132,8 +132,10 @@ impl Topology {
         }
     }
 
-    /// Returns how many more regions need a copy before a push is acknowledged. To survive the loss of a region, a push
-    /// needs copies in two regions, if two are available. At least one of them must not be lost.
+    /// Returns how many more regions need a copy before a push is acknowledged. A push needs copies in two regions if
+    /// two are available, and one of the copies must be in a region that is not lost.
+    ///
+    /// Returns 0 if the cluster is not set up to survive the loss of a region, or if pushes wait for only one copy.
     fn missing_regions(
         &self,
         terms: &PlacementTerms,

@@ -65,8 +65,8 @@ impl Topology {
             .collect()
     }
 
-    /// Returns true if all copies of a blob with these holders are in `domain`. Copies in lost regions count only if
-    /// the blob has no others.
+    /// Returns true if all copies of a blob with these holders are in `domain`. Copies on down nodes are ignored, and
+    /// copies in lost regions count only if the blob has no others. Returns false if no copy counts.
     pub(crate) fn is_only_in(&self, holders: &[NodeId], domain: Domain<'_>) -> bool {
         let mut copies = [self.present(holders), self.live(holders)].into_iter();
         copies

@@ -67,7 +67,8 @@ impl Goal {
     }
 }
 
-/// Returns the regions in which the leader cannot reach any node that stores blobs, sorted by name.
+/// Returns the regions that are recorded as lost, sorted by name. If the survival goal is `region`, the leader records
+/// a region as lost when it cannot reach any of the region's storage nodes.
 pub fn lost_regions(view: &dyn MetadataView) -> Result<Vec<String>, ViewError> {
     let stored = resource::get::<Lost>(view, SINGLETON)?;
     Ok(stored.map(|stored| stored.body.regions).unwrap_or_default())

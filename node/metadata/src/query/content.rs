@@ -178,7 +178,7 @@ pub fn referencing(
 }
 
 /// Returns true if the manifest is recorded as purged from the repository, which means that it can no longer be
-/// restored.
+/// restored. That record expires after 24 hours.
 pub fn was_purged(
     view: &dyn MetadataView,
     name: &RepositoryName,

@@ -17,7 +17,8 @@ use crate::view::{MetadataView, ViewError};
 /// The reason why a blob or manifest is stored. If several reasons apply, the first variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// The content is reachable from a tag or an image set.
+    /// The content is reachable from a tag, from an image set, or from a referrer whose subject may be in another
+    /// repository.
     Tagged,
     /// The pull-through cache fetched the content. The caller assigns this variant, because this module does not know
     /// which repositories are caches.
@@ -113,7 +114,7 @@ impl Contents {
             } else if scan::exists(view, &key::deleted_manifest(self.id, &subject))? {
                 going.push(referrer);
             } else if !self.nodes[&referrer].has_lost_subject {
-                // Keep this referrer, because its subject may be in another repository.
+                // Count this referrer as tagged, because its subject may be in another repository.
                 kept.push(referrer);
             }
         }
