@@ -131,8 +131,9 @@ impl DataDir {
             Some(bound) if bound == cluster_id => return Ok(()),
             Some(bound) => {
                 return refused(format!(
-                    "it belongs to cluster {bound}, not {cluster_id}; repeat `argosy recover` if it was interrupted, \
-                     or use an empty data directory to join another cluster"
+                    "the data directory belongs to cluster {bound}, not {cluster_id}. If `argosy \
+                     recover` was interrupted, run it again. To join another cluster, use an \
+                     empty data directory"
                 ));
             }
             None if !identity::is_cluster_id(cluster_id) => {
@@ -225,9 +226,10 @@ fn check_place(root: &Path) -> Result<(), StorageError> {
         Placed::Unknown => Place::save(&raft, root),
         Placed::Copy(original) => {
             let why = format!(
-                "{} is a copy of the data directory made at {}, and running both loses \
-                 acknowledged writes. If the original is never started again, run `argosy \
-                 accept-copy --data {}`. Add --moved if the copy has the original's last state",
+                "{} is a copy of the data directory that was created at {}. Running nodes on both \
+                 directories loses acknowledged writes. If the original will never be started \
+                 again, run `argosy accept-copy --data {}`. Add --moved if the original has not \
+                 run since the copy was made",
                 root.display(),
                 original.display(),
                 root.display()
@@ -255,8 +257,9 @@ pub(crate) fn lock_existing(root: &Path) -> Result<DirectoryLock, StorageError> 
 /// Reads the identity of a directory that was created, without changing it.
 pub(crate) fn inspect(root: &Path) -> Result<Identity, StorageError> {
     if !has_format(root)? {
-        let why =
-            "its format file is missing: the directory was never fully initialised".to_owned();
+        let why = "the data directory has no format file. Either the directory was never fully \
+                 initialised, or the file was deleted"
+            .to_owned();
         return Err(StorageError::Refused {
             path: root.to_path_buf(),
             why,
@@ -286,7 +289,8 @@ fn lock(root: &Path) -> Result<DirectoryLock, StorageError> {
     match file.try_lock() {
         Ok(()) => Ok(DirectoryLock(file)),
         Err(TryLockError::WouldBlock) => {
-            let why = "locked by another process; stop that process first".to_owned();
+            let why = "the data directory is locked by another process; stop that process first"
+                .to_owned();
             Err(StorageError::Refused {
                 path: root.to_path_buf(),
                 why,
@@ -311,12 +315,13 @@ fn has_format(root: &Path) -> Result<bool, StorageError> {
             let why = match other > FORMAT {
                 true => {
                     format!(
-                        "it has format {other}, but this version supports {FORMAT}; run a newer version"
+                        "the data directory has format {other}, but this version supports \
+                         {FORMAT}; run a newer version"
                     )
                 }
                 false => format!(
-                    "it has pre-release format {other}, but this version supports {FORMAT}; push its images to a new \
-                     cluster"
+                    "the data directory has pre-release format {other}, but this version supports \
+                     {FORMAT}; push the images to a new cluster"
                 ),
             };
             Err(StorageError::Refused {
@@ -339,7 +344,8 @@ fn create(root: &Path, node_id: NodeId) -> Result<(), StorageError> {
         durable::create_dir(&directory)?;
         if let Some(found) = unexpected_entry(&directory)? {
             let why = format!(
-                "it holds {found}, but the required {} is missing; restore it or replace this node",
+                "the directory contains {found}, but the required file {} is missing; restore \
+                 that file or replace this node",
                 root.join(FORMAT_FILE).display()
             );
             return Err(StorageError::Refused {
@@ -394,7 +400,8 @@ fn read_identity(root: &Path) -> Result<Identity, StorageError> {
     for name in KEPT {
         let directory = root.join(name);
         if !directory.is_dir() {
-            let why = "it is missing; mount or restore it, or replace this node".to_owned();
+            let why =
+                "the directory is missing; mount or restore it, or replace this node".to_owned();
             return Err(StorageError::Refused {
                 path: directory,
                 why,
@@ -405,8 +412,8 @@ fn read_identity(root: &Path) -> Result<Identity, StorageError> {
         let directory = root.join(name);
         Identity::load(&directory)?.ok_or_else(|| StorageError::Refused {
             path: directory.join(identity::FILE),
-            why: "it is missing, possibly because an empty disk is mounted; mount or restore the right one, or replace \
-                  this node"
+            why: "the identity file is missing, possibly because an empty disk is mounted; mount \
+                 or restore the right disk, or replace this node"
                 .to_owned(),
         })
     };
@@ -426,8 +433,8 @@ fn read_identity(root: &Path) -> Result<Identity, StorageError> {
     const FILE: &str = identity::FILE;
     let why = format!(
         "this file names disk {} of node {} in cluster {}, but {BLOBS}/{FILE} names disk {} of \
-         node {} in cluster {}, so they belong to different data directories; mount the right \
-         ones or replace this node",
+         node {} in cluster {}. The two files belong to different data directories; mount the \
+         right disks or replace this node",
         raft.disk_id,
         raft.node_id,
         raft.cluster_id.as_deref().unwrap_or("none"),

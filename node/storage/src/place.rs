@@ -49,8 +49,9 @@ impl Place {
         let Some(place) = Place::decode(&bytes) else {
             return Err(StorageError::Corrupt {
                 path,
-                what: "invalid record of the directory's location; if no copy of this directory is in use, `argosy \
-                       accept-copy --data DIR --moved` recreates it",
+                what: "the file that records the data directory's location is invalid. If no copy \
+                     of this directory is in use, recreate the file with `argosy accept-copy \
+                     --data DIR --moved`",
             });
         };
         let metadata = std::fs::metadata(&path).map_err(StorageError::io("stat", &path))?;

@@ -75,8 +75,8 @@ impl<'a> DirectWrite<'a> {
     }
 }
 
-/// Opens the file again for direct I/O, because readers share the original descriptor. Returns `None` if the file
-/// system does not support direct I/O.
+/// Opens the file again for direct I/O, because readers share the original descriptor. Returns `None` if that fails,
+/// for example on a file system without direct I/O, or if `path` is now a different file.
 fn reopen(file: &File, path: &Path) -> Option<File> {
     let direct = files::open_regular(path, OFlags::WRONLY | OFlags::DIRECT).ok()??;
     let inode = |file: &File| file.metadata().ok().map(|stat| (stat.dev(), stat.ino()));

@@ -53,8 +53,8 @@ impl Check {
         Check::new(digest, &file.metadata().ok()?, range).filter(is_settled)
     }
 
-    /// Returns the cache key for the digest verification that a commit did while writing the file at `path`. Its range
-    /// is empty, so it never matches a pull.
+    /// Returns the cache key that records that the file at `path` was verified when it was committed. The key has an
+    /// empty range, so it never matches a pull. Returns `None` for a small file.
     pub(super) fn of_commit(digest: Digest, path: &Path) -> Option<Check> {
         Check::new(digest, &path.symlink_metadata().ok()?, 0..0)
             .filter(|check| check.size_bytes >= COMMIT_MIN_BYTES)

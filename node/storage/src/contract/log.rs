@@ -60,7 +60,7 @@ pub(crate) fn expect_sync() -> (Synced, Receiver<Result<(), StorageError>>) {
 pub(crate) fn append(log: &dyn LogStore, entries: Vec<(u64, Bytes)>) {
     let (synced, outcome) = expect_sync();
     log.append(entries, synced)
-        .expect("the entries continue the log");
+        .expect("appending the next entries should succeed");
     outcome
         .recv_timeout(Duration::from_secs(60))
         .expect("called back")
@@ -102,7 +102,10 @@ fn appended_entries_are_readable_at_once_and_then_durable(log: Arc<dyn LogStore>
         .recv_timeout(Duration::from_secs(60))
         .expect("called back")
         .expect("durable");
-    assert!(outcome.recv().is_err(), "a callback is called once");
+    assert!(
+        outcome.recv().is_err(),
+        "the callback should be called only once"
+    );
 
     assert_eq!(
         log.read(3..6, usize::MAX).expect("readable"),
@@ -157,7 +160,7 @@ fn only_the_next_entry_is_accepted(log: Arc<dyn LogStore>) {
         let (synced, outcome) = expect_sync();
         let error = log
             .append(entries, synced)
-            .expect_err("the entries do not continue the log");
+            .expect_err("appending out-of-order entries should fail");
         assert!(
             outcome.recv().is_err(),
             "a rejected append should not invoke its callback"
@@ -265,7 +268,7 @@ fn purging(log: Arc<dyn LogStore>) {
     let (synced, _) = expect_sync();
     let error = log
         .append(entries(0..1, 2), synced)
-        .expect_err("entry 0 is purged");
+        .expect_err("appending at a purged index should fail");
     assert!(
         matches!(
             error,
@@ -291,7 +294,7 @@ fn purging_beyond_the_end(log: Arc<dyn LogStore>) {
     assert_eq!(all(&*log), entries(100..103, 1));
 
     log.purge_through(102, Bytes::new())
-        .expect("purged to the last entry");
+        .expect("purging through the last entry should succeed");
     assert_eq!(
         ends(&*log),
         LogEnds {
@@ -360,7 +363,8 @@ fn readers_see_no_hole_while_the_log_changes(log: Arc<dyn LogStore>) {
                         generations.is_sorted(),
                         "a read returned truncated entries after newer ones"
                     );
-                    log.ends().expect("the ends are always readable");
+                    log.ends()
+                        .expect("the log's bounds should always be readable");
                 }
             });
         }

@@ -98,8 +98,13 @@ fn scan(view: &dyn MetadataView, prefix: &[u8], after: Option<&[u8]>) -> Pairs {
 
 fn pairs(words: &[&str]) -> Pairs {
     let set = changes(words).into_iter();
-    set.map(|(key, value)| (key, value.expect("only set keys are expected")))
-        .collect()
+    set.map(|(key, value)| {
+        (
+            key,
+            value.expect("each word should have the form key=value"),
+        )
+    })
+    .collect()
 }
 
 fn an_empty_state(state: Arc<dyn StateStore>) {
@@ -262,7 +267,10 @@ fn a_checkpoint_does_not_change(state: Arc<dyn StateStore>) {
     for stream in &mut streams {
         checkpoint.export(stream).expect("exported");
     }
-    assert_eq!(streams[0], streams[1], "an export can be repeated");
+    assert_eq!(
+        streams[0], streams[1],
+        "two exports of a checkpoint should be identical"
+    );
     drop(checkpoint);
     assert_eq!(second.applied(), &applied(2));
     state
@@ -272,7 +280,7 @@ fn a_checkpoint_does_not_change(state: Arc<dyn StateStore>) {
     let mut stream = Vec::new();
     second
         .export(&mut stream)
-        .expect("the checkpoint outlives the state it was taken of");
+        .expect("a checkpoint should stay readable after the state is replaced");
     state.install(&mut stream.as_slice()).expect("installed");
     assert_eq!(all(&*state), pairs(&["a=2", "b=1", "c=2"]));
 }
@@ -328,7 +336,7 @@ fn a_damaged_stream_changes_nothing(from: Arc<dyn StateStore>, to: Arc<dyn State
     ] {
         let error = to
             .install(&mut &bad[..])
-            .expect_err("the stream is damaged");
+            .expect_err("installing a damaged snapshot should fail");
         assert!(
             matches!(error, StorageError::DamagedStream { .. }),
             "{error}"

@@ -12,7 +12,7 @@ use crate::durable;
 use crate::error::StorageError;
 use crate::identity::Identity;
 
-/// The directories that an empty data directory may contain, since they may be mounts.
+/// The subdirectories that may exist in an otherwise empty data directory, because they can be mount points.
 pub const SUBDIRECTORIES: [&str; 5] = [RAFT, STATE, BLOBS, LOCAL, SNAPSHOTS];
 
 /// The marker file of a founding node: one that found all listed members empty, and bootstraps the cluster with them.
@@ -41,7 +41,8 @@ pub fn require_empty(root: &Path) -> Result<(), StorageError> {
         .filter(|path| path.is_dir())
     {
         if let Some(found) = super::unexpected_entry(&path)? {
-            let why = format!("it holds {found}, so this is not an empty data directory");
+            let why =
+                format!("an empty data directory is required, but this directory contains {found}");
             return Err(StorageError::Refused { path, why });
         }
     }

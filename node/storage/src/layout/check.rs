@@ -19,7 +19,10 @@ pub fn check(root: &Path, node_id: NodeId) -> Result<(), StorageError> {
         return Ok(());
     };
     if !existing.is_dir() {
-        let (path, why) = (existing.to_owned(), "it is not a directory".to_owned());
+        let (path, why) = (
+            existing.to_owned(),
+            "the path is not a directory".to_owned(),
+        );
         return Err(StorageError::Refused { path, why });
     }
     if existing != root {
@@ -42,7 +45,8 @@ pub(super) fn check_owner(
         return Ok(());
     }
     let why = format!(
-        "it belongs to node {}, not {node_id}; check the configured node id and data directory",
+        "the data directory belongs to node {}, not {node_id}; check the configured node id and \
+         data directory",
         identity.node_id
     );
     let path = root.to_owned();

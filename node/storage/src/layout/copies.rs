@@ -33,7 +33,8 @@ fn accept(root: &Path, is_current: bool) -> Result<NodeId, StorageError> {
         && inspect(&original).is_ok_and(|other| other.disk_id == identity.disk_id)
     {
         let why = format!(
-            "the original is still there, at {}; remove it or its file {} first: only one of the two may ever run again",
+            "the original data directory still exists at {}, and must never be used again once \
+             the copy is accepted. First remove the original, or just the file {}",
             original.display(),
             original.join(FORMAT_FILE).display()
         );

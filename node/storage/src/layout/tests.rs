@@ -163,10 +163,11 @@ fn another_format_is_refused() {
     drop(open(&dir));
     std::fs::write(path(&dir, FORMAT_FILE), "argosy data format 5\n").expect("written");
     assert!(
-        refusal(&dir, NODE).contains("it has format 5, but this version supports 4; run a newer")
+        refusal(&dir, NODE)
+            .contains("directory has format 5, but this version supports 4; run a newer")
     );
     std::fs::write(path(&dir, FORMAT_FILE), "argosy data format 2\n").expect("written");
-    assert!(refusal(&dir, NODE).contains("it has pre-release format 2"));
+    assert!(refusal(&dir, NODE).contains("directory has pre-release format 2"));
     std::fs::write(path(&dir, FORMAT_FILE), "argosy data format one\n").expect("written");
     let opened = DataDir::open(dir.path().join("data"), NODE);
     assert!(matches!(opened, Err(StorageError::Corrupt { .. })));
@@ -215,7 +216,7 @@ fn the_disk_of_another_directory_is_refused() {
     drop(open(&dir));
     drop(open(&other));
     std::fs::copy(path(&other, "blobs/IDENTITY"), path(&dir, "blobs/IDENTITY")).expect("copied");
-    assert!(refusal(&dir, NODE).contains("they belong to different data directories"));
+    assert!(refusal(&dir, NODE).contains("files belong to different data directories"));
 }
 
 #[test]
@@ -226,7 +227,7 @@ fn data_without_a_format_is_refused() {
     std::fs::remove_file(path(&dir, FORMAT_FILE)).expect("removed");
     let why = refusal(&dir, NODE);
     assert!(
-        why.contains("data/blobs ") && why.contains("it holds something"),
+        why.contains("data/blobs ") && why.contains("directory contains something"),
         "{why}"
     );
     assert!(path(&dir, "blobs/something").exists());
@@ -297,7 +298,9 @@ fn a_copy_is_refused_until_it_is_accepted() {
     assert!(refusal(&copy).contains("is a copy of"));
     let early = accept_copy(&copy).expect_err("the original runs");
     assert!(
-        early.to_string().contains("the original is still there"),
+        early
+            .to_string()
+            .contains("the original data directory still exists"),
         "{early}"
     );
     drop(running);

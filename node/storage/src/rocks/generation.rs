@@ -51,7 +51,8 @@ impl Generation {
             durable::create_dir(&path)?;
         } else if !path.join(CURRENT).is_file() {
             let path = path.join(CURRENT);
-            let why = format!("it is missing, so the local state is lost; {REPLACE}");
+            let why =
+                format!("the file is missing, so this node's state database is lost; {REPLACE}");
             return Err(StorageError::Refused { path, why });
         }
         let database = super::open(&path, &options.state_database(), families(options, cache))?;
@@ -66,7 +67,7 @@ impl Generation {
     pub(super) fn database(&self) -> &Database {
         self.database
             .as_ref()
-            .expect("the database is only taken out while dropping")
+            .expect("the database should stay open until it is dropped")
     }
 
     /// Says whether the files are removed once nobody uses the generation.
@@ -113,7 +114,7 @@ impl Pointer {
         };
         let corrupt = StorageError::Corrupt {
             path,
-            what: "invalid state generation; replace this node",
+            what: "the file that names the current state database is invalid; replace this node",
         };
         Pointer::decode(&bytes).map(Some).ok_or(corrupt)
     }
@@ -129,7 +130,7 @@ impl Pointer {
             .any(|name| name.starts_with(GENERATION_PREFIX))
         {
             let why =
-                "it is missing, although the directory contains a state database; replace this \
+                "a state database exists, but the file that points to it is missing; replace this \
                  node"
                     .to_owned();
             return Err(StorageError::Refused { path, why });

@@ -448,8 +448,8 @@ pub(super) fn compare_with_mark(
     let why = match mark {
         None if found == Mark::default() => return Ok(()),
         None => format!(
-            "it is missing, but the log {log} is not empty: it ends before entry {} and has \
-             recorded {} votes; {REPLACE}",
+            "the Raft log's high-water mark file is missing, although the log {log} is not empty \
+             (next index {}, {} recorded votes); {REPLACE}",
             found.end, found.votes
         ),
         Some(mark) if found.end < mark.end || found.votes < mark.votes => format!(

@@ -204,7 +204,7 @@ pub(crate) fn open(
 ) -> Result<Database, StorageError> {
     let current = path.join(CURRENT);
     if !current.is_file() && has_content(path)? {
-        let why = format!("it is missing from an existing database; {REPLACE}");
+        let why = format!("the file is missing from an existing database; {REPLACE}");
         return Err(StorageError::Refused { path: current, why });
     }
     Database::open_cf_descriptors(options, path, families).map_err(open_failed(path))
@@ -241,7 +241,7 @@ pub(crate) fn open_failed(path: &Path) -> impl FnOnce(rocksdb::Error) -> Storage
 pub(crate) fn family<'db>(database: &'db Database, name: &str) -> Arc<BoundColumnFamily<'db>> {
     database
         .cf_handle(name)
-        .expect("the database was opened with this column family and never drops one")
+        .expect("the database should have this column family")
 }
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ impl OfflineState {
     pub fn open(dir: &Path, options: &StorageOptions) -> Result<OfflineState, StorageError> {
         let pointer = Pointer::load(dir)?.ok_or_else(|| StorageError::Refused {
             path: dir.join(POINTER),
-            why: "it is missing, so the current state cannot be located".to_owned(),
+            why: "the file that names the current state database is missing".to_owned(),
         })?;
         let cache = Cache::new_lru_cache(options.block_cache_bytes);
         let path = generation_path(dir, pointer.number);
@@ -109,7 +109,7 @@ pub(crate) fn open(
     let lock = path.join("LOCK");
     if lock.exists() && !lock.is_file() {
         // Opened like this, a database is not locked; a node would stop here.
-        let why = "not a regular file; remove it".to_owned();
+        let why = "the database's lock file is not a regular file; remove it".to_owned();
         return Err(StorageError::Refused { path: lock, why });
     }
     let mut options = options.clone();

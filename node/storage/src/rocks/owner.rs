@@ -37,7 +37,8 @@ impl Owner {
             Some(found) if found != disk_id.as_bytes() => Err(StorageError::Refused {
                 path: database.path().to_path_buf(),
                 why: format!(
-                    "it was written on disk {}, but this is disk {disk_id}: it contains a file of another node; {REPLACE}",
+                    "the database contains a file of another node. The file was written on disk \
+                     {}, but this is disk {disk_id}; {REPLACE}",
                     String::from_utf8_lossy(&found)
                 ),
             }),

@@ -179,7 +179,7 @@ fn a_lost_log_or_a_lost_mark_is_refused() {
     std::fs::remove_dir_all(dir.path().join(DATABASE)).expect("removed");
     assert!(refusal(&dir).contains("rolled back"));
     std::fs::remove_file(copy.path().join(HIGH_WATER)).expect("removed");
-    assert!(refusal(&copy).contains("it is missing"));
+    assert!(refusal(&copy).contains("mark file is missing"));
     std::fs::write(copy.path().join(HIGH_WATER), b"garbage").expect("written");
     assert!(matches!(try_open(&copy), Err(StorageError::Corrupt { .. })));
 }

@@ -351,7 +351,7 @@ async fn an_index_that_lost_its_description_is_not_made_anew() {
     std::fs::remove_file(&current).expect("removed");
     let why = refusal(directory.path());
     assert!(
-        why.contains("local/CURRENT") && why.contains("it is missing"),
+        why.contains("local/CURRENT") && why.contains("the file is missing"),
         "{why}"
     );
     std::fs::write(&current, content).expect("put back");
