@@ -90,17 +90,18 @@ fn parse(text: &str) -> Result<ImageName, String> {
         .is_some_and(|scheme| !SCHEMES.contains(&scheme))
     {
         return Err(
-            "its URL scheme is not supported; start with the registry, as in \
+            "the URL scheme is not supported; start with the registry, as in \
              docker.io/library/nginx"
                 .to_owned(),
         );
     } else if text.contains(['$', '{']) {
         return Err(
-            "it has a variable; expand it first, as `helm template` and `docker compose config` do"
+            "the name has a variable; expand the variable first, for example with `helm template` \
+             or `docker compose config`"
                 .to_owned(),
         );
     } else if text.contains(char::is_whitespace) {
-        return Err("it contains whitespace; write one image on each line".to_owned());
+        return Err("the name contains whitespace; write one image on each line".to_owned());
     }
     let is_chart = scheme.as_deref() == Some("oci");
     let (named, digest) = rest
@@ -108,7 +109,7 @@ fn parse(text: &str) -> Result<ImageName, String> {
         .map_or((rest, None), |(named, digest)| (named, Some(digest)));
     let (host, path) = split_host(named);
     if host.as_deref().is_some_and(|host| !is_host(host)) {
-        return Err("its registry is not a valid DNS name or IPv4 address".to_owned());
+        return Err("the registry host is not a valid DNS name or IPv4 address".to_owned());
     }
     let (repository, tag) = path
         .split_once(':')

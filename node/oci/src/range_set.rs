@@ -2,7 +2,7 @@
 
 use crate::range::{ByteRange, RangeOutcome, RangeRequest};
 
-/// The maximum number of ranges in one request. It matches the number that podman requests in a partial pull.
+/// The maximum number of ranges in one request. It is large enough for podman's partial pulls.
 pub const MAX_RANGES: usize = 1024;
 
 /// The parts of a blob to send in response to a `Range` header.

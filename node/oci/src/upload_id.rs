@@ -85,7 +85,8 @@ impl UploadId {
 /// The MAC over an id and the repository it belongs to. The body has a fixed length, so the two cannot run into
 /// each other.
 fn sealer(body: &[u8], key: &[u8], repository: &RepositoryName) -> Hmac<Sha256> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
+    let mut mac =
+        Hmac::<Sha256>::new_from_slice(key).expect("HMAC should accept a key of any length");
     mac.update(body);
     mac.update(repository.as_str().as_bytes());
     mac
