@@ -31,9 +31,11 @@ pub struct JobStatus {
     pub last_success_ms: Option<u64>,
     /// The time and message of the last error. A later success does not clear it.
     pub last_error: Option<(u64, String)>,
-    /// The number of failed runs since the last success.
+    /// The number of consecutive failures, including those that a run retries by itself. A success or a loss of
+    /// leadership resets the count.
     pub failures: u64,
-    /// True if the job has been failing for longer than is tolerated, which is one minute by default.
+    /// True if the job has been failing for longer than is tolerated, which is one minute by default. It is always
+    /// false for a job whose failures are only warnings (see [`Job::advisory`]).
     pub is_failing: bool,
 }
 
@@ -290,7 +292,7 @@ impl Job {
         outcome
     }
 
-    /// [`Job::run`] for a step that cannot fail, such as a measurement.
+    /// Like [`Job::run`], but for a step that cannot fail, such as a measurement.
     pub async fn observe(&mut self, step: impl Future<Output = ()>) {
         self.run(async {
             step.await;

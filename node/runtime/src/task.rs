@@ -24,7 +24,7 @@ pub struct Task<T> {
 }
 
 impl<T> Task<T> {
-    /// The output of `handle` must be a `T`.
+    /// Wraps a type-erased task. The boxed output of `handle` must be a `T`.
     pub(crate) fn new(handle: JoinHandle<Output>) -> Task<T> {
         Task {
             handle,

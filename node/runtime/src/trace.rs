@@ -24,7 +24,8 @@ const TRACESTATE_MAX_BYTES: usize = 512;
 
 static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 
-/// Turns tracing on. Without it, a caller's trace context is only logged and passed on.
+/// Turns tracing on. While tracing is off, this node records no spans, but still logs the trace context of a request
+/// and forwards it in outgoing calls.
 pub fn export_to(tracer: SdkTracer) {
     TRACER.get_or_init(|| tracer);
 }
@@ -96,7 +97,7 @@ pub struct Span {
 }
 
 impl Span {
-    /// Starts a span under `parent`, or a new trace.
+    /// Starts a span under `parent`. If there is no parent, the span starts a new trace.
     pub fn start(
         name: impl Into<Cow<'static, str>>,
         kind: SpanKind,
