@@ -14,7 +14,8 @@ pub struct Operation {
     /// The role that the gRPC call requires. The REST routes accept logged-in users even if the call is only for
     /// operators.
     pub role: Role,
-    /// Whether the operation supports plans and dry runs. This is the same for the call, the routes and the commands.
+    /// Whether the operation supports plans and dry runs. The value applies equally to its gRPC call, its REST routes
+    /// and its `clusterctl` commands.
     pub planning: Planning,
     /// The OpenAPI operation IDs of the equivalent REST routes.
     pub routes: &'static [&'static str],
