@@ -52,7 +52,7 @@ pub struct Archive {
     /// The numbered files of a split archive. Empty if the archive is not split.
     pub parts: Vec<Part>,
     /// The time at which each tag was set, in the order of the inventory's tags, or 0 if that time is unknown. The list
-    /// is empty unless the archive is the storage directory of Docker's registry.
+    /// is empty unless the archive holds the storage of Docker's registry.
     pub tag_unix_ms: Vec<u64>,
     pub(crate) tree: Arc<Tree>,
     pub(crate) inventory_at: Location,

@@ -93,7 +93,9 @@ impl Identities {
             age::DecryptError::NoMatchingKeys => {
                 ArchiveError::Unusable("the archive is not encrypted for this identity".to_owned())
             }
-            error => ArchiveError::Damaged(format!("its encryption header is invalid ({error})")),
+            error => ArchiveError::Damaged(format!(
+                "the archive's encryption header is invalid ({error})"
+            )),
         })
     }
 }

@@ -190,7 +190,7 @@ impl Tree {
             };
             if !is_equal {
                 return Err(ArchiveError::Damaged(format!(
-                    "it has two different files named {name:?}"
+                    "the tar file has two different files named {name:?}"
                 )));
             }
         }
@@ -239,8 +239,8 @@ impl Tree {
     }
 }
 
-/// Resolves `path` relative to the directory `from`, removing `.` and `..`. Returns `None` if the result would be
-/// outside the archive's root.
+/// Resolves `path` relative to the directory `from`, removing `.` and `..`. Returns `None` if `path` is absolute,
+/// contains a backslash, or leads outside the archive's root.
 pub(crate) fn resolve(from: &str, path: &str) -> Option<String> {
     if path.starts_with('/') || path.contains('\\') {
         return None;

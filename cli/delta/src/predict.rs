@@ -86,8 +86,8 @@ pub(crate) struct Predictor<'a> {
     /// recent.
     hits: u8,
     was_match: bool,
-    /// True if the previous token was a literal and a longer match was available one byte later, which suggests lazy
-    /// matching.
+    /// True if the previous token was a literal, and the hash chain found a longer match one byte later. This suggests
+    /// that the compressor used lazy matching.
     was_deferred: bool,
 }
 

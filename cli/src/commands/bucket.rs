@@ -102,8 +102,8 @@ pub(crate) async fn run(
         Command::Claim { yes } => {
             if !yes {
                 confirm(
-                    "data that the bucket's current owner has stored and this cluster does not \
-                     know about will be deleted; continue?",
+                    "claiming the bucket deletes any data that its current owner stored and that \
+                     this cluster does not know about; continue?",
                     "nothing was claimed; confirm at the prompt, or pass --yes to take over the \
                      bucket",
                 )?;
@@ -325,11 +325,12 @@ fn print(format: Format, status: BucketStatus) {
             output::printable(&status.url),
             match (status.is_in_use, status.is_leaving) {
                 (true, false) => "in use",
-                (true, true) => "moving its blobs to the nodes' disks",
+                (true, true) => "moving the bucket's blobs to the nodes' disks",
                 (false, true) =>
-                    "left, and no longer in use; remove [bucket] from the configuration, or run \
-                     `bucket leave --cancel` to use the bucket again",
-                (false, false) => "not in use until every node has connected to the bucket",
+                    "the cluster has left this bucket, which is no longer in use; remove [bucket] \
+                     from the configuration, or run `bucket leave --cancel` to use the bucket \
+                     again",
+                (false, false) => "the bucket is not in use until every node has connected to it",
             }
         );
         if !status.owner_error.is_empty() {
@@ -354,7 +355,7 @@ fn print(format: Format, status: BucketStatus) {
         if let Some(scrub) = status.scrub {
             let state = match scrub.ended_unix_ms {
                 0 if scrub.resumes_unix_ms > 0 => format!(
-                    "paused until {} to stay within its monthly read budget",
+                    "paused until {} to stay within the scrub's monthly read budget",
                     output::moment(scrub.resumes_unix_ms)
                 ),
                 0 => "running".to_owned(),

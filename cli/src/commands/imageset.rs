@@ -38,7 +38,8 @@ pub(crate) enum Command {
         /// The image set to show. Defaults to all sets.
         name: Option<String>,
     },
-    /// Remove an image set. This deletes no images, but the set no longer protects them from deletion.
+    /// Remove an image set, so that it no longer protects its images from deletion. If --prune spared an image only
+    /// because of this set, that image is then deleted.
     Remove {
         /// Set name.
         name: String,

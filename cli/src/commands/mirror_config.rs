@@ -47,10 +47,10 @@ fn write(directory: &Path, files: &[File], target: &Target) -> Result<Vec<PathBu
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 merge::text(None, &file.content, target)
             }
-            Err(error) => Err(format!("cannot be read: {error}")),
+            Err(error) => Err(format!("the file cannot be read: {error}")),
         };
-        let text =
-            text.map_err(|problem| CommandError::Refused(format!("{} {problem}", path.display())))?;
+        let text = text
+            .map_err(|problem| CommandError::Refused(format!("{}: {problem}", path.display())))?;
         texts.push((path, text));
     }
     for (path, text) in &texts {
@@ -106,9 +106,9 @@ fn explain_fallback(client: Client, listed: &Mirrors, blocks: &Blocks) {
     if matches!(blocks, Blocks::Unknown) {
         return remark(
             "note",
-            "the generated file blocks direct access to the mirrored registries, because it could \
-             otherwise override a block in a machine's own configuration. To let podman fall back \
-             or push to a registry, set its `blocked` to false",
+            "the generated file blocks direct access to the mirrored registries. Otherwise it \
+             could override a block in a machine's own configuration. To let podman fall back or \
+             push to a registry, set `blocked = false` in that registry's entry",
         );
     }
     let (name, remedy) = match client {

@@ -201,9 +201,9 @@ async fn add_rule(endpoints: &Endpoints, format: Format, add: Add) -> Result<(),
         no_overwrite: add.no_overwrite,
     };
     let next = if rule.on_events || rule.interval_ms > 0 {
-        "it is running; see `clusterctl sync status"
+        "the rule is running; see `clusterctl sync status"
     } else {
-        "start it with `clusterctl sync run"
+        "start the rule with `clusterctl sync run"
     };
     let done = format!("added sync {0}; {next} {0}`", add.name);
     let (password, proxy) = (add.connection.password()?, add.connection.proxy);
@@ -370,8 +370,8 @@ fn row(one: &SyncStatus) -> [String; 6] {
             .unwrap_or_else(|| "manual".to_owned()),
         match &progress.current {
             _ if one.progress.is_none() => {
-                "paused since a restore or recovery of this cluster or of the source; `sync run` \
-                 resumes the rule"
+                "paused: this cluster or the source was restored or recovered. Resume the rule \
+                 with `sync run`"
                     .to_owned()
             }
             _ if !progress.error.is_empty() => format!("failing: {}", progress.error),

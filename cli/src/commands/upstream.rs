@@ -125,7 +125,10 @@ pub(crate) async fn run(
 async fn warn_of_failures(endpoints: &Endpoints) -> Result<(), CommandError> {
     for job in super::health::any_verdict(endpoints).await?.jobs {
         if let Some(name) = job.name.strip_prefix("upstream:") {
-            let text = format!("{name} fails on node {}: {}", job.node_id, job.last_error);
+            let text = format!(
+                "the upstream {name} fails on node {}: {}",
+                job.node_id, job.last_error
+            );
             output::remark("warning", &text);
         }
     }

@@ -11,7 +11,7 @@ const DEPTH_MAX: usize = 128;
 const VALUES_MAX: usize = 1_000_000;
 /// The maximum total number of values that the YAML aliases of a file may expand to.
 const ALIASED_MAX: usize = 1_000_000;
-/// When aliases are expanded, a string counts as one more value for each this many bytes.
+/// The number of bytes of a string that count as one additional value towards the limit on alias expansion.
 const VALUE_BYTES: usize = 64;
 
 pub(super) enum Value {
@@ -115,6 +115,7 @@ struct Builder {
 
 impl Builder {
     /// Returns true if the next node is an item of a top-level list, or of the `items` field of a Kubernetes list.
+    /// Returns false if that list has a YAML anchor.
     fn is_at_item(&self) -> bool {
         match &self.open[..] {
             [list] => !list.is_map && list.anchor == 0,

@@ -106,7 +106,7 @@ pub(super) async fn ask(
 }
 
 /// Uploads one blob, rebuilding it from `base` if the archive holds it as a patch. The inner error means that the
-/// archive's copy is corrupt or unreadable.
+/// archive's copy is corrupt or unreadable, or that applying the patch failed.
 pub(super) async fn stage(
     mut client: SnapshotClient<Channel>,
     archive: &Arc<Archive>,

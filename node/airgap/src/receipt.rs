@@ -12,9 +12,9 @@ use crate::{FORMAT, FormatError, Inventory, malformed, versioned};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
     format: u32,
-    /// The ID of the last snapshot that was imported, or `None` to request a full snapshot.
+    /// The ID of the imported snapshot on which the next delta should build, or `None` to request a full snapshot.
     pub snapshot: Option<String>,
-    /// The manifests and blobs of the last imported snapshot that the importing cluster no longer has.
+    /// The manifests and blobs of `snapshot` that are missing or damaged in the importing cluster.
     pub missing: Vec<Digest>,
     /// The newest snapshot format that the importing cluster supports, or 0 if the receipt does not say.
     #[serde(default)]

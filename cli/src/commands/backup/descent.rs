@@ -68,9 +68,10 @@ pub(super) struct Pruning<'a> {
 
 /// Selects the backups to delete, keeping the newest `count` of every branch of history.
 ///
-/// By default, a branch is left alone if another cluster was restored or recovered from its cluster. If `cluster` is
-/// given, only that cluster's backups are pruned, because it may be a test restore whose parent still needs its own
-/// backups.
+/// By default, a branch is left alone if another cluster was restored or recovered from its cluster.
+///
+/// If `cluster` is given, only that cluster's backups are pruned, including those from before its restarts from a
+/// bucket. The cluster may be a test restore whose parent still needs its own backups.
 pub(super) fn prune<'a>(all: &'a [Summary], count: usize, cluster: Option<&str>) -> Pruning<'a> {
     let (mut pruning, mut kept) = (Pruning::default(), BTreeSet::new());
     for tip in tips(all) {

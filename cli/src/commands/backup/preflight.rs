@@ -81,7 +81,7 @@ impl Target {
         };
         let opens = |ids: &[String]| ids.iter().any(|id| secrets.key_ids.contains(id));
         let file = match self.earlier.iter().find(|(_, ids)| opens(ids)) {
-            Some((file, _)) => format!("it is {}", file.display()),
+            Some((file, _)) => format!("that secret is in {}", file.display()),
             None => "`certs rotate` keeps earlier secrets as FILE.old-*".to_owned(),
         };
         let how = if self.is_init {
@@ -164,8 +164,8 @@ impl Target {
                     String::from_iter(self.alternative(all).map(|text| format!(". {text}")));
                 Err(CommandError::Refused(format!(
                     "the latest backup is ambiguous, because this store holds backups of several \
-                     clusters that are unrelated or have diverged; choose one of their last \
-                     backups {how}{alternative}"
+                     clusters that are unrelated or have diverged; choose one of the backups \
+                     listed above {how}{alternative}"
                 )))
             }
         }

@@ -189,7 +189,8 @@ fn print(format: Format, status: BackupScheduleStatus) {
     );
     let Some(progress) = status.progress else {
         return println!(
-            "PAUSED since a restore; run `backup schedule set` to resume scheduled backups"
+            "PAUSED: this cluster was restored, which pauses scheduled backups; run `backup \
+             schedule set` to resume them"
         );
     };
     if !progress.last_id.is_empty() {

@@ -20,7 +20,8 @@ use crate::progress::Progress;
 
 /// The maximum number of data bytes in one gRPC message.
 const MESSAGE_BYTES: usize = 256 << 10;
-/// The maximum number of attempts to send a blob while the node is busy or an election is in progress.
+/// The maximum number of attempts to send a blob while the node is unavailable, for example because it is busy or an
+/// election is in progress.
 const TRIES: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(500);
 

@@ -277,7 +277,8 @@ impl Reader<'_> {
             .unwrap_or_default();
         if !located.is_known {
             return Ok(Checked::Damaged(format!(
-                "{problem}, and cannot be repaired because the cluster has deleted it"
+                "{problem}. The blob cannot be repaired, because the cluster has deleted its own \
+                 copy"
             )));
         }
         let mut copy = BlobCopy {

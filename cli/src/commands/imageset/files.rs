@@ -72,7 +72,7 @@ impl Input {
                     Vec::from_iter(list.skipped.iter().take(LINES_SHOWN).map(usize::to_string));
                 let count = counted(list.skipped.len(), "invalid image name");
                 images.warnings.push(format!(
-                    "left out {count} of {source}; see line {}",
+                    "left out {count} found in {source}; see line {}",
                     lines.join(", ")
                 ));
             }

@@ -167,8 +167,8 @@ fn daemon(existing: Option<&str>, target: &Target) -> Result<String, String> {
     let existing = existing
         .filter(|text| !text.trim().is_empty())
         .unwrap_or("{}");
-    let mut settings: Value =
-        serde_json::from_str(existing).map_err(|error| format!("is not valid JSON: {error}"))?;
+    let mut settings: Value = serde_json::from_str(existing)
+        .map_err(|error| format!("the file is not valid JSON: {error}"))?;
     let insecure = (!target.is_https).then(|| ("insecure-registries", target.host.clone()));
     for (key, wanted) in [("registry-mirrors", target.url())]
         .into_iter()
@@ -178,7 +178,10 @@ fn daemon(existing: Option<&str>, target: &Target) -> Result<String, String> {
             .as_object_mut()
             .and_then(|all| all.entry(key).or_insert(json!([])).as_array_mut());
         let list = list.ok_or_else(|| {
-            format!("cannot be updated: it is not a JSON object, or its `{key}` is not a list")
+            format!(
+                "the file cannot be updated, because it is not a JSON object or its `{key}` is \
+                 not a list"
+            )
         })?;
         if !list.iter().any(|one| {
             one.as_str()
@@ -197,8 +200,7 @@ fn is_flow_yaml(text: &str, entries: &[Entry]) -> bool {
     entries.iter().any(|entry| !entry.section.is_empty()) && text.lines().any(is_flow)
 }
 
-/// Returns a file's new text, merged with its `existing` text. An error is a sentence fragment that the caller appends
-/// to the file's name.
+/// Returns a file's new text, merged with its `existing` text. The caller must add the file's name to an error.
 pub(super) fn text(
     existing: Option<&str>,
     content: &Content,
@@ -208,13 +210,13 @@ pub(super) fn text(
     match (content, existing.as_deref()) {
         (Content::Daemon, existing) => daemon(existing, target),
         (_, Some(text)) if !text.starts_with(MARK) => Err(
-            "was not written by this command; write to another directory with --to, and merge the \
-             files by hand"
+            "the existing file was not written by this command, so it is not overwritten; write \
+             to another directory with --to, and merge the files by hand"
                 .to_owned(),
         ),
         (Content::Entries(entries), Some(text)) if is_flow_yaml(text, entries) => Err(
-            "uses YAML mappings in braces, which this command cannot edit; write to another \
-             directory with --to, and merge the files by hand"
+            "the file uses YAML mappings in braces, which this command cannot edit; write to \
+             another directory with --to, and merge the files by hand"
                 .to_owned(),
         ),
         (Content::Certificate(pem), _) => Ok(format!("{MARK}\n{pem}")),

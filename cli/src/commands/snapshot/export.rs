@@ -255,8 +255,8 @@ async fn record(
         .await
         .map_err(|error| {
             refused(format!(
-                "{} is complete, but recording the export in the cluster failed, so it may not be \
-                 usable with --since: {error}",
+                "the snapshot {} is complete, but may not be usable with --since, because the \
+                 cluster failed to record the export: {error}",
                 path.display()
             ))
         })

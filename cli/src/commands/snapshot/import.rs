@@ -66,11 +66,11 @@ pub(super) async fn run(
     }
     let problem = match reply.status() {
         ImportStatus::BaseMissing => format!(
-            "its base, snapshot {}, is missing here",
+            "this delta builds on snapshot {}, which is missing here",
             inventory.base.as_deref().unwrap_or_default()
         ),
         ImportStatus::ContentMissing => format!(
-            "{} blobs or manifests of its base are missing here or damaged, such as {}",
+            "{} blobs or manifests of the base snapshot are missing here or damaged, such as {}",
             reply.missing.len(),
             reply.missing.first().map_or("", String::as_str)
         ),

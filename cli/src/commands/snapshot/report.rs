@@ -20,7 +20,7 @@ enum OnConflict {
     Fail,
     /// Keep the tag as it is in this cluster.
     Skip,
-    /// Set the tag as it is in the archive. The tag's history keeps the old image.
+    /// Set the tag as it is in the archive, unless the tag is immutable. The tag's history keeps the old image.
     Overwrite,
 }
 
