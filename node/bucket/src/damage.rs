@@ -292,8 +292,8 @@ impl Bucket {
     /// Checks whether missing or corrupt objects have been restored. It checks only a sample, since there may be
     /// millions.
     ///
-    /// Returns the size of the sample. Returns 0 if any object has been restored, so that the caller checks the others
-    /// soon.
+    /// Returns the number of sampled objects if all of them are still damaged. Otherwise returns 0, so that the caller
+    /// checks the next sample soon.
     async fn recheck_sample(&self, sample: &mut Sample) -> Result<u64> {
         if !self.is_leased() {
             return Ok(0);

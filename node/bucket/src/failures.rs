@@ -23,8 +23,8 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_
 const LARGE_RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 const PROBE_MIN_BYTES: u64 = 5;
 const PROBE_MAX_BYTES: u64 = 64 << 20;
-/// How long a failed write of more than `PROBE_MAX_BYTES` stays reported, because no test write is that large. A
-/// successful push of that size clears the failure earlier.
+/// How long a failed write of more than `PROBE_MAX_BYTES` stays reported. No test write is that large, so a test cannot
+/// show that the problem is gone. A successful push of that size clears the failure earlier.
 const UNTESTED_TIME: Duration = Duration::from_secs(600);
 const READS_MAX: usize = 64;
 
@@ -199,8 +199,8 @@ impl Bucket {
             .get_mut(&folder)
             .and_then(|failed| {
                 if !works {
-                    // Even a tiny write fails, so the original write failed because of an outage and not because of its
-                    // size.
+                    // Even a tiny write fails. Assume that the original write failed because of an outage, and not
+                    // because of its size.
                     failed.untested_until = now;
                 }
                 let is_due = works && now >= failed.next_probe.max(failed.untested_until);

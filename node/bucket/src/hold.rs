@@ -95,8 +95,8 @@ impl Bucket {
         self.hold(&self.store.held_by(&self.session).await?).await
     }
 
-    /// Records the prefix's previous owner and this restore's lease in the restored state. The new cluster may then
-    /// take the prefix over from this lease, but not from a cluster that has used the prefix since.
+    /// Records the prefix's previous owner and this restore's lease in the restored state. When the new cluster starts,
+    /// it takes the prefix over only if no other cluster has taken the lease since.
     pub async fn record_hold(&self) -> Result<()> {
         let (
             Some(before),

@@ -38,8 +38,8 @@ pub(crate) struct Facts {
 
 impl Bucket {
     fn relation(&self, facts: &Facts, owner: &Owner) -> Relation {
-        // If this process took the lease for a restore, accept the named owner as the predecessor. The restored state
-        // may not know that cluster, if the cluster stopped before it saved any metadata.
+        // If this process took the lease for a restore, treat the cluster named in the owner object as our predecessor.
+        // That cluster may have stopped before it saved any metadata, so the restored state may not know its ID.
         let predecessor = if owner.is_held_by(&self.session) {
             Some(&*owner.cluster_id)
         } else {
@@ -74,7 +74,8 @@ impl Bucket {
     }
 
     /// Reads the owner object, after creating it if the cluster is new. Fails unless the prefix belongs to this
-    /// cluster, or to the cluster that this one was restored from. A diverged clone also fails.
+    /// cluster, or to the cluster that this one was restored from. Also fails if this cluster is a clone that lacks the
+    /// bucket's latest heartbeat.
     pub(crate) async fn own(&self) -> Result<(Read, Facts)> {
         let mut read = self.store.owner().await.inspect_err(|error| {
             if matches!(error, BucketError::OwnerDamaged) {
@@ -136,8 +137,8 @@ impl Bucket {
             .unwrap_or(Err(BucketError::Timeout))
     }
 
-    /// Returns whether the bucket confirms that this node's state has every change made to the registry. Returns `None`
-    /// until this node has checked as the leader.
+    /// Returns `Some(true)` if the bucket has seen no change that this node's state lacks, and `Some(false)` if the
+    /// bucket cannot confirm that. Returns `None` until this node has checked as the leader.
     pub fn proves_current(&self) -> Option<bool> {
         match *self.ownership.borrow() {
             _ if !self.is_leased() || self.is_leaving() => Some(false),
@@ -208,8 +209,8 @@ impl Bucket {
     /// Records the heartbeat read from the bucket, and starts a repair if it is older than expected. That happens when
     /// the bucket was restored or failed over to a replica, and has lost its latest writes.
     fn note_heartbeat(&self, found: &Head, history: &mut BucketHistory) {
-        // The last heartbeat that this process wrote is newer than the last one that it read back, so compare against
-        // that too.
+        // `seen_beat` only covers heartbeats that were read back from the bucket. The bucket should also have the newer
+        // heartbeat that this process wrote last.
         let written = self.last_beat.fetch_min(found.beat, Ordering::Relaxed);
         let expected = history.seen_beat.max(if found.session == self.session {
             written

@@ -81,10 +81,10 @@ pub enum BucketError {
     /// The bucket has a heartbeat with this cluster's ID that is missing from this node's state. The data directory is
     /// therefore a copy, or out of date.
     #[error(
-        "this node is fenced: its data directory is a copy, or older than the bucket, so it may \
-         not write to the bucket. To make a copy independent of the bucket, run `clusterctl \
-         bucket leave`. To make this node's data the current version, run `clusterctl bucket \
-         claim`"
+        "this node is fenced: it may not write to the bucket, because its data directory is a \
+         copy or is older than the bucket. To run this cluster without the bucket, run \
+         `clusterctl bucket leave`. To make this cluster the bucket's owner, run `clusterctl \
+         bucket claim`"
     )]
     Fenced,
     /// This node is connected to a copy of the bucket, so the other nodes would not see its writes.
@@ -108,8 +108,8 @@ pub enum BucketError {
     Failing(String),
     /// Another cluster, or a clone of this cluster, still holds the lease on the bucket.
     #[error(
-        "the bucket is leased to another cluster or to a copy of this cluster ({0}), which must \
-         stop first"
+        "the bucket is leased to another cluster or to a copy of this cluster ({0}); the cluster \
+         that holds the lease must stop first"
     )]
     Live(String),
     /// The owner object changed between a read and a write.
@@ -239,7 +239,8 @@ pub struct Bucket {
     session: String,
     first_contact: OnceLock<Instant>,
     beating: tokio::sync::Mutex<()>,
-    /// The sequence number of the last heartbeat that this process wrote.
+    /// The sequence number of the last heartbeat that this process wrote. It is lowered if the bucket turns out to have
+    /// an older heartbeat.
     last_beat: AtomicU64,
     /// The time of the last successful check that this cluster owns the prefix.
     verified: Mutex<Option<Instant>>,

@@ -62,9 +62,12 @@ impl Bucket {
 
     /// Fails with `Stale` if this node uses a copy of the cluster's bucket.
     ///
-    /// `is_behind` is true if this node's bucket lacks a heartbeat that the leader has already read back. A follower
-    /// then fails. The leader instead assumes that the bucket was rolled back. It fails only if its own bucket was
-    /// found to be a copy before it was elected, and another member is known to use the original.
+    /// `is_behind` is true if this node's bucket lacks a heartbeat that the leader has already read back. On a
+    /// follower, that indicates a copy. On the leader, it indicates that the bucket was rolled back, which is not an
+    /// error here.
+    ///
+    /// The check fails on the leader only if an earlier leader found this node's bucket to be a copy, and another
+    /// member is known to use the original.
     pub(crate) fn require_live(&self, is_behind: bool) -> Result<()> {
         let own = self.own_proof()?;
         let mut is_stale = own.is_live == Some(false);

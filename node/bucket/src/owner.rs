@@ -122,7 +122,7 @@ pub(crate) enum Relation {
     Own,
     /// The owner is the cluster that this cluster was recovered or restored from.
     Predecessor,
-    /// The owner has this cluster's ID, but its last heartbeat is missing from this node's state.
+    /// The owner has this cluster's ID, but this node's state lacks the owner's last heartbeat or is marked as fenced.
     Diverged,
     Foreign,
 }

@@ -50,8 +50,8 @@ impl Bucket {
             let found = read.owner.head.as_ref().map_or(0, |head| head.beat);
             self.require_live(found < seen_beat.min(facts.history.seen_beat))?;
         } else if !self.is_only_holding() {
-            // A recovery gave the cluster a new ID. Write that ID to the owner object, so that surviving nodes of the
-            // old cluster can no longer delete objects.
+            // A recovery or restore gave the cluster a new ID. Write that ID to the owner object, so that surviving
+            // nodes of the old cluster can no longer delete objects.
             match &read.owner.head {
                 None => {
                     self.write_owner(

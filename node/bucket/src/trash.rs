@@ -49,7 +49,8 @@ impl Bucket {
         } in listed
         {
             let (key, upload) = (self.store.key(&path), format!("{path} "));
-            // Skip objects whose multipart upload is still recorded, because they may yet be assigned to a blob.
+            // Skip objects whose multipart upload is still recorded. Such an object may still be registered as the
+            // content of a blob.
             if self.look(|view| {
                 Ok(keys::is_garbage(view, &key)?
                     && resource::list::<Uploads>(view, &upload, None, 1)?.is_empty()
@@ -197,7 +198,8 @@ impl Bucket {
     }
 
     /// Writes a heartbeat and the latest metadata before objects are deleted. The heartbeat fences clones of the
-    /// cluster that may still use the objects. The metadata ensures that a restore does not refer to them.
+    /// cluster that may still use the objects. Saving the metadata ensures that a cluster restored from the bucket does
+    /// not need the objects.
     async fn prepare_deletes(&self) -> Result<()> {
         let mut attempts = 0;
         loop {

@@ -35,7 +35,8 @@ impl Listing {
 pub(crate) enum Walk {
     /// The leader's periodic sweep, which also uses the listing to find garbage.
     Sweep,
-    /// An operator's request. Damaged objects are read again, because the operator may have restored them.
+    /// An operator's request, or a scrub that checks only sizes. Damaged objects are read again, because an operator
+    /// may have restored them.
     Request,
 }
 
@@ -114,8 +115,9 @@ impl Bucket {
         Ok((recorded, condition))
     }
 
-    /// Reads an object and returns its condition. If the read fails during a sweep, the object is queued for the repair
-    /// job, because a failed sweep would list the whole bucket again.
+    /// Reads an object and returns its condition. If the read fails during a sweep, this queues the object for the
+    /// repair job and returns the recorded condition. Returning the error would make the sweep list the whole bucket
+    /// again.
     async fn examine_for(&self, walk: Walk, recorded: &Recorded) -> Result<Condition> {
         match self.examine(recorded, &Pacer::new(0)).await {
             Err(_) if walk == Walk::Sweep => {
@@ -127,8 +129,8 @@ impl Bucket {
         }
     }
 
-    /// Checks that every object exists and has the right size, and replaces damaged objects from this node's copies. It
-    /// checks everything in one call, so the returned cursor is always `None`.
+    /// Checks that every object exists and has the right size. Damaged objects are uploaded again if this node has a
+    /// copy. One call checks everything, so the returned cursor is always `None`.
     pub async fn check_sizes(&self, _after: Option<Digest>) -> Result<Option<Digest>> {
         self.barrier().await?;
         if !self.is_leased() {

@@ -117,8 +117,8 @@ impl Bucket {
         }
     }
 
-    /// Deletes obsolete metadata objects, and then writes a checkpoint if one is due. With this order, a delayed write
-    /// of the owner object still refers to objects that exist.
+    /// Deletes obsolete metadata objects, and then writes a checkpoint if one is due. Deleting comes first, so that the
+    /// objects of the replaced journal survive this round. A delayed write of the owner object may still refer to them.
     pub(crate) async fn compact_once(&self) -> Result<()> {
         if !self.is_leased() {
             return Ok(());

@@ -46,8 +46,8 @@ impl Listed {
         Some((session, first.parse().ok()?, last.parse().ok()?))
     }
 
-    /// Returns true if `journal` needs this object. This includes segments after a gap in the log, because the listing
-    /// may have missed a recently written segment.
+    /// Returns true if this object belongs to `journal`. This includes segments after a gap in the log, because the
+    /// listing may have missed a recently written segment.
     pub(super) fn is_part_of(&self, journal: &Journal) -> bool {
         self.key == journal.checkpoint
             || self.span().is_some_and(|(session, _, last)| {

@@ -29,7 +29,7 @@ pub trait Loader: Send {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
     /// A single node restores automatically because it started with an empty disk. This is allowed only if the previous
-    /// cluster also had a single node.
+    /// cluster also had a single node, and no placement rules.
     Automatic,
     /// An operator requested the restore, and it fails if any metadata is missing.
     Complete,
@@ -58,8 +58,10 @@ fn starts(journal: &Journal, listed: &[Listed], load: Load) -> Result<Vec<(Strin
 }
 
 impl Bucket {
-    /// Loads the bucket's metadata into `loader`, and returns true if none was missing. If the owner object is usable,
-    /// this process holds the lease on the prefix afterwards.
+    /// Loads the bucket's metadata into `loader`, and returns true if none was missing.
+    ///
+    /// This process holds the lease on the prefix afterwards. The exception is a partial restore that had to find the
+    /// metadata without the help of the owner object.
     pub async fn load(&self, load: Load, loader: &mut dyn Loader) -> Result<bool> {
         let read = match self.store.owner().await {
             Err(BucketError::OwnerDamaged) if load == Load::Partial => None,
@@ -153,8 +155,8 @@ impl Bucket {
         .await
     }
 
-    /// Returns true if the owner object was rolled back. Heartbeat numbers keep increasing across restores and claims,
-    /// so a log segment with a higher number than the owner object proves a rollback.
+    /// Returns true if a log segment has a higher heartbeat number than the owner object. This proves that the owner
+    /// object was rolled back, because heartbeat numbers keep increasing across restores and claims.
     async fn has_later_writer(&self, head: &Head, listed: &[Listed]) -> Result<bool> {
         let spans = listed.iter().filter_map(|one| Some((one.span()?.0, one)));
         let mut last = BTreeMap::from_iter(spans);

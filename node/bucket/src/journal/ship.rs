@@ -238,8 +238,9 @@ impl Archive for Bucket {
     }
 
     async fn confirm(&self, index: LogIndex) -> std::result::Result<(), LogError> {
-        // The journal starts only when every node, including edges, is upgraded, so a cluster must not wait for it. A
-        // single node does wait, because it raises its feature level almost at once.
+        // Metadata is saved to the bucket only once every node, including edges, is upgraded. That can take long, so a
+        // cluster of several nodes does not wait for it. A single node does wait, because it raises its feature level
+        // almost at once.
         if !self.is_leased() && self.look(query::nodes).map_err(not_archived)?.len() > 1 {
             return Ok(());
         }
