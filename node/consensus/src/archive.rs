@@ -31,8 +31,8 @@ use crate::state_machine::apply_commands;
 /// archive, as ticket IDs or revisions, and these must not be reused.
 const SKIPPED_INDEXES: u64 = 1 << 24;
 
-/// Returns true if `command` changes manifests or tags. Only these commands wait for the archive, so that
-/// administration still works while the archive is down.
+/// Returns true if `command` is a client's change to manifests or tags. Only these commands wait for the archive, so
+/// that administration still works while the archive is down.
 fn changes_images(command: &Command) -> bool {
     matches!(
         command.inner(),

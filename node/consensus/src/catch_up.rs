@@ -25,14 +25,14 @@ pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(5);
 /// node would look as if it were still catching up.
 pub(crate) const STUCK_AFTER: Duration = Duration::from_secs(60);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
-/// The maximum number of read indexes kept for measuring lag, which covers five minutes. A node that is further behind
-/// underestimates its lag once it has applied them.
+/// The maximum number of read indexes kept for measuring lag, which covers at least five minutes. A node that is
+/// further behind drops the newer samples, and so underestimates its lag later.
 const SAMPLES_MAX: usize = 1200;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Starting,
-    /// The node had no quorum until the given time, and has not caught up since.
+    /// The node has not caught up since an outage that lasted until the given time. An edge also starts in this stage.
     AfterOutage(Instant),
     /// A linearizable read has succeeded since the node started or last lost its quorum.
     CaughtUp,
@@ -72,8 +72,8 @@ impl Progress {
         }
     }
 
-    /// Forgets an outage that ended before the state machine was last stuck (`until`). Otherwise the node would serve
-    /// stale reads again after the hang, as it may after an outage.
+    /// Forgets the last outage if the state machine has hung since. `until` is the time when the hang ended. A node may
+    /// serve stale reads while it catches up after an outage, but not after a hang.
     fn note_stuck(&mut self, until: Option<Instant>) {
         if matches!(self.stage, Stage::AfterOutage(since) if Some(since) <= until) {
             self.stage = Stage::Starting;

@@ -154,7 +154,8 @@ impl RaftNode {
         if let Some(applied) = applied
             && let Some(index) = self.first_conflict(applied, request)?
             // Ignore conflicts with a deposed leader, whose entries a newer leader may have replaced. The saved vote
-            // reveals this, because it is saved before the newer leader's entries are applied.
+            // shows whether there is a newer leader, because the vote is saved before that leader's entries are
+            // applied.
             && self.log.saved_vote()?.is_none_or(|vote| vote.leader_id <= request.vote.leader_id)
         {
             self.history.diverge(index);
@@ -201,7 +202,8 @@ impl RaftNode {
         if let Some(id) = ids.find(|id| !fit_one_log(*id, applied)) {
             return Ok(Some(id.index));
         }
-        // Reverted voters can elect the same leader in the same term once more.
+        // Compare the entries themselves too. Voters whose disks were rolled back can elect the same leader in the same
+        // term again, which gives different entries the same log ID.
         let Some(first) = request
             .entries
             .first()

@@ -41,7 +41,7 @@ fn least_copies(topology: &Topology) -> u32 {
         let justified = count(|node| node.profile.blobs != BlobDuty::Cache).div_ceil(2);
         count(|node| node.holds()).min(topology.copies.min(justified).max(3))
     } else {
-        // In a cluster of one voter and one learner, both nodes store every blob.
+        // Count learners too, so that a cluster of one voter and one spare node keeps every blob on both nodes.
         count(|node| node.holds() && !node.state.is_draining).min(2)
     }
 }
@@ -51,8 +51,11 @@ impl Voters {
         (self.all - 1) / 2
     }
 
-    /// Returns `(copies, write_copies)` for `settings`. Unless weak durability is allowed, both exceed the number of
-    /// voter failures that Raft tolerates (protocols.md section 0). Witnesses count as voters, but cannot hold copies.
+    /// Returns `(copies, write_copies)` for `settings`.
+    ///
+    /// Unless weak durability is allowed, both are raised to one more than the number of voter failures that Raft
+    /// tolerates (protocols.md section 0). That minimum is capped at the number of voters that store blobs, which
+    /// excludes witnesses.
     fn wanted(self, settings: ReplicationSettings) -> (u32, u32) {
         let write_copies = match settings.write_copies {
             configured @ 1.. if settings.allow_weak_durability => configured,
@@ -157,8 +160,8 @@ impl RaftNode {
             tracing::warn!(
                 copies,
                 write_copies,
-                "keeping more copies than this node's [replication] settings ask for; the number \
-                 is only lowered once every voter is reachable and is also configured with fewer \
+                "keeping more copies than this node's [replication] settings ask for. To lower \
+                 the number of copies, every voter must be reachable and configured with fewer \
                  copies"
             );
         }

@@ -39,8 +39,9 @@ pub enum StartError {
     },
     /// The cluster uses what the program does not know.
     #[error(
-        "this binary is too old: it supports feature level {known}, and the cluster uses {in_force}; run the \
-         version that the other nodes run, or that ran here before"
+        "this binary is too old: it supports feature level {known}, and the cluster uses \
+         {in_force}; run the version that the other nodes run, or the version that this node ran \
+         before"
     )]
     TooOld {
         /// What it knows.
@@ -50,8 +51,9 @@ pub enum StartError {
     },
     /// Members that start together must agree on who they are: two lists could become two clusters.
     #[error(
-        "node {node} has a different member list: {theirs} there, {ours} here; use the same cluster.members on \
-         all initial members, and cluster.wait_for_init = true on nodes added later"
+        "node {node} has a different member list: it has {theirs}, and this node has {ours}; use \
+         the same cluster.members on all initial members, and cluster.wait_for_init = true on \
+         nodes added later"
     )]
     MembersDiffer {
         /// The other member.
@@ -74,8 +76,8 @@ pub enum StartError {
     },
     /// The log lacks votes or entries that the state has seen.
     #[error(
-        "the log in raft/log does not match the state (applied index {applied}): the log is older, or its \
-         beginning is missing; replace the node"
+        "the log in raft/log does not match the state (applied index {applied}). The log is older \
+         than the state, or the start of the log is missing; replace the node"
     )]
     LogLost {
         /// Last entry of the state.
@@ -265,7 +267,8 @@ pub enum RestoreError {
     },
     /// It is configured to form a cluster by itself, or with others.
     #[error(
-        "this node is not waiting for initialisation; start a new one with cluster.wait_for_init = true"
+        "this node is not waiting for initialisation; start a new node with cluster.wait_for_init \
+         = true"
     )]
     NotWaiting,
     /// It is about to be a member of something.
@@ -273,8 +276,8 @@ pub enum RestoreError {
     Forming,
     /// The state has what this program does not know.
     #[error(
-        "the backup needs feature level {needed}, and this node supports {known}; restore to a node running the \
-         version that created it, or a newer one"
+        "the backup needs feature level {needed}, and this node supports {known}; restore to a \
+         node that runs at least the version that created the backup"
     )]
     TooOld {
         /// What it knows.

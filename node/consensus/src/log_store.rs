@@ -383,7 +383,8 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
         // Appends are refused before this; it is the last guard of what may be the only copy.
         if !applied.log_id.is_empty() && first <= applied.index.0 {
             return Err(io::Error::other(format!(
-                "refusing to truncate the log at index {first}: this node has applied it through {}",
+                "refusing to truncate the log at index {first}: this node has already applied the \
+                 entries through index {}",
                 applied.index
             )));
         }

@@ -55,8 +55,9 @@ impl RaftNode {
             tracing::error!(
                 cluster = theirs,
                 disk,
-                "another cluster has this node registered with a different disk; refusing requests: replace the \
-                 node in that cluster or correct that cluster's addresses, then restart this node"
+                "another cluster has this node registered with a different disk, so this node is \
+                 refusing requests. Either replace the node in that cluster, or correct that \
+                 cluster's addresses. Then restart this node"
             );
         }
     }

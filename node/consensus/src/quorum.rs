@@ -23,8 +23,8 @@ pub(crate) struct QuorumContact {
     last: Mutex<Option<Instant>>,
     /// The last time that a peer reported being in contact with a quorum.
     reported: Mutex<Option<Instant>>,
-    /// The times of the first and the latest failure in a series of read index requests that failed while the leader's
-    /// messages kept arriving.
+    /// The times of the first and the latest of consecutive failed read index requests. A failure only counts if the
+    /// leader's messages were still arriving.
     failed_reads: Mutex<Option<(Instant, Instant)>>,
     /// Raft's metrics. They are set later, because Raft's network layer needs this struct before Raft can be created.
     metrics: OnceLock<WatchReceiverOf<TypeConfig, Metrics>>,
@@ -145,8 +145,8 @@ impl QuorumContact {
         self.last().is_some_and(|last| last.age() < limit)
     }
 
-    /// Waits until the quorum has been unreachable for the time that `loss` stands for. If this node has never reached
-    /// a quorum, the time counts from its startup.
+    /// Waits until the quorum has been unreachable for two election timeouts (`Noticed`) or six (`Lasting`). If this
+    /// node has never reached a quorum, the time counts from its startup.
     pub(crate) async fn lost(&self, loss: QuorumLoss) {
         loop {
             let due = self.last().unwrap_or(self.started) + self.limit(loss);

@@ -76,7 +76,7 @@ pub async fn take_over(
     if others != *lost {
         let others: Vec<String> = others.iter().map(ToString::to_string).collect();
         return Err(StartError::Options(format!(
-            "the other voters are {}; if they are lost, pass exactly these to --without",
+            "the other voters are {}; if they are lost, pass exactly these node IDs to --without",
             others.join(",")
         )));
     }

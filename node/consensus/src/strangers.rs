@@ -101,8 +101,8 @@ impl RaftNode {
                     && !facts::is_removed(&*self.state, node)?,
             )
         };
-        // Skip the check while this node is still waiting to be added. It knows no members yet, and its read barrier
-        // would only delay the response to a caller that may already be close to its timeout.
+        // Skip the check while this node is still waiting to be added, because it knows no members yet. Its read
+        // barrier would only delay the response to a caller that may be far away.
         let is_forgotten = caller.is_registered
             && self.has_joined()
             && self.has_record(self.options.node)

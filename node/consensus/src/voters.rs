@@ -12,7 +12,8 @@ use crate::node::RaftNode;
 use crate::options::Member;
 
 impl RaftNode {
-    /// Returns true if `node` has responded within two election timeouts. Only the leader has this information.
+    /// Returns true if `node` is this node, or has responded within two election timeouts. Only the leader knows when
+    /// other nodes last responded.
     pub fn is_reachable(&self, node: NodeId) -> bool {
         node == self.options.node
             || self

@@ -14,8 +14,8 @@ use super::peers::Lane;
 use super::pipeline::Call;
 use crate::types::TypeConfig;
 
-/// The longest interval between heartbeats to an edge. With the default timeouts, an edge considers the quorum lost
-/// after four times this interval (protocols.md, rule 10.9).
+/// The longest interval between heartbeats to an edge. It is a quarter of the time after which an edge with the default
+/// timeouts considers the quorum lost (protocols.md, rule 10.9).
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_millis(450);
 const HEARTBEATS_PER_INTERVAL: u32 = 3;
 

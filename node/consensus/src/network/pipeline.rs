@@ -19,8 +19,8 @@ use super::client::{APPEND_TIMEOUT, Connection, Rpc, Sent, failed};
 use super::peers::{Lane, Route};
 use crate::types::TypeConfig;
 
-/// The round-trip time from which appends are pipelined. On a faster link it is cheaper to wait for each response and
-/// then send a larger batch.
+/// Appends are pipelined if the round-trip time is at least this long. On a faster link it is cheaper to wait for each
+/// response and then send a larger batch.
 const LONG_LINK: Duration = Duration::from_millis(3);
 const IN_FLIGHT_MAX: usize = 32;
 const IN_FLIGHT_BYTES: usize = 1 << 20;

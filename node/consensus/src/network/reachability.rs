@@ -1,4 +1,4 @@
-//! Logs once that a peer is unreachable, and once that it is back.
+//! Logs one message when a peer becomes unreachable, and another when the peer is reachable again.
 
 use std::collections::HashMap;
 use std::fmt::Display;

@@ -24,8 +24,8 @@ pub(crate) struct StandingCall {
 struct Open {
     requests: mpsc::Sender<wire::StandingRequest>,
     responses: Streaming<wire::StandingResponse>,
-    /// The number of requests that await a response. Only the last response may be used, because the earlier ones may
-    /// predate the current read.
+    /// The number of requests that await a response. Only the response to the last request may be used, because the
+    /// peer may have sent the earlier responses before the current read began.
     unanswered: usize,
     route: Route,
 }

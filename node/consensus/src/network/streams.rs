@@ -23,8 +23,9 @@ impl Service {
         call: Request<Streaming<wire::AppendRequest>>,
     ) -> Responses<wire::AppendResponse> {
         let (service, bearer) = (self.clone(), Service::bearer(&call));
-        // This channel carries the quorum age of each request passed to Raft, in order, followed by the error if a
-        // request is refused. It can be unbounded because Raft limits the number of pending requests.
+        // For each request passed to Raft, this channel carries how long ago a quorum acknowledged the sender. If a
+        // request is refused, the error is the last item. The channel can be unbounded because Raft limits the number
+        // of pending requests.
         let (notes, mut noted) = mpsc::unbounded_channel();
         let accepted = self.requests(call).scan((), move |(), request| {
             let accepted = request.and_then(|request| service.accept_append(request, bearer));
