@@ -13,8 +13,8 @@ use tokio::sync::Semaphore;
 use crate::error::not_stored;
 use crate::{Registry, Result};
 
-/// The name of the local record that saves, across restarts, when this node was last known to be up to date. It holds
-/// the Unix time in milliseconds and the applied index.
+/// The name of the local record that stores when this node was last known to be up to date. The record survives
+/// restarts, and holds the Unix time in milliseconds and the applied index.
 const NOTE: &str = "confirmed";
 const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for confirming with a quorum that the state is up to date. It is long enough to outlast an election.
@@ -52,8 +52,8 @@ impl Confirmed {
         *self.last.lock()
     }
 
-    /// Returns true if `revision` includes the state that was last confirmed as up to date before the restart, however
-    /// long ago that was.
+    /// Returns true if this node was known to be up to date at some point before its restart, and `revision` is at
+    /// least the index that it had applied then. The time since then does not matter.
     pub(crate) fn covers(&self, revision: LogIndex) -> bool {
         self.before_restart
             .get()

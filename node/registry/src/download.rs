@@ -131,7 +131,7 @@ pub enum Download {
 
 impl Registry {
     /// Decides whether to redirect a download or to serve it from this node. A client cannot fall back after a failed
-    /// redirect, so this node serves the blob whenever a redirect is likely to fail.
+    /// redirect, so this node serves the blob whenever it has reason to expect such a failure.
     ///
     /// # Errors
     /// Returns the same errors as [`Registry::open_blob`].

@@ -112,8 +112,8 @@ impl Registry {
         })
     }
 
-    /// Returns a presigned bucket URL to redirect a download to. Returns `None` if the blob is cached on this node,
-    /// which can then serve it even while the bucket is down.
+    /// Returns a presigned bucket URL to redirect a download to, if one is available. A blob that is cached on this
+    /// node is never redirected, so that it can be pulled even while the bucket is down.
     ///
     /// # Errors
     /// Returns the same errors as [`Registry::open_blob`].

@@ -72,9 +72,9 @@ impl Registry {
         propose(command).await
     }
 
-    /// Makes a forwarded upload's body fail at its end if the caller is no longer authorized. This is needed because
-    /// the node that commits the upload does not know the caller's permissions. The returned channel receives the
-    /// reason for the failure.
+    /// Wraps the body of an upload that is forwarded to another node, which does not know the caller's permissions.
+    /// After the last byte, the wrapper checks the permissions again, and fails the body unless they still hold. The
+    /// returned channel receives the reason for the failure.
     pub(crate) fn permit_at_end(
         &self,
         caller: &Caller,

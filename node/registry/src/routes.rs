@@ -66,7 +66,7 @@ pub fn network_name(text: &str) -> std::result::Result<String, Invalid> {
             network.trunc()
         ))),
         Err(_) => Err(Invalid(format!(
-            "{text:.80?} is not a network or an IP address; write one such as 10.4.0.0/16"
+            "{text:.80?} is not a network or an IP address; a valid example is 10.4.0.0/16"
         ))),
     }
 }
@@ -159,7 +159,7 @@ impl Registry {
         });
     }
 
-    /// The nodes that serve blobs in the regions of all routes, and in `regions`.
+    /// Returns the nodes that can serve blobs and are either in one of `regions` or in a region that a route points to.
     fn targets_with(&self, regions: &[String]) -> Result<Vec<NodeId>> {
         let table = self.route_table()?;
         let routed = table.routes.iter().map(|(_, route)| &route.region);

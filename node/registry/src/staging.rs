@@ -52,8 +52,9 @@ impl Registry {
         self.owner_of_new(repository)
     }
 
-    /// Estimates how many bytes of disk space this node would lack if the cluster stored `bytes` of new blobs. It
-    /// assumes that the copies are spread evenly, so the uploads may still fail or succeed regardless.
+    /// Estimates how many bytes of disk space this node would lack if the cluster stored `bytes` of new blobs. The
+    /// estimate assumes that the copies are spread evenly over the nodes, so it does not guarantee that the uploads
+    /// succeed.
     pub async fn space_lacking(&self, bytes: u64) -> u64 {
         let (Ok(usage), Ok(topology)) = (self.blobs.usage().await, self.look(Topology::load))
         else {

@@ -29,7 +29,7 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 /// The recent use of a blob in a repository by pushes, as seen by one node or merged from all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BlobUse {
-    /// Time since the last HEAD, mount or upload.
+    /// The time since the last HEAD, mount or upload of the blob, or the last push of a manifest that references it.
     pub claim_age: Option<Duration>,
     /// The applied log index at the time of the last HEAD, mount or upload.
     pub claimed_at: LogIndex,
@@ -49,9 +49,11 @@ impl BlobUse {
         }
     }
 
-    /// Returns how much longer an unfinished push may still need the blob, whose link to the repository was last
-    /// written `link_age` ago. An upload in progress extends the time. Returns `None` if the time is over, or if the
-    /// push has since stored its manifest.
+    /// Returns how much longer an unfinished push may still need the blob. `link_age` is the time since the blob's link
+    /// to the repository was last written. An upload in progress extends the time.
+    ///
+    /// Returns `None` if the time is over, or if a manifest that references the blob was pushed after the blob's last
+    /// use.
     pub(super) fn time_left(self, link_age: Duration) -> Option<Duration> {
         let window = PUSH_TIME + self.upload_age.unwrap_or_default();
         let age = self.claim_age.map_or(link_age, |age| age.min(link_age));

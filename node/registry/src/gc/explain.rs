@@ -160,7 +160,7 @@ impl Words<'_> {
         }
         let Some(since) = manifest.unneeded_since else {
             return match &manifest.subject {
-                Some(subject) => format!("{place}: kept, it refers to {subject}"),
+                Some(subject) => format!("{place}: kept, because the manifest refers to {subject}"),
                 None => {
                     format!("{place}: kept, referenced by a deleted index that can be restored")
                 }
@@ -168,7 +168,7 @@ impl Words<'_> {
         };
         let why = match &manifest.subject {
             Some(subject) if manifest.lost_subject => {
-                format!("it referred to {subject}, which was deleted")
+                format!("the manifest referred to {subject}, which was deleted")
             }
             _ => "untagged and unreferenced".to_owned(),
         };
@@ -179,7 +179,8 @@ impl Words<'_> {
                 self.when(since, rule.min_age_ms)
             ),
             None => format!(
-                "{place}: kept; unreferenced, but untagged manifests of this repository are not collected"
+                "{place}: kept; the manifest is unreferenced, but untagged manifests of this \
+                 repository are not collected"
             ),
         }
     }
@@ -273,7 +274,7 @@ impl Words<'_> {
         }
         if let Some(since) = link.unreferenced_since {
             let when = self.when(since, self.options.grace_ms);
-            return format!("{place}: no manifest references it; the link is removed {when}");
+            return format!("{place}: no manifest references the blob; the link is removed {when}");
         }
         let held_by: Vec<&Naming> = facts.deleted_edges.iter().filter(here).collect();
         if held_by.is_empty() {

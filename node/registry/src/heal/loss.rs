@@ -23,7 +23,7 @@ const SEARCH_PAGES: usize = 40;
 /// The reason why a blob cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LossKind {
-    /// No node holds a copy.
+    /// No node holds a copy, or the blob's object in the bucket is damaged.
     Lost,
     /// All copies are on nodes that are down or in a lost region.
     Unavailable,
@@ -86,8 +86,8 @@ impl Registry {
             .map_err(unreadable)
     }
 
-    /// Returns true if this node's own records show that the blob's last copy is damaged. It does not contact other
-    /// nodes.
+    /// Returns true if this node knows that the blob's last copy is damaged, either on its own disk or in the bucket.
+    /// It does not contact other nodes.
     pub async fn knows_damage(&self, digest: &Digest) -> bool {
         self.is_damaged(digest).await
             || self

@@ -56,7 +56,7 @@ pub(super) fn start(registry: &Arc<Registry>) {
 
 impl Registry {
     /// Returns true if this node has rejoined the cluster and has not yet verified and registered all the blobs on its
-    /// disk.
+    /// disk. Also returns true if the local record of that cannot be read.
     pub async fn awaits_offer(&self) -> bool {
         if self.heal.has_offered.load(Ordering::Relaxed) {
             return false;
@@ -124,8 +124,8 @@ impl Registry {
     }
 
     /// Registers a local blob as a copy. Blobs that are deleted or not allowed on this node are skipped, and the
-    /// sweeper removes them later. If a blob changes in that way during this call, the call fails and the retry skips
-    /// the blob.
+    /// sweeper removes them later. If the blob is deleted or disallowed during this call, the call fails and the retry
+    /// skips the blob.
     async fn offer(&self, topology: &Topology, digest: Digest) -> Result<()> {
         let me = self.log.node_id();
         let is_wanted = self

@@ -23,7 +23,7 @@ const NOTE: &str = "rebalance";
 const RUNNING: &[u8] = b"running";
 /// The number of blobs examined in one batch.
 const PAGE: usize = 256;
-/// A node does not rebalance if it lacks less than `1 / TOLERANCE` (5%) of its share of the bytes.
+/// A node rebalances only if it is at least `1 / TOLERANCE` (5%) short of the number of bytes that it should hold.
 const TOLERANCE: u64 = 20;
 
 /// The counters of the current or most recent rebalancing pass. They are reset by a restart.

@@ -18,14 +18,15 @@ const LOST_AFTER: Duration = Duration::from_secs(15);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Heard {
     Steadily,
-    /// The node has responded recently but not continuously, or this process has not observed it for long enough to
-    /// tell.
+    /// The node's reachability is uncertain. For example, it has responded only intermittently, or this process has not
+    /// observed it for long enough.
     Lately,
     Not,
 }
 
 /// Returns the regions that are lost. A region becomes lost when all its storage nodes are unreachable, and stays lost
-/// until one of them responds continuously again.
+/// until one of them responds continuously again. The list is empty unless the cluster is configured to survive the
+/// loss of a region.
 fn lost(topology: &Topology, before: &[String], heard: impl Fn(NodeId) -> Heard) -> Vec<String> {
     let holders = || {
         topology

@@ -176,8 +176,8 @@ impl Registry {
         Ok(progress)
     }
 
-    /// Starts verifying the cached blobs of an image. A later [`Registry::warm`] waits for the result and fetches
-    /// corrupt blobs again.
+    /// Starts verifying the cached blobs of an image. [`Registry::warm`] reports the image as ready only after
+    /// verification has finished and corrupt blobs have been fetched again.
     ///
     /// # Errors
     /// Returns `Unavailable` if this node has not applied the caller's revision.

@@ -168,7 +168,7 @@ pub(super) fn start(registry: &Arc<Registry>) {
         .background("keep image sets cached", async move {
             let cache = replication.cache();
             let (mut pause, mut hold, mut job) = (Some(cache.pause().await), None, None);
-            // Read the sets now: a disconnected edge cannot open its cache. The job below reports any error.
+            // Read the sets first, as a disconnected edge cannot open its cache. The job below reports errors.
             if let Some(edge) = owner.upgrade().filter(|edge| edge.sets_version().is_some()) {
                 drop(edge.read_sets().await);
             }

@@ -55,7 +55,8 @@ pub(super) fn start(registry: &Arc<Registry>) {
     });
 }
 
-/// Returns true if a tagged manifest or a referrer references `digest`, directly or through an index.
+/// Returns true if a tagged manifest or a referrer references `digest`, directly or through an index. Also returns true
+/// once `USERS_MAX` referencing manifests are found.
 fn is_needed(view: &dyn MetadataView, name: &RepositoryName, digest: Digest) -> Read<bool> {
     let mut users = query::referencing(view, name, &digest, USERS_MAX)?;
     let mut next = 0;
@@ -72,8 +73,8 @@ fn is_needed(view: &dyn MetadataView, name: &RepositoryName, digest: Digest) -> 
     Ok(false)
 }
 
-/// Returns the cached blobs that `event` made obsolete: those used only by an image that the event deleted or moved a
-/// tag away from.
+/// Returns the cached blobs that `event` made obsolete. If the event deleted an image or moved a tag to another image,
+/// these are the blobs that only the old image needs.
 fn superseded(
     view: &dyn MetadataView,
     event: &Event,

@@ -73,8 +73,8 @@ impl Obstacle {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Takes,
-    /// The client may not trust the node's certificate, but is redirected anyway. This keeps the behaviour of version
-    /// 0.4.0 for nodes that run that version and for routes that it created.
+    /// The client may not trust the node's certificate, but is redirected anyway, as version 0.4.0 did. This applies if
+    /// the node runs that version, or if that version created the route.
     Doubtful(Obstacle),
     Blocked(Obstacle),
 }
