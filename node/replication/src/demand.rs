@@ -106,7 +106,7 @@ impl Replication {
                 let mut bytes = furthest_bytes.get(&node).copied().unwrap_or(0);
                 let made = self.have_made(node, digest, lack.revision, progress, &mut bytes);
                 if let Err(error) = made.await {
-                    tracing::warn!(peer = %node, %digest, %error, "failed to make a copy for a manifest");
+                    tracing::warn!(peer = %node, %digest, %error, "failed to replicate a blob that a pushed manifest needs");
                 }
                 (node, bytes)
             };
@@ -161,9 +161,9 @@ impl Replication {
                 .copied()
                 .filter(|node| topology.may_hold(&rules, *node)),
         );
-        // Fail if the copies would have to leave the regions that the blob is restricted to: only a client that uploads
-        // the blob again may do that. While new placement rules are being applied, wait instead, since the blob may
-        // still have its old rules.
+        // Fail if the missing copies could only be made outside the regions that the blob is restricted to. A client
+        // must upload the blob again to store it there. Do not fail while new placement rules are being applied, since
+        // the blob may still have its old rules.
         if !is_enough(&allowed) && is_enough(&up) && topology.rules.recount.is_none() {
             let Tally { reached, wanted } = copies;
             return Err(ReplicationError::TooFewCopies { reached, wanted });
@@ -185,8 +185,8 @@ impl Replication {
         }))
     }
 
-    /// Returns true if `node` is worth waiting for. A node that has only just stopped responding may be restarting. A
-    /// node marked as down or lost qualifies if it responds, because the mark is only cleared a few seconds later.
+    /// Returns true if `node` is worth waiting for. An unresponsive node that is not marked as down or lost may only be
+    /// restarting. A marked node qualifies if it responds again, because the mark is only cleared a few seconds later.
     fn may_return_soon(&self, topology: &Topology, node: NodeId) -> bool {
         match topology.presence(node) {
             Presence::Present | Presence::Silent => true,

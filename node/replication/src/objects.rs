@@ -34,8 +34,8 @@ pub trait ObjectHolder: Send + Sync + 'static {
     fn is_verified(&self) -> bool;
     /// Uploads a blob durably. The caller can then record the copy in the Raft log, using the same `ticket`.
     async fn put(&self, blob: &BlobReader, ticket: TicketId) -> Result<(), PeerError>;
-    /// Starts uploading a blob that is still being received. Returns `None` if too few bytes have arrived for a
-    /// multipart upload.
+    /// Starts uploading a blob that is still being received. Returns `None` if that is not possible yet, for example
+    /// because too few bytes have arrived for a multipart upload.
     fn follow(
         self: Arc<Self>,
         _staged: &StagedBlob,
@@ -54,7 +54,8 @@ pub trait ObjectHolder: Send + Sync + 'static {
     async fn repair(&self, _digest: &Digest) -> Result<(), PeerError> {
         Ok(())
     }
-    /// Returns a presigned URL from which a client can download the blob, or `None` if redirects are disabled.
+    /// Returns a presigned URL from which a client can download the blob. Returns `None` if redirects are disabled, the
+    /// blob is not in the bucket, or signing fails.
     async fn url(&self, digest: &Digest) -> Option<String>;
 }
 
@@ -64,8 +65,8 @@ impl Replication {
         self.objects.as_ref()
     }
 
-    /// Returns the client for object storage if blobs pushed to `repository` are stored there. They are not if a
-    /// placement rule restricts the repository to certain regions.
+    /// Returns the client for object storage if blobs pushed to `repository` are stored there. If a placement rule
+    /// restricts the repository to certain regions, its blobs stay on the nodes.
     ///
     /// # Errors
     /// Fails if the state cannot be read.

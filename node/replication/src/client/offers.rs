@@ -21,8 +21,8 @@ const RELAY_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time that a download waits for the leader to report the status of the redirect targets.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time of the request to the leader, and the node's download status that the leader returned, with its age at that
-/// time.
+/// The result of asking the leader whether a node accepts redirected downloads: the time of the request, the node's
+/// status, and how old that status was.
 type Relayed = (Instant, Option<(Downloads, Duration)>);
 
 #[derive(Default)]

@@ -40,7 +40,8 @@ impl GrpcPeers {
                 let started = Instant::now();
                 job.observe(pinger.ping_all()).await;
                 pinger.review_detours();
-                // A slow peer must not delay the pings of the others.
+                // Subtract the duration of this round from the interval, so that a slow peer does not delay the pings
+                // to the other peers.
                 job.run_next_in(PING_INTERVAL.saturating_sub(started.elapsed()));
             }
         });

@@ -131,8 +131,8 @@ impl Connection {
         false
     }
 
-    /// Sends a padded ping, and returns true if it reached the peer. An error response from the peer also counts as
-    /// success.
+    /// Sends a padded ping, and returns false if the connection failed. An error response from the peer counts as
+    /// success, because it shows that the link carried the request.
     async fn padded(
         &self,
         mut client: Client,

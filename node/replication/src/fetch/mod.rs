@@ -355,7 +355,7 @@ impl Replication {
         }
         self.suspect(node, *digest);
         let reason = format!(
-            "its copy of the blob has {} bytes, but {size_bytes} were expected",
+            "the source's copy of the blob has {} bytes, but {size_bytes} were expected",
             fetched.size_bytes
         );
         Err(PeerError::Refused { node, reason })

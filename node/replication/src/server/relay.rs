@@ -47,8 +47,8 @@ impl Relay {
         self.end.send_replace(Some(end));
     }
 
-    /// Waits for the next node to store its copy durably, and returns that node. Returns `None` when all transfers have
-    /// ended.
+    /// Waits until the next node has stored its copy durably and pinned it against deletion, and returns that node.
+    /// Returns `None` when all transfers have ended.
     pub(super) async fn next(&mut self) -> Option<NodeId> {
         loop {
             if let Ok(Some(node)) = self.copies.join_next().await? {

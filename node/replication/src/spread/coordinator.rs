@@ -426,7 +426,7 @@ async fn place(
         Ok(Err(rejection @ (Rejection::NodeNotUp(_) | Rejection::NodeOutsideRegions(_)))) => {
             Err(PeerError::Refused {
                 node,
-                reason: format!("failed to record its copy: {rejection}"),
+                reason: format!("failed to record the node's copy of the blob: {rejection}"),
             })
         }
         Ok(Err(rejection)) => {
@@ -435,7 +435,7 @@ async fn place(
         }
         Err(error) => Err(PeerError::Refused {
             node,
-            reason: format!("failed to record its copy: {error}"),
+            reason: format!("failed to record the node's copy of the blob: {error}"),
         }),
     }
 }

@@ -54,8 +54,8 @@ impl Transfer {
             if self.is_complete() {
                 break;
             } else if self.replication.is_gone(node) {
-                // Skip a node that is known to be down. Waiting for it to time out would only delay the client's 503
-                // response.
+                // Skip an unresponsive node that is marked as down or is in a lost region. Waiting for it to time out
+                // would only delay the client's 503 response.
                 self.is_cut_off = true;
             } else {
                 self.try_source(node, OnMiss::Report, staged).await?;
@@ -94,8 +94,10 @@ impl Transfer {
         }
     }
 
-    /// Receives the rest of the blob from `node`. Returns early if a client starts waiting while `node` is fetching at
-    /// the background rate, so that the caller can repeat the request without the rate limit.
+    /// Receives the rest of the blob from `node`.
+    ///
+    /// `node` may itself still be fetching the blob at the limited background rate. If a client then starts waiting for
+    /// the blob, this returns early, so that the caller can repeat the request without the rate limit.
     async fn receive_from(
         &mut self,
         node: NodeId,
@@ -169,7 +171,7 @@ impl Transfer {
             Some(piece) if piece.len() as u64 <= self.size_bytes - self.received_bytes => {
                 return Ok(piece);
             }
-            Some(_) => "it sent more bytes than the blob's size",
+            Some(_) => "the source sent more bytes than the blob's size",
             None => "the blob stream ended early",
         };
         Err(PeerError::Refused {
