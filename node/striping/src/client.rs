@@ -22,7 +22,8 @@ use crate::{Direction, broken};
 
 /// A body is only striped after this many bytes. A smaller body would finish before another connection could be opened.
 const LARGE_BYTES: u64 = 1 << 20;
-/// The minimum round-trip time for striping. On a faster link, a single connection already carries more than 1 Gbit/s.
+/// The minimum round-trip time for striping. With a shorter round-trip time, the window of a single connection already
+/// allows more than 1 Gbit/s.
 const LONG_ROUND_TRIP: Duration = Duration::from_millis(15);
 /// The number of throughput samples to wait before opening another connection, after one was refused.
 const REFUSAL_PAUSE: u32 = 8;
@@ -212,8 +213,8 @@ impl Call {
         }
     }
 
-    /// Transfers a part of the body over one additional connection. Returns `None` if either side refused the
-    /// connection.
+    /// Transfers a part of the body over one additional connection. Returns `None` if the connection could not be set
+    /// up, for example because either side has no memory for it.
     async fn stripe(self, end: End) -> Option<()> {
         let _memory = match end {
             End::Sending(_) => self.link.budget.for_sending()?,

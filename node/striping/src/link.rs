@@ -75,8 +75,8 @@ impl Link {
         &self.traffic[direction as usize]
     }
 
-    /// Takes a connection from the pool, or opens a new one. Each stripe needs its own connection, because two stripes
-    /// that share a flow control window could deadlock.
+    /// Takes a connection from the pool, or opens a new one. Each connection carries one stream of pieces at a time,
+    /// because two streams that share a flow control window could deadlock.
     pub(crate) fn take(&self) -> StripesClient<Channel> {
         let spare = self.spare().pop();
         spare.map_or_else(
