@@ -48,7 +48,7 @@ pub enum StartupError {
     #[error("failed to join the cluster: {0}")]
     Join(String),
     /// Autopilot has removed this node. At its next start, the node enrolls again under a new ID and keeps its blobs.
-    #[error("autopilot has removed this node; it rejoins as a new one at its next start")]
+    #[error("autopilot has removed this node; it rejoins under a new node ID at its next start")]
     Retired,
     /// This node's data conflicts with its cluster, so it must not serve. Its data directory is marked, and after a
     /// restart the node only reports this reason.

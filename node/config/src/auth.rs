@@ -169,12 +169,13 @@ pub(super) fn check(raw: &RawConfig) -> Result<AccessOptions, ConfigError> {
         (true, Some(_)) => invalid(
             "cluster",
             "encryption_key_file",
-            "applies only with an external CA (grpc.authorities_file)",
+            "this setting applies only with an external CA (grpc.authorities_file)",
         ),
         (false, None) if needs_key => invalid(
             "cluster",
             "encryption_key_file",
-            "is required for logins and ACME with an external CA; create one with `clusterctl certs new --out FILE`",
+            "an encryption key is required for logins, ACME and tls.hosts when the nodes use an \
+             external CA; create the key with `clusterctl certs new --out FILE`",
         ),
         _ => Ok(options),
     }
@@ -190,7 +191,12 @@ fn ldap(section: &LdapSection) -> Result<Option<LdapOptions>, ConfigError> {
     let uri = url.parse::<http::Uri>().ok().filter(|_| !url.contains('@'));
     match uri.as_ref().and_then(http::Uri::scheme_str) {
         Some("ldaps") if section.starttls => {
-            return invalid("ldap", "starttls", "applies only to ldap://");
+            return invalid(
+                "ldap",
+                "starttls",
+                "StartTLS applies only to ldap://, because an ldaps:// connection is already \
+                 encrypted",
+            );
         }
         Some("ldap" | "ldaps") => {}
         _ => {
@@ -261,7 +267,7 @@ fn token_server(section: &TokenServerSection) -> Result<Option<TokenServerOption
             return invalid(
                 "token_server",
                 key,
-                "is required, and may contain only ASCII characters other than quotes and \
+                "a value is required, and may contain only ASCII characters other than quotes and \
                  backslashes",
             );
         }
@@ -279,7 +285,7 @@ fn token_server(section: &TokenServerSection) -> Result<Option<TokenServerOption
         return invalid(
             "token_server",
             "certificates_file",
-            "is required unless token_server.jwks_file is set",
+            "this setting is required unless token_server.jwks_file is set",
         );
     }
     Ok(Some(TokenServerOptions {

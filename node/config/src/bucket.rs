@@ -17,7 +17,7 @@ pub struct BucketSection {
     pub url: String,
     /// The URL of the storage server. If it is empty, the cloud provider's default endpoint is used.
     pub endpoint: String,
-    /// The bucket's region. It only applies to S3.
+    /// The bucket's region. It may only be set for S3.
     pub region: String,
     /// The access key ID for S3, or the name of the storage account for Azure.
     pub access_key_id: String,
@@ -110,7 +110,11 @@ impl BucketSection {
             .filter(|(_, (_, value))| !value.is_empty())
         {
             if name.is_empty() {
-                return invalid("bucket", key, "does not apply to this kind of bucket");
+                return invalid(
+                    "bucket",
+                    key,
+                    "this setting does not apply to this kind of bucket",
+                );
             }
             settings.push((name.to_owned(), value.clone()));
         }

@@ -186,7 +186,7 @@ fn check_members(raw: &RawConfig) -> Result<u32, ConfigError> {
         return invalid(
             "cluster",
             "members",
-            format!("does not include node.id {}", raw.node.id),
+            format!("the member list does not include node.id {}", raw.node.id),
         );
     }
     for member in members {
@@ -233,8 +233,8 @@ fn check_copies(raw: &RawConfig, nodes: u32) -> Result<(u32, u32), ConfigError> 
             "replication",
             "write_copies",
             format!(
-                "{write_copies} is more than the {copies} copies that are kept of each blob; \
-                 lower it, or raise replication.copies"
+                "a push cannot wait for {write_copies} copies, because only {copies} copies are \
+                 kept of each blob; lower this setting, or raise replication.copies"
             ),
         );
     }
@@ -243,8 +243,8 @@ fn check_copies(raw: &RawConfig, nodes: u32) -> Result<(u32, u32), ConfigError> 
     }
     if write_copies <= losses {
         let message = format!(
-            "the cluster tolerates {losses} lost nodes, but a blob with only {write_copies} \
-             copies could be lost with them; use at least {}, or set \
+            "the cluster tolerates {losses} lost nodes, but losing that many could destroy all \
+             {write_copies} copies of a newly pushed blob; use at least {}, or set \
              replication.allow_weak_durability = true",
             losses + 1
         );
@@ -331,7 +331,7 @@ fn check_certificates(raw: &RawConfig) -> Result<(), ConfigError> {
         Some((key, _)) if files.iter().filter(is_missing).count() < files.len() => invalid(
             "grpc",
             key,
-            "is missing: the CA, certificate and key files must be set together",
+            "this setting is missing: the CA, certificate and key files must be set together",
         ),
         None if !raw.cluster.secret_file.as_os_str().is_empty() => invalid(
             "cluster",

@@ -41,7 +41,7 @@ pub(super) fn check(raw: &RawConfig) -> Result<PrefetchOptions, ConfigError> {
         return invalid("edge", "prefetch_parallel", "must be from 1 to 32");
     }
     if !section.prefetch.is_empty() && raw.node.blobs != BlobDuty::Cache {
-        let message = "applies only to an edge (node.blobs = \"cache\")";
+        let message = "this setting applies only to an edge (node.blobs = \"cache\")";
         return invalid("edge", "prefetch", message);
     }
     let patterns = section.prefetch.iter().map(|text| {

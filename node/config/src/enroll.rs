@@ -28,7 +28,12 @@ pub(super) fn check(raw: &RawConfig) -> Result<Vec<String>, ConfigError> {
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
         {
-            return invalid("kubernetes", key, "is not the name of a Kubernetes object");
+            return invalid(
+                "kubernetes",
+                key,
+                "the value is not the name of a Kubernetes object; use only letters, digits, dots \
+                 and hyphens",
+            );
         }
     }
     let cluster = &raw.cluster;

@@ -1,5 +1,5 @@
-//! Redacts a node's settings for a debug bundle. Every string value is treated as a secret unless its key is listed in
-//! this module.
+//! Redacts a node's settings for a debug bundle. Every non-default string is treated as a secret, unless its key ends
+//! in `_file` or is listed in this module.
 
 use toml::{Table, Value};
 
@@ -45,7 +45,8 @@ const HARMLESS: &[&str] = &[
     "tls.hosts",
 ];
 
-/// The keys whose values are URLs. They are shown without their credentials, queries and paths.
+/// The keys whose values are URLs. They are shown without credentials and queries. HTTP paths outside `/v2/` are hidden
+/// too.
 const URLS: &[&str] = &[
     "acme.directory_url",
     "backup.to",

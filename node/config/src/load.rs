@@ -20,7 +20,8 @@ const PREFIX: &str = "ARGOSY__";
 /// Keys that are gone, and what took their place.
 const REPLACED: [(&str, &str); 1] = [(
     "linearizable_tags",
-    "it was replaced by registry.read_level: true is \"linearizable\", false is \"local\"",
+    "this setting was replaced by registry.read_level: write \"linearizable\" instead of true, \
+     and \"local\" instead of false",
 )];
 
 /// Where a value came from.
@@ -116,7 +117,8 @@ pub fn load_with_distribution(
         return super::check::invalid(
             "node",
             "id",
-            "is assigned by the cluster while cluster.enroll is true",
+            "the node ID is assigned by the cluster while cluster.enroll is true; remove this \
+             setting",
         );
     }
     Ok(Loaded {

@@ -79,7 +79,7 @@ impl MirrorSection {
             return invalid(
                 "mirror",
                 "credential_helper",
-                "is not among mirror.credential_helpers",
+                "this helper is not among mirror.credential_helpers",
             );
         } else if self.url.is_empty() {
             return Ok(None);

@@ -4,8 +4,8 @@ use toml::{Table, Value};
 
 use super::RawConfig;
 
-/// The settings that a join token may carry in addition to `[tls]` and `[acme]`. The list is fixed so that a token
-/// cannot set anything dangerous, such as a command to run.
+/// The settings that a join token may carry in addition to `[tls]`, `[acme]` and a wildcard `http.listen`. The list is
+/// fixed so that a token cannot set anything dangerous, such as a command to run.
 const PASSED: [&str; 4] = [
     "registry.read_level",
     "http.external_url",
@@ -50,8 +50,10 @@ pub fn set(table: &mut Table, section: &str, key: &str, value: impl Into<Value>)
     }
 }
 
-/// Encodes the non-default settings that a join token carries, as TOML. Other customised sections may contain secrets
-/// or file paths, so only their names are included.
+/// Encodes the non-default settings that a join token passes to a new node, as TOML.
+///
+/// Most sections are not passed on, because they may contain secrets or file paths. If such a section was customised,
+/// only its name is included, so that the operator knows to copy it.
 pub fn encode(raw: &RawConfig) -> String {
     let [own, defaults] =
         [raw, &RawConfig::default()].map(|raw| Table::try_from(raw).unwrap_or_default());

@@ -79,7 +79,8 @@ impl TelemetrySection {
 pub enum AccessLog {
     /// No requests are logged.
     Off,
-    /// Manifest requests, logins and refused requests are logged, but only while authentication is on.
+    /// Refused, failed, slow and redirected requests are logged. While authentication is on, manifest requests and
+    /// logins are logged too.
     Auto,
     /// Every request under `/v2/` is logged.
     All,

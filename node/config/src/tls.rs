@@ -110,11 +110,15 @@ pub(super) fn check(raw: &RawConfig, advertised: &str) -> Result<Option<TlsOptio
             return invalid(
                 "tls",
                 "certificate_file",
-                "is required when other keys of [tls] are set",
+                "this setting is required when other keys of [tls] are set",
             );
         }
         (Some(_), None, None) => {
-            return invalid("tls", "key_file", "is required with tls.certificate_file");
+            return invalid(
+                "tls",
+                "key_file",
+                "this setting is required with tls.certificate_file",
+            );
         }
     };
     let client_ca_file = file(&section.client_ca_file);
@@ -124,7 +128,7 @@ pub(super) fn check(raw: &RawConfig, advertised: &str) -> Result<Option<TlsOptio
         return invalid(
             "tls",
             "client_ca_file",
-            "is required for client certificates",
+            "a CA file is required for client certificates",
         );
     }
     Ok(Some(TlsOptions {

@@ -121,7 +121,7 @@ pub(super) fn sso(raw: &RawConfig) -> Result<Option<SsoOptions>, ConfigError> {
         return invalid(
             "oidc",
             "issuer",
-            "needs ui.enabled = true, because single sign-on users log in through the web UI",
+            "single sign-on needs ui.enabled = true, because its users log in through the web UI",
         );
     }
     Ok(Some(SsoOptions {

@@ -37,7 +37,7 @@ pub enum InputError {
     /// The document exceeds [`Limits::tables`].
     #[error("the document has more than {0} tables")]
     TooManyTables(usize),
-    /// The document is within the limits, but its JSON is malformed.
+    /// The document exceeds no limit, but is not valid JSON of the expected type.
     #[error(transparent)]
     Json(#[from] serde_json::Error),
 }

@@ -32,8 +32,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const NO_ID: u64 = u64::MAX - 1;
 const NO_CLUSTER: &str = "no known peer has the cluster's data; mount the old disk, or restore a backup or bucket (deploy/docs/restore.md)";
 
-/// Reads the node ID from the data directory into `config`. Returns false if the directory is empty, in which case the
-/// node has to enroll first.
+/// If `cluster.enroll` is set, reads the node ID from the data directory into `config`. Returns false if the directory
+/// has no ID yet, in which case the node has to enroll first.
 pub fn identify(config: &mut Config) -> Result<bool, StorageError> {
     let raw = &mut config.raw;
     if !raw.cluster.enroll {
@@ -218,8 +218,8 @@ pub(crate) async fn redeem(token: &str) -> Result<ClusterSecret, RedeemError> {
 }
 
 /// Asks the peers for a node ID. Returns the ID and whether this node must bootstrap a new cluster, or an error with
-/// the reason to keep waiting. A node only bootstraps if it is listed in `cluster.members` and none of its peers has
-/// data.
+/// the reason to keep waiting. A node only bootstraps if it is listed in `cluster.members` and every peer has confirmed
+/// that it is empty too.
 async fn ask(
     config: &Config,
     host: &dyn Host,

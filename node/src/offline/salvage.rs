@@ -103,7 +103,7 @@ pub async fn run(
     let dialer = Dialer::new(&credentials::of_operator(config)?);
     let endpoint = dialer.endpoint(address, ANY_NODE);
     let endpoint = endpoint
-        .map_err(|error| target(format!("not host:port ({error})")))?
+        .map_err(|error| target(format!("the address is not host:port ({error})")))?
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(link::BULK_PING_TIMEOUT);
     let channel = link::connect_lazy(&endpoint);

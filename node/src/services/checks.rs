@@ -39,7 +39,7 @@ fn note_stranger(findings: &mut Findings, stranger: &Stranger, keeps_calling: bo
     let line = match stranger {
         Stranger::Forgotten { node, address } => format!(
             "the machine at {address} claims to be node {node}, and this cluster does not know \
-             it; that machine fences itself (stops serving), and can rejoin with an empty data \
+             it. That machine fences itself (stops serving), and can rejoin with an empty data \
              directory"
         ),
         Stranger::Rival { node, cluster_id } => format!(
@@ -111,14 +111,14 @@ impl Checks {
         } else if let Ok(Some(end_ms)) = authority.overlap_end_ms(self.access.clock().unix_ms()) {
             let end = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(end_ms));
             findings.cluster_warnings.push(format!(
-                "the CA was rotated; clients must trust the new CA, which `clusterctl certs ca` \
-                 prints, by {end}"
+                "the CA was rotated; clients must trust the new CA by {end}. `clusterctl certs \
+                 ca` prints its certificate"
             ));
         }
     }
 
-    /// Reports whether the cluster can survive the loss of a region. Returns `None` if the state cannot be read, which
-    /// `findings` reports separately.
+    /// Reports whether the cluster can survive the loss of a region. Returns `None` if the cluster has fewer than two
+    /// regions, or if the state cannot be read. `findings` reports an unreadable state.
     pub(crate) async fn survival(&self) -> Option<Survival> {
         let voters = self.raft.status().voter_sets.pop()?;
         self.admin.survival(&self.registry, &voters).await.ok()?

@@ -21,7 +21,7 @@ const LAST_ZONE: &str = "zone";
 /// An error from a request to the Kubernetes API.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// The API did not respond, or the pod has no service account.
+    /// The API sent no usable response, or the pod has no service account.
     #[error("failed to reach the Kubernetes API: {0}")]
     Unreachable(String),
     /// The API responded with this error status and message.

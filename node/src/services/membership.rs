@@ -102,7 +102,7 @@ impl Membership {
         }
     }
 
-    /// Records the cluster ID in the credentials. It is called once, when the node has learnt that ID.
+    /// Records the cluster ID in the credentials, once the node has learnt it. Later calls have no effect.
     pub(crate) fn set_cluster(&self, cluster_id: &str) {
         self.credentials.set_cluster(cluster_id);
     }

@@ -76,12 +76,13 @@ pub fn salvage(config: &Config) -> String {
 pub(crate) fn rejoin(config: &Config) -> String {
     let data = quoted(&config.raw.node.data_dir);
     let last = if config.raw.cluster.enroll {
-        "start it"
+        "start the node"
     } else {
-        "add it under a new node ID"
+        "add the node to the cluster under a new node ID"
     };
     format!(
-        "To rejoin: stop it, run `argosy salvage` if the cluster lacks blobs, move {data} away, and {last} (deploy/docs/recovery.md, Fenced nodes)"
+        "To rejoin: stop this node. Run `argosy salvage` if the cluster lacks blobs. Then move \
+         {data} away, and {last} (deploy/docs/recovery.md, Fenced nodes)"
     )
 }
 

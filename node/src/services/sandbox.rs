@@ -17,20 +17,24 @@ const LINKS_MAX: usize = 40;
 /// The way in which systemd's sandbox makes a directory unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 enum Effect {
-    #[error("replaces it with a private directory, and deletes that at each stop (PrivateTmp)")]
+    #[error(
+        "the service's sandbox replaces the directory with a temporary one, which is deleted at \
+         each stop (PrivateTmp)"
+    )]
     Replaced,
-    #[error("deletes it at each stop (RuntimeDirectory)")]
+    #[error("the service's sandbox deletes the directory at each stop (RuntimeDirectory)")]
     Deleted,
-    #[error("hides it (ProtectHome)")]
+    #[error("the service's sandbox hides the directory (ProtectHome)")]
     Hidden,
-    #[error("makes it read-only (ProtectSystem)")]
+    #[error("the service's sandbox makes the directory read-only (ProtectSystem)")]
     ReadOnly,
 }
 
 /// The error for a directory in which systemd's sandbox prevents permanent storage.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot keep files in {}: the service's sandbox {effect}; choose another directory, or see deploy/docs/install.md, The sandbox",
+    "cannot keep files in {}: {effect}; choose another directory, or see deploy/docs/install.md, \
+     The sandbox",
     directory.display()
 )]
 pub struct Blocked {

@@ -1,8 +1,8 @@
 //! Probes the known peer addresses to find out which nodes are running there.
 //!
 //! A node without a quorum probes all of them. It may find members that have moved, a cluster that has replaced its
-//! own, or peers with a different secret. A node with a quorum only probes unreachable members, to detect a cluster
-//! that was recovered without it.
+//! own, or peers with a different secret. A node with a quorum probes unreachable and removed members, to detect a
+//! cluster that was recovered without it.
 
 mod verdict;
 
@@ -63,8 +63,8 @@ struct Search {
     raft: Arc<RaftNode>,
     registry: Arc<Registry>,
     credentials: LiveCredentials,
-    /// The ID of a restored cluster that was seen while this cluster still had a quorum. It is assumed to be a test
-    /// restore, and is not treated as a replacement even if the quorum is lost later.
+    /// The ID of a restored or recovered cluster that was seen while this cluster still had a quorum. It is assumed to
+    /// be a test, so a later loss of the quorum does not make it count as this cluster's replacement.
     drill: Mutex<Option<String>>,
 }
 
@@ -131,8 +131,8 @@ impl Search {
         !self.registry.responds(node) && matches!(log::read(&*self.raft, is_skipped), Ok(false))
     }
 
-    /// Returns true if this node has no quorum or a registered node is unreachable. It checks registered nodes rather
-    /// than Raft members, because the nodes lost in a recovery stay registered.
+    /// Returns true if this node has no quorum, or if `misses` selects an unreachable node for probing. It checks
+    /// registered nodes rather than Raft members, because the nodes lost in a recovery stay registered.
     fn is_due(&self) -> bool {
         let registered = log::read(&*self.raft, query::nodes).unwrap_or_default();
         !self.raft.has_quorum() || registered.iter().any(|known| self.misses(known.node))

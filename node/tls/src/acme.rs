@@ -126,7 +126,8 @@ impl Acme {
         Ok((slot.revision, key.transpose()?))
     }
 
-    /// Returns the stored certificate's revision if it is missing or due for renewal, and `None` otherwise.
+    /// Returns the revision to replace if the stored certificate is missing or due for renewal. Returns `None`
+    /// otherwise, or if the certificate cannot be read.
     fn due(&self, advice: &Advice) -> Option<LogIndex> {
         let (revision, key) = self.stored(&self.certificate_name).ok()?;
         let leaf = key.and_then(|key| Certificate::parse(key.cert.first()?));

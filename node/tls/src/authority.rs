@@ -47,8 +47,9 @@ struct Overlap {
 }
 
 impl Authority {
-    /// Returns the first CA slot that is either empty or can be decrypted. Other slots hold CAs that were restored
-    /// under a different secret, and are kept so that `--old-secret-file` can recover them.
+    /// Returns the first CA slot that is either empty or can be decrypted. Earlier slots hold CAs that were encrypted
+    /// with a different secret, for example before a restore. They are kept so that `--old-secret-file` can recover
+    /// them.
     fn slot(&self) -> Result<(u32, Slot), TlsError> {
         let mut number = 0_u32;
         loop {

@@ -61,8 +61,8 @@ impl Active {
         })
     }
 
-    /// Loads the configured files. If the certificate comes from ACME or the cluster's CA instead of a file, `ordered`
-    /// is used.
+    /// Loads the configured files. `ordered` is the certificate to serve if the source is ACME or the cluster's CA
+    /// instead of a file.
     fn load(options: &TlsOptions, ordered: Option<Arc<CertifiedKey>>) -> Result<Active, TlsError> {
         let key = match &options.certificate {
             CertificateSource::Files { certificate, key } => Some(load_pair(certificate, key)?),

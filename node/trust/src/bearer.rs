@@ -56,14 +56,16 @@ impl Bearer {
     /// It names nobody of a cluster, or more than one.
     pub fn of_certificate(certificate: &[u8]) -> Result<Bearer, TrustError> {
         let der = CertificateDer::from(certificate);
-        let certificate = EndEntityCert::try_from(&der)
-            .map_err(|error| TrustError::Stranger(format!("an unknown format: {error}")))?;
+        let certificate = EndEntityCert::try_from(&der).map_err(|error| {
+            TrustError::Stranger(format!("the certificate has an unknown format: {error}"))
+        })?;
         let names: Vec<&str> = certificate.valid_dns_names().collect();
         let mut bearers = names.iter().filter_map(|name| Bearer::of_name(name));
         match (bearers.next(), bearers.next()) {
             (Some(bearer), None) => Ok(bearer),
             _ => Err(TrustError::Stranger(format!(
-                "names {:?}, which do not identify exactly one node or operator",
+                "the certificate has names {:?}, which do not identify exactly one node or \
+                 operator",
                 names
             ))),
         }

@@ -145,8 +145,10 @@ impl Credentials {
     /// # Errors
     /// It cannot be read, or is of nobody in a cluster.
     pub fn bearer(&self) -> Result<Bearer, TrustError> {
-        let own = CertificateDer::from_pem_slice(self.certificate_pem.as_bytes())
-            .map_err(|error| TrustError::Stranger(format!("an unknown format: {error}")))?;
+        let own =
+            CertificateDer::from_pem_slice(self.certificate_pem.as_bytes()).map_err(|error| {
+                TrustError::Stranger(format!("the certificate has an unknown format: {error}"))
+            })?;
         Bearer::of_certificate(&own)
     }
 

@@ -34,13 +34,14 @@ pub enum TrustError {
         message: String,
     },
     /// Whoever replaces a secret does not know all that is in the file.
-    #[error("{}: contains an unexpected secret; another rotation is in progress or has completed", .0.display())]
+    #[error("{}: the file contains an unexpected secret; another rotation is in progress or has \
+         completed", .0.display())]
     UnknownSecret(PathBuf),
     /// With an authority of the operator's own there is no secret.
     #[error("the cluster uses an external CA and has no secret")]
     NoSecret,
     /// A certificate is of no node and of no operator.
-    #[error("the certificate has {0}")]
+    #[error("{0}")]
     Stranger(String),
     /// A certificate could not be made.
     #[error("failed to issue a certificate: {0}")]

@@ -43,7 +43,7 @@ pub trait Network: Debug + Send + Sync + 'static {
     fn connect_lazy(&self, endpoint: &Endpoint) -> Channel;
 }
 
-/// The network of the operating system.
+/// The real network, which opens TCP connections. Simulations use another implementation of `Network`.
 #[derive(Clone, Copy, Debug)]
 pub struct Tcp;
 

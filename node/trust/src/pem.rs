@@ -46,7 +46,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, TrustError> {
         .and_then(|file| file.take(FILE_MAX_BYTES + 1).read_to_end(&mut bytes))
         .map_err(|source| TrustError::file(path, source))?;
     if bytes.len() as u64 > FILE_MAX_BYTES {
-        return Err(TrustError::malformed(path, "larger than 1 MiB"));
+        return Err(TrustError::malformed(path, "the file is larger than 1 MiB"));
     }
     Ok(bytes)
 }

@@ -186,7 +186,7 @@ pub(crate) fn derive(secret: &[u8; 32], purpose: &[u8]) -> [u8; 32] {
 
 /// HMAC-SHA-256 of `message`.
 pub(crate) fn authenticate(key: &[u8; 32], message: &[u8]) -> Hmac<Sha256> {
-    let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes keys of any length");
+    let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC should accept keys of any length");
     mac.chain_update(message)
 }
 
@@ -207,7 +207,7 @@ pub(crate) fn read_private(path: &Path) -> Result<String, TrustError> {
         .read_to_string(&mut text)
         .map_err(failed)?;
     if text.len() as u64 > FILE_MAX_BYTES {
-        let message = format!("longer than {FILE_MAX_BYTES} bytes");
+        let message = format!("the file is longer than {FILE_MAX_BYTES} bytes");
         return Err(TrustError::malformed(path, message));
     }
     Ok(text.trim_start_matches('\u{feff}').to_owned())

@@ -50,7 +50,7 @@ impl SigningKey {
         let der = der?;
         let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der.secret_der());
         pair.map(SigningKey)
-            .map_err(|_| TrustError::malformed(path, "not an Ed25519 key"))
+            .map_err(|_| TrustError::malformed(path, "the file is not an Ed25519 key"))
     }
 
     /// Returns the matching public key.
@@ -71,7 +71,10 @@ impl PublicKey {
             pem::block(&pem::read(path)?, "PUBLIC KEY").map_err(|error| error.in_file(path))?;
         let key = der.and_then(|der| der.strip_prefix(&SPKI_PREFIX)?.try_into().ok());
         key.map(PublicKey).ok_or_else(|| {
-            TrustError::malformed(path, "not an Ed25519 public key in PEM; use the .pub file")
+            TrustError::malformed(
+                path,
+                "the file is not an Ed25519 public key in PEM; use the .pub file",
+            )
         })
     }
 

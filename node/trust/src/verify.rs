@@ -69,7 +69,11 @@ impl TrustedKeys {
     /// types, whose signatures would never verify.
     pub fn check(text: &str) -> Result<(), String> {
         if text.contains("BEGIN RSA PUBLIC KEY") {
-            return Err("PKCS #1 keys are not supported; convert it with `openssl rsa -RSAPublicKey_in -pubout`".to_owned());
+            return Err(
+                "PKCS #1 keys are not supported; convert the key with `openssl rsa \
+                 -RSAPublicKey_in -pubout`"
+                    .to_owned(),
+            );
         }
         let trusted = TrustedKeys::parse(text)?;
         let keys = trusted
@@ -119,9 +123,9 @@ impl TrustedKeys {
         })
     }
 
-    /// Verifies a JWS signature with the first certificate of `chain`. That certificate must be valid now, chain to a
-    /// trusted certificate, and allow code signing. Returns its expiry in Unix milliseconds, or `None` if a check
-    /// fails.
+    /// Verifies a JWS signature with the first certificate of `chain`. That certificate must be valid now and chain to
+    /// a trusted certificate. If it lists extended key usages, they must include code signing. Returns its expiry in
+    /// Unix milliseconds, or `None` if a check fails.
     pub fn verify_jws(
         &self,
         chain: Vec<Vec<u8>>,

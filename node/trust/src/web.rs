@@ -22,8 +22,8 @@ static ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
     }
 });
 
-/// Self-signed server certificates that were added to the system's trust store. They are accepted because curl and
-/// Docker accept them too.
+/// The server certificates in the system's trust store, whether self-signed or not. A server that presents one of them
+/// is trusted, as it is by curl and Docker.
 static SELF_SIGNED_SERVERS: LazyLock<Vec<CertificateDer<'static>>> =
     LazyLock::new(|| Vec::from_iter(ROOTS.iter().filter(|root| names_a_server(root)).cloned()));
 
@@ -51,7 +51,7 @@ pub fn certificates(more: &[CertificateDer<'static>]) -> Vec<reqwest::Certificat
 }
 
 /// Returns a builder for an HTTP client that follows no redirects. It trusts the default root CAs plus `more`, which
-/// may contain CAs or self-signed server certificates.
+/// may contain CA certificates or servers' own certificates.
 pub fn client(more: &[CertificateDer<'static>]) -> reqwest::ClientBuilder {
     let builder = reqwest::Client::builder()
         .user_agent(concat!("argosy/", env!("CARGO_PKG_VERSION")))

@@ -32,7 +32,8 @@ const CRITICAL: [&str; 7] = [
     "http.net",
     "validation.manifests.urls.deny",
 ];
-/// Key prefixes of settings that are ignored without a warning. They tune features that Argosy lacks or always enables.
+/// Key prefixes of settings that are ignored without a warning. They tune features that Argosy either lacks or always
+/// enables.
 const HARMLESS: [&str; 13] = [
     "version",
     "log.fields",
@@ -122,7 +123,7 @@ impl Translator {
                 return Err(refuse(
                     &key,
                     &setting,
-                    "is outside its section; check the indentation",
+                    "this setting is outside its section; check the indentation",
                 ));
             }
             // Empty sections are ignored. An empty storage driver or authentication scheme is not, because naming it
@@ -139,7 +140,8 @@ impl Translator {
                 return Err(refuse(
                     &key,
                     &setting,
-                    "is not supported, and ignoring it could expose the registry or hide its data",
+                    "this setting is not supported, and ignoring it could expose the registry or \
+                     hide its data",
                 ));
             }
             self.out.warnings.push(format!(
@@ -219,7 +221,8 @@ impl Translator {
         self.take(key).into_iter().chain(items).collect()
     }
 
-    /// Accepts and discards the setting `key` if it has one of `values`, which describe Argosy's built-in behaviour.
+    /// Accepts and discards the setting `key` if its value is one of `values`. Any other value is left for the later
+    /// check for unsupported settings.
     fn accept(&mut self, key: &str, values: &[&str]) {
         if self
             .settings

@@ -86,8 +86,8 @@ impl Translator {
                 self.set("http.external_url", origin, &host);
             }
             Some(host) => self.out.warnings.push(format!(
-                "{} has no scheme and is ignored, as Docker's registry does too; URLs in \
-                 responses use the host name of the request instead",
+                "{} has no scheme, such as https://, and is ignored. Docker's registry ignores it \
+                 too. URLs in responses use the host name of the request instead",
                 host.name("http.host")
             )),
             None => {}
@@ -137,8 +137,8 @@ impl Translator {
                 return Err(refuse(
                     "http.tls.clientcas",
                     second,
-                    "lists several files, but only one is supported; concatenate the certificates \
-                     into one file",
+                    "this setting lists several files, but only one is supported; concatenate the \
+                     certificates into one file",
                 ));
             }
         }
@@ -162,8 +162,8 @@ impl Translator {
         self.accept("auth", &["htpasswd", "token", "none"]);
         self.accept("auth.none", &[""]);
         if let Some(scheme) = self.take("auth") {
-            let message = "names no known scheme; use htpasswd, token or none. If the value is a registry \
-                 client's credentials, unset it for this server";
+            let message = "the value names no known scheme for authentication; use htpasswd, token or none. \
+                 If the value is a registry client's credentials, unset it for this server";
             return Err(refuse("auth", &scheme, message));
         }
         if htpasswd {
@@ -194,7 +194,8 @@ impl Translator {
     /// PostgreSQL, so the tags on disk are stale.
     pub(super) fn database(&mut self) -> Outcome {
         self.accept("database.enabled", &["false", "no", "off", ""]);
-        let message = "means that the tags are in GitLab's database and not in the storage; copy the images with `clusterctl sync`";
+        let message = "with this setting, the tags are in GitLab's database, so Argosy cannot import them \
+             from the storage; copy the images with `clusterctl sync`";
         self.take("database.enabled").map_or(Ok(()), |setting| {
             Err(refuse("database.enabled", &setting, message))
         })
@@ -265,8 +266,9 @@ impl Translator {
             self.set("bucket.redirect", !is_disabled, &setting);
         }
         self.imply("storage.import_from", "bucket");
-        let warning = "the bucket holds only blobs; tags and manifests are in node.data_dir, which must be \
-             on a persistent volume";
+        let warning = "node.data_dir holds the registry's metadata, and must be on a persistent volume. The \
+             bucket has a copy of the metadata unless bucket.metadata is false, but that copy can \
+             lack the latest changes";
         self.out.warnings.push(warning.to_owned());
         Ok(())
     }
@@ -418,8 +420,8 @@ impl Translator {
             ["timeout", "threshold", "backoff"]
                 .iter()
                 .for_each(|tuning| drop(self.take(&key(tuning))));
-            // Operators usually ignore media types in order to get only manifest events, so any such list turns blob
-            // events off.
+            // Operators usually ignore media types in order to get only manifest events. If any media type is ignored,
+            // the webhook therefore gets the default actions, which exclude blob events.
             let types = [
                 self.list(&key("ignoredmediatypes")),
                 self.list(&key("ignore.mediatypes")),

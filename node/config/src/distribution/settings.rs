@@ -146,13 +146,15 @@ impl Settings {
         let guard = guard.map(|(key, old)| old.name(key));
         if let Some(guard) = guard.as_ref().filter(|_| is_blank(text)) {
             let remedy = if key == "auth" {
-                ", or set it to none to turn authentication off"
+                ", or set REGISTRY_AUTH=none to turn authentication off"
             } else {
                 ""
             };
             return Err(ConfigError::Override {
                 origin: name.to_owned(),
-                message: format!("is empty, and would clear {guard}; unset it{remedy}"),
+                message: format!(
+                    "this variable is empty, and would clear {guard}; unset it{remedy}"
+                ),
             });
         }
         // Never parse a secret as a YAML mapping or list, because a password may look like one by chance.

@@ -20,7 +20,8 @@ pub(crate) async fn recover(config: &Config, without: Vec<u64>) -> ExitCode {
     println!("start the node.");
     for rule in &recovered.paused_rules {
         println!(
-            "the sync rule {rule} is paused. Compare both sides with `clusterctl sync verify {rule}` before `sync run` resumes it."
+            "the sync rule {rule} is paused. Compare its source and destination with `clusterctl \
+             sync verify {rule}`, and then resume the rule with `sync run`."
         );
     }
     let elsewhere = recovered.elsewhere;
@@ -34,8 +35,8 @@ pub(crate) async fn recover(config: &Config, without: Vec<u64>) -> ExitCode {
         );
         println!("    {}", remedy::salvage(config));
         println!(
-            "`clusterctl backup fill --from URL` copies any blobs that are still missing from a \
-             backup store."
+            "If any blobs are still missing, `clusterctl backup fill --from URL` copies them from \
+             a backup store."
         );
     }
     println!(

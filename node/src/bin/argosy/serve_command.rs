@@ -110,7 +110,10 @@ fn fail(error: &StartupError, config: &Config) -> ExitCode {
         );
         let commands = remedy::commands(error, config, &Vec::from_iter(std::env::args()));
         if !commands.is_empty() {
-            eprintln!("argosy: to repair it:\n    {}", commands.join("\n    "));
+            eprintln!(
+                "argosy: to repair the data directory:\n    {}",
+                commands.join("\n    ")
+            );
         } else if remedy::is_disk_full(error) {
             eprintln!("argosy: the disk is full; free some space, and start the node again");
         }

@@ -41,7 +41,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Returns the configuration file that was named on the command line, if any.
+    /// Returns the configuration file that was named on the command line or in `ARGOSY_CONFIG`, if any.
     pub(crate) fn file(&self) -> Option<PathBuf> {
         self.config.as_ref().or(self.distribution.as_ref()).cloned()
     }

@@ -184,8 +184,9 @@ fn next_steps(machine: &Machine, config: &Config) -> String {
 
 fn first_steps(machine: &Machine, config: &Config, token: &str) -> String {
     format!(
-        "{}\nOn each other machine, within an hour (the token grants full access):\n\n    argosy join {token}\n\n\
-         Keep a copy of {} off this machine. A restore needs it.\n",
+        "{}\nRun this command on each other machine within an hour. Keep the token private, \
+         because it grants full access:\n\n    argosy join {token}\n\nKeep a copy of {} off this \
+         machine. A restore needs it.\n",
         next_steps(machine, config),
         quoted(&config.raw.cluster.secret_file)
     )
@@ -259,10 +260,12 @@ async fn join(machine: &Machine, token: String, is_edge: bool) -> Result<String,
     } = setup::join(machine, token.trim_start_matches('\u{feff}'), is_edge).await?;
     let mut report = unconfirmed.map_or_else(
         || "The cluster accepted the token.\n".to_owned(),
-        |why| format!("No member has accepted the token yet ({why}).\nThis node keeps trying once it runs, until the token expires.\nIf the node that issued it is gone, remove this node's files, and join with a new token from `clusterctl member token`.\n"),
+        |why| format!("No member has accepted the token yet ({why}).\nThis node keeps trying once it runs, \
+             until the token expires.\nIf the node that issued the token is gone, remove this \
+             node's files, and join with a new token from `clusterctl member token`.\n"),
     );
     if config.tls.is_none() {
-        report += "Warning: like the node that issued the token, this one serves plain HTTP.\n";
+        report += "Warning: this node serves plain HTTP, like the node that issued the token.\n";
     }
     if !other_sections.is_empty() {
         report += &format!(

@@ -159,13 +159,15 @@ fn against_log(
         // It ends there until the next start: a state is taken over first, and the log begins behind it then.
         None if taken_over == Some(applied) => report.note(
             path,
-            format!("a snapshot was installed through entry {applied}, and nothing was written since"),
+            format!(
+                "a snapshot was installed through entry {applied}, and nothing was written since"
+            ),
         ),
         None => report.error(
             path,
             format!(
-                "the log ends before entry {}, and the state has applied entries through {applied}: the log is an old \
-                 copy; replace this node",
+                "the Raft log on this disk is out of date: it ends before entry {}, although the \
+                 state has already applied entries through {applied}; replace this node",
                 log.end
             ),
         ),
@@ -226,8 +228,8 @@ fn copies(
                     continue;
                 }
                 Ok(Verified::Absent) => continue,
-                Ok(Verified::Missing) => "its file is missing".to_owned(),
-                Ok(Verified::Damaged(damage)) => format!("it is damaged: {damage}"),
+                Ok(Verified::Missing) => "the blob's file is missing".to_owned(),
+                Ok(Verified::Damaged(damage)) => format!("the blob is damaged: {damage}"),
                 Err(error) => error.to_string(),
             };
             bad += 1;
@@ -278,8 +280,8 @@ fn counted(
             if !whole.contains(&digest) {
                 lost += 1;
                 if lost <= LISTED {
-                    let what =
-                        "the metadata records a copy on this node, but it is missing or damaged";
+                    let what = "the metadata records a copy on this node, but that copy is missing \
+                             or damaged";
                     not_here(path, is_behind, format!("blob {digest}: {what}"), report);
                 }
             }
@@ -305,7 +307,10 @@ fn not_here(path: &Path, is_behind: bool, what: String, report: &mut Report) {
     match is_behind {
         true => report.warning(
             path,
-            format!("{what} (an unapplied log entry may remove it)"),
+            format!(
+                "{what} (this may be harmless, because an unapplied log entry may remove the \
+                 record)"
+            ),
         ),
         false => report.error(path, what),
     }

@@ -76,7 +76,7 @@ async fn damage_is_named() {
     assert!(says(&report, &digest.to_string()), "{report}");
     std::fs::remove_file(&file).unwrap();
     let report = fsck(&[root.path()], true);
-    assert!(says(&report, "its file is missing"), "{report}");
+    assert!(says(&report, "the blob's file is missing"), "{report}");
 }
 
 #[tokio::test]
@@ -162,7 +162,10 @@ async fn a_log_that_was_cut_back_behind_the_state_is_reported() {
     grow(root.path(), 0..10, 300, Changes::default());
     let report = fsck(&[root.path()], true);
     assert_eq!(report.exit_code(), 1, "{report}");
-    assert!(says(&report, "the log is an old copy"), "{report}");
+    assert!(
+        says(&report, "the Raft log on this disk is out of date"),
+        "{report}"
+    );
 }
 
 #[tokio::test]
@@ -192,7 +195,10 @@ async fn a_state_that_was_just_taken_over_is_no_old_log() {
     state.commit(Changes::default(), applied(301)).unwrap();
     drop((state, data));
     let report = fsck(&[root.path()], true);
-    assert!(says(&report, "the log is an old copy"), "{report}");
+    assert!(
+        says(&report, "the Raft log on this disk is out of date"),
+        "{report}"
+    );
 }
 
 #[tokio::test]
@@ -305,7 +311,7 @@ async fn a_file_without_a_reason_is_wrong_once_the_node_had_time() {
     grow(root.path(), 0..3, 2, Changes::default());
     assert!(says(&settled(), &digest.to_string()), "{}", settled());
     assert!(
-        says(&settled(), "it is staged, but belongs to no upload"),
+        says(&settled(), "the file is staged, but belongs to no upload"),
         "{}",
         settled()
     );

@@ -63,7 +63,8 @@ fn same_state(checked: &[Checked], report: &mut Report) {
         let other = first.entry(each.applied).or_insert(each);
         if other.fingerprint != each.fingerprint {
             report.error_between(format!(
-                "{} and {} have applied the same entries, through {}, and have different states",
+                "{} and {} have different states, although both have applied the same entries, \
+                 through {}",
                 other.path().display(),
                 each.path().display(),
                 each.applied

@@ -50,8 +50,9 @@ impl Unaccounted<'_> {
         let mut others = Vec::new();
         for name in &strays.staged {
             if !self.is_open(registry::ticket_of_name(name))? {
-                let why = "is staged, but belongs to no upload or other operation in progress";
-                others.push(format!("uploads/{name}: it {why}"));
+                let why =
+                    "the file is staged, but belongs to no upload or other operation in progress";
+                others.push(format!("uploads/{name}: {why}"));
             }
         }
         for path in &strays.foreign {
@@ -99,14 +100,14 @@ impl Unaccounted<'_> {
             return report.note(self.path, "no orphaned files");
         }
         let why = "orphaned: the metadata records no copy on this node, and no operation in progress \
-             needs it";
+             needs the blob";
         let blobs = found.blobs.iter();
         let blobs = blobs.map(|digest| format!("blob {digest}: {why}"));
         let listed = blobs.chain(found.others.iter().cloned());
         let listed = listed.take(LISTED).filter(|_| is_settled);
         let sum = format!(
-            "{count} orphaned files; once the node runs, it records or removes the blobs and \
-             uploads among them"
+            "{count} orphaned files. When the node runs again, it records or removes the orphaned \
+             blobs and uploads"
         );
         for text in listed.chain([sum]) {
             match is_settled {

@@ -80,8 +80,9 @@ fn missing(report: &Value) -> Vec<String> {
     lines
 }
 
-/// Fails if the old cluster secret cannot decrypt the CA or the passwords in the restored state, unless `--new-ca` is
-/// given. This is checked after loading, because buckets and older backups do not record which secret they need.
+/// Fails if the old cluster secret cannot decrypt the CA or the passwords in the restored state. With `--new-ca`, that
+/// loss is accepted. The check runs after loading, because buckets and older backups do not record which secret they
+/// need.
 fn check_secret(node: &Node, source: &Source, checked: &Checked) -> Result<(), SetupError> {
     let (old, own) = (checked.old_secret.clone(), node.security.access.vault());
     let mut lost = node.security.admin.unreadable_secrets().map_err(failed)?;
@@ -167,12 +168,12 @@ pub(super) async fn install(
     match (committed, hold) {
         (Err(error), Some(hold)) => Err(failed(match hold.give_back().await {
             Ok(()) => {
-                format!("{error}\nThe bucket is as it was, and this command can be repeated.")
+                format!("{error}\nThe bucket is unchanged, and this command can be repeated.")
             }
             Err(cause) => format!(
                 "{error}\nThis command can be repeated. However, it failed to return the bucket's \
                  lease to the old cluster ({cause}). If you start the old cluster instead, run \
-                 `clusterctl bucket claim` on it."
+                 `clusterctl bucket claim` on that cluster."
             ),
         })),
         (outcome, _) => outcome,
@@ -229,8 +230,8 @@ async fn run(
     if let (Ok(outcome), None) = (&mut outcome, &hold) {
         outcome.notes.push(
             "Warning: the bucket's object argosy/owner is missing, damaged or out of date. Start \
-             the node and run `clusterctl health`. If it still reports that object, pushes fail \
-             until you run `clusterctl bucket claim`."
+             the node and run `clusterctl health`. If that command still reports the problem, run \
+             `clusterctl bucket claim`. Pushes fail until then."
                 .to_owned(),
         );
     }
@@ -305,7 +306,9 @@ async fn complete(
     }
     if access.mode().map_err(failed)? == Mode::Open {
         notes.push(
-            "Warning: like the registry that was backed up, this one needs no login.".to_owned(),
+            "Warning: this registry needs no login, because authentication was off in the \
+             registry that was backed up."
+                .to_owned(),
         );
     }
     node.membership

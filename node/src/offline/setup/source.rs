@@ -50,7 +50,8 @@ pub(super) struct Checked {
     /// The `[bucket]` section for the new configuration. It is empty when restoring a backup.
     pub(super) settings: Table,
     pub(super) notes: Vec<String>,
-    /// The total size of the blobs to copy to this machine, or 0 if it is unknown.
+    /// The total size of the blobs to copy to this machine. It is 0 when restoring from a bucket, and with
+    /// `--allow-missing`.
     blob_bytes: u64,
 }
 

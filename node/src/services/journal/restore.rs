@@ -24,7 +24,8 @@ use tokio_util::io::StreamReader;
 use crate::config::Config;
 
 const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
-/// The retry delay after a failure in which the metadata was downloaded but could not be loaded.
+/// The retry delay if the metadata in the bucket cannot be loaded. It is long because each attempt downloads the
+/// metadata again.
 const SLOW_RETRY: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
@@ -91,8 +92,8 @@ pub struct Restorer {
     raft: Arc<RaftNode>,
     pub(crate) bucket: Arc<Bucket>,
     directory: Mutex<PathBuf>,
-    /// True if the node restores automatically at startup. That applies if it would otherwise bootstrap a single-node
-    /// cluster.
+    /// True if the node restores automatically at startup. That applies if `bucket.metadata` is on and the node would
+    /// otherwise bootstrap a single-node cluster.
     is_automatic: bool,
     /// The reason why the automatic restore has not finished yet. Clients can see it, so it must not contain host names
     /// or keys.
