@@ -90,7 +90,7 @@ REPAIRED = ("lock", "format", "raft identity", "place", "blobs identity", "log L
 
 def repair_commands(node):
     """What a node that refuses tells its operator to type."""
-    _, found, told = node.log.read_text(errors="replace").rpartition("argosy: to repair it:\n")
+    _, found, told = node.log.read_text(errors="replace").rpartition("argosy: to repair the data directory:\n")
     return [line.strip() for line in told.splitlines() if line.startswith("    ")] if found else []
 
 

@@ -252,7 +252,7 @@ def served(cluster):
     for node in cluster.nodes:
         if node.process.poll() is not None:
             said = node.tail(12)
-            check("No space left on device" in said and "to repair it" not in said, f"node {node.id} ended: {said}")
+            check("No space left on device" in said and "to repair the data" not in said, f"node {node.id} ended: {said}")
             node.kill()
             node.start()
     return all(node.registry(5).request("GET", "/readyz?for=pull").status == 200 for node in cluster.nodes)

@@ -165,7 +165,7 @@ def test_one_command_restores_from_the_bucket(fleet, tmp_path):
         blob = store.api.get_object(Bucket=BUCKET, Key=key)["Body"].read()
         store.api.delete_object(Bucket=BUCKET, Key=key)
         refusal = restore(new, *again, **keys).stderr
-        assert all(text in refusal for text in ("needs lost blobs", "--allow-missing", "The bucket is as it was")), (
+        assert all(text in refusal for text in ("needs lost blobs", "--allow-missing", "The bucket is unchanged")), (
             refusal
         )
         store.api.put_object(Bucket=BUCKET, Key=key, Body=blob)

@@ -63,7 +63,9 @@ def test_a_restore_names_unreadable_secrets_and_keeps_them_with_the_old_one(tmp_
         assert "webhook/deploy" in attempt(node, "health").stdout
         kept = shutil.copy(key, tmp_path / "new.old-1")
         refusal = refused(node, *restore, "--old-secret-file", tmp_path / "new")
-        assert all(words in refusal for words in ("would be lost", "webhook/deploy", f"it is {kept}")), refusal
+        assert all(words in refusal for words in ("would be lost", "webhook/deploy", f"that secret is in {kept}")), (
+            refusal
+        )
         admin(node, *restore, "--old-secret-file", key)
         assert "scheduled backups are paused" in str(admin(node, "health")["warnings"])
 

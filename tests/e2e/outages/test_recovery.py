@@ -142,7 +142,7 @@ def test_a_witness_is_recovered_and_a_new_node_receives_the_blobs():
         whole(witness.registry(), REPO, image, "v1")
         for node in (holder, other):
             node.kill()
-        wait_for(lambda: "It is a witness" in clusterctl(witness, "recover"), "a recovery plan", 30)
+        wait_for(lambda: "That node is a witness" in clusterctl(witness, "recover"), "a recovery plan", 30)
         recovered(cluster, witness)
         refused = salvage(holder, witness)
         assert (refused.returncode, "holds no blobs" in refused.stderr) == (1, True)

@@ -84,12 +84,12 @@ def test_a_node_serves_backs_up_and_reloads_outside_its_state_directory(machine)
 
 
 BLOCKED = {
-    "/tmp/a": "replaces it",
-    "/var/tmp/a": "replaces it",
-    "/run/argosy/a": "deletes it",
-    "/home": "hides it",
-    "/srv/link": "replaces it",
-    "/etc/a": "makes it read-only",
+    "/tmp/a": "replaces the directory",
+    "/var/tmp/a": "replaces the directory",
+    "/run/argosy/a": "deletes the directory",
+    "/home": "hides the directory",
+    "/srv/link": "replaces the directory",
+    "/etc/a": "makes the directory read-only",
 }
 
 
