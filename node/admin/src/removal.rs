@@ -63,6 +63,7 @@ impl Admin {
 
     /// Checks that the accounts being disabled exist, so that a typo does not leave the real account enabled unnoticed.
     /// In a file, an unknown account is only a warning, because the file may be applied to a new cluster.
+    /// An unknown user is also only a warning if an external login source may know that user.
     pub(crate) fn check_disabling(
         &self,
         view: &dyn MetadataView,

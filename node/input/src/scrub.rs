@@ -6,8 +6,8 @@ const SECRET_FLAGS: [&str; 7] = [
     "token", "password", "secret", "key", "header", "auth", "user",
 ];
 
-/// Returns the offset at which the first word ends. Quotes and backslashes also end a word, so that redacting it keeps
-/// JSON and TOML valid.
+/// Returns the offset at which the first word ends. Double quotes, backticks and backslashes also end a word, so that
+/// redacting it keeps JSON and TOML valid.
 fn word_end(text: &str) -> usize {
     let ends = |c: char| c.is_whitespace() || matches!(c, '"' | '\\' | '`');
     text.find(ends).unwrap_or(text.len())

@@ -40,7 +40,7 @@ pub(crate) enum Command {
     /// Rotate the cluster secret on all nodes and in the local secret file, without downtime. Safe to retry if
     /// interrupted.
     Rotate {
-        /// Remove unreachable edge nodes from the cluster, since they cannot receive the new secret.
+        /// Remove absent edge nodes from the cluster, since they cannot receive the new secret.
         #[arg(long)]
         remove_absent_edges: bool,
     },

@@ -271,7 +271,7 @@ impl Pulls {
     }
 
     /// Checks the collected pulls, and adds those that become blocked or unblocked to the plan. Blocked pulls also
-    /// cause a warning.
+    /// cause a warning. In a retention forecast, they cause only the warning.
     pub(crate) async fn note(self, policies: &Policies, planner: &mut Planner) {
         let deadline = Instant::now() + TIMEOUT;
         let assumed = (!self.changes.is_empty())
