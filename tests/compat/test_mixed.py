@@ -94,3 +94,22 @@ def test_an_old_node_never_takes_a_dry_run_for_the_change():
         admin(old, "tag", "delete", "app:v1")
         assert registry.manifest("app", "v1").status == 404
         clusterctl(new, "check")
+
+
+@pytest.mark.full
+def test_a_plan_has_the_same_id_on_the_last_release():
+    """A plan's ID covers the text of its warnings, so rewording one would break `--plan` during an upgrade."""
+    with stopped_cluster() as cluster:
+        old, new, _ = cluster.nodes
+        old.program = binaries("0.5.0") / "argosy"
+        cluster.start()
+        old.registry().image("team/app", "v1")
+        for command in (
+            "grant add user:nobody pull team",
+            "retention add team --keep-last 1",
+            "route add 192.0.2.0/24 --region nowhere",
+            "upstream add closed https://127.0.0.1:1",
+        ):
+            released, current = (admin(node, *command.split(), "--dry-run")["plan"] for node in (old, new))
+            assert released["warnings"], command
+            assert (current["warnings"], current["id"]) == (released["warnings"], released["id"])
