@@ -181,7 +181,7 @@ fn verify(view: &dyn MetadataView, anchor: Option<(u64, Vec<u8>)>) -> Result<Ver
     if let (Some((sequence, hash)), None) = (anchor, fault) {
         if sequence < chain.removed {
             return Err(AdminError::Precondition(format!(
-                "retention has removed event {sequence}; use a newer anchor"
+                "retention has removed event {sequence} from the audit log; use a newer anchor"
             )));
         }
         let stored = event::get(view, sequence)?.map(|event| event.hash);

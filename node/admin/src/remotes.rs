@@ -116,8 +116,9 @@ fn require_own_imports(view: &dyn MetadataView, name: &str, namespace: &str) -> 
     })?;
     found.pop().map_or(Ok(()), |one| {
         Err(AdminError::Precondition(format!(
-            "{} holds imported images of {}. With this upstream, they would be served as those of \
-             {namespace}; choose another upstream name or another --namespace",
+            "{} holds imported images of {}. If this upstream were added, the imported images \
+             would be served as those of {namespace}, which is a different registry; choose \
+             another upstream name or another --namespace",
             one.repository, one.host
         )))
     })

@@ -158,7 +158,7 @@ impl Fields {
             .ok_or_else(|| {
                 wrong(
                     "repositories",
-                    "one lower-case name, with * for any characters",
+                    "one lower-case name, with * for any characters, such as 'shop/*'",
                 )
             })
     }

@@ -95,8 +95,8 @@ impl Planner {
         }
     }
 
-    /// Counts `more` effects without listing them. Returns true if the first of these effects may be listed, because
-    /// fewer than `EFFECTS_MAX` effects with the same action came before it.
+    /// Adds `more` to the number of effects with this action. Returns true if the plan has room to list the first of
+    /// the new effects, which is the case if fewer than `EFFECTS_MAX` were counted before. The caller does the listing.
     pub(crate) fn count(&mut self, action: Action, more: u64) -> bool {
         if more == 0 {
             return false;

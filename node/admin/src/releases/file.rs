@@ -63,7 +63,8 @@ pub(crate) fn parse(text: &str) -> std::result::Result<(String, Vec<Move>), Inva
                 .filter(|tag| targets.insert((repository.clone(), tag.clone())));
             let tag = tag.ok_or_else(|| {
                 Invalid(
-                    "target: expected REPOSITORY:TAG, and a different target in each entry"
+                    "target: expected REPOSITORY:TAG, such as shop/api:stable, and a different \
+                     target in each entry"
                         .to_owned(),
                 )
             })?;
@@ -73,8 +74,8 @@ pub(crate) fn parse(text: &str) -> std::result::Result<(String, Vec<Move>), Inva
                 Some("absent") => Some(None),
                 Some(digest) => Some(Some(Digest::parse(digest).map_err(|_| {
                     Invalid(
-                        "expect: expected a digest, or the word `absent` if the target tag must \
-                         not exist yet"
+                        "expect: this field must be a digest, or the word `absent` if the target \
+                         tag must not exist yet"
                             .to_owned(),
                     )
                 })?)),

@@ -169,7 +169,7 @@ impl Snapshots {
                 Err(AdminError::Unavailable(rejection.to_string()))
             }
             Response::Rejected(Rejection::OutOfBounds) => Err(Invalid(
-                "the tag changes do not fit one log entry; split the snapshot with --repos"
+                "the tag changes do not fit one log entry in Raft; split the snapshot with --repos"
                     .to_owned(),
             )
             .into()),

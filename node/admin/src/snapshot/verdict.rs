@@ -341,9 +341,10 @@ impl Job {
                 )));
             }
             if let Some(name) = names.replace(name) {
-                return Err(
-                    Invalid(format!("--map gives two repositories the name {name}")).into(),
-                );
+                return Err(Invalid(format!(
+                    "--map gives two repositories the name {name}; map them to different names"
+                ))
+                .into());
             }
         }
         Ok(())
@@ -479,7 +480,8 @@ impl Job {
                     .any(|change| has_tag(&change.tag) && is_covered(&change.repository))
             {
                 return Err(AdminError::Precondition(format!(
-                    "snapshot {} is older than {}, which was imported; use --allow-older to roll back",
+                    "snapshot {} is older than {}, which was imported earlier; use --allow-older \
+                     to roll back to the older snapshot",
                     inventory.id, record.id
                 )));
             }

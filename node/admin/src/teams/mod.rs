@@ -223,7 +223,8 @@ impl Authority {
         match resource::get::<K>(view, name)? {
             Some(stored) if self.manages::<K>(&stored) => Ok(stored),
             Some(stored) if self.sees::<K>(&stored) => Err(AdminError::Forbidden(format!(
-                "{described} belongs to an administrator or a wider team"
+                "{described} belongs to an administrator or a wider team, so this team cannot \
+                 change it"
             ))),
             _ => Err(AdminError::NotFound(described)),
         }
