@@ -175,7 +175,7 @@ impl Front {
         self.registry.refresh(&head.caller, Freshness::Blob).await?;
         // If the upstream is down and nothing is cached, report "unavailable" rather than "not found": the repository
         // may exist upstream.
-        let unknown = "the upstream is unavailable, and nothing of this repository is cached";
+        let unknown = "the upstream is unavailable, and no content of this repository is cached";
         let tags = cache.tags_of(places).await?;
         let tags = tags.ok_or_else(|| MirrorError::Unavailable(unknown.to_owned()))?;
         self.tag_page(requested, &tags, page)

@@ -6,5 +6,5 @@ pub fn bytes_per_second(text: &str) -> Result<u64, &'static str> {
     parse_size::parse_size(size)
         .ok()
         .filter(|_| !size.ends_with('b'))
-        .ok_or("expected bytes a second, such as 5MB (which equals 40 Mbit/s)")
+        .ok_or("expected a rate in bytes a second, such as 5MB (which equals 40 Mbit/s)")
 }

@@ -105,7 +105,11 @@ pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupE
         match asked {
             Ok((node, false)) if assigned::is_removed(&root) => {
                 assigned::renew(&root, node)?;
-                tracing::info!(node_id = node.0, "got a new node ID, and kept the blobs");
+                tracing::info!(
+                    node_id = node.0,
+                    "this node got a new node ID, and kept the blobs that it had stored under its \
+                     old ID"
+                );
             }
             Ok(_) if assigned::is_removed(&root) => wait(&reason, NO_CLUSTER.to_owned()).await,
             Ok((node, is_founder)) => {

@@ -23,7 +23,8 @@ pub(super) async fn broken_images(page: &mut Page, registry: &Registry) -> Resul
             .map_or_else(|| image.manifest.to_string(), |tag| tag.to_string());
         ([image.repository.to_string(), reference], 1_u8)
     });
-    let help = "1 for an image that needs a lost, unavailable or damaged blob; at most 100 images.";
+    let help = "1 for each image that needs a lost, unavailable or damaged blob. At most 100 images are \
+         listed.";
     page.gauges(
         "argosy_heal_broken_image",
         help,
@@ -55,7 +56,7 @@ pub(super) async fn repair(page: &mut Page, registry: &Registry) -> Result<(), S
         "Repairs running on this node.",
         running,
     );
-    let help = "Repairs on this node in backoff after a failure.";
+    let help = "Repairs on this node that failed and are waiting to be retried.";
     page.gauge("argosy_heal_repairs_waiting", help, status.backed_off);
     let counts = status.counts;
     let help = "Repairs completed.";
@@ -138,7 +139,7 @@ fn conditions(page: &mut Page, status: &RepairStatus) {
             (labels, u8::from(state_name(node.state) == state))
         })
     });
-    let help = "1 for the current state of each node.";
+    let help = "1 if the node is in the state that the label names, and 0 otherwise.";
     page.gauges("argosy_heal_node_state", help, ["node", "state"], states);
     let healths = [
         BlobHealth::Healthy,
@@ -152,7 +153,8 @@ fn conditions(page: &mut Page, status: &RepairStatus) {
             u8::from(status.health == health),
         )
     });
-    let help = "1 for the current health of the blob directory.";
+    let help =
+        "1 if the blob directory has the health status that the label names, and 0 otherwise.";
     page.gauges("argosy_storage_health", help, ["health"], healths);
 }
 

@@ -113,7 +113,7 @@ fn jobs(page: &mut Page, jobs: &[JobStatus]) {
     );
     gauges(
         "argosy_job_last_success_timestamp_seconds",
-        "Unix time of a job's last success on this node; 0 before the first.",
+        "Unix time of a job's last success on this node; 0 if the job has not succeeded yet.",
         |job| job.last_success_ms.unwrap_or(0) / 1000,
     );
 }
@@ -121,7 +121,8 @@ fn jobs(page: &mut Page, jobs: &[JobStatus]) {
 fn backups(page: &mut Page, raft: &RaftNode) -> Result<(), String> {
     let last = log::read(raft, admin::backups::last_good).map_err(|error| error.to_string())?;
     if let Some((good_ms, interval_ms)) = last {
-        let help = "Unix time at which the last good scheduled backup began; 0 before the first.";
+        let help = "Unix time at which the last good scheduled backup began; 0 if there is no such \
+             backup yet.";
         page.gauge(
             "argosy_backup_last_good_timestamp_seconds",
             help,
@@ -349,7 +350,8 @@ fn reads(page: &mut Page, registry: &Registry) {
 }
 
 fn cache(page: &mut Page, registry: &Registry) {
-    let help = "Blob fetches started from other nodes; concurrent readers share one.";
+    let help =
+        "Blob fetches started from other nodes. Concurrent readers of a blob share one fetch.";
     page.counter("argosy_replication_transfers", help, registry.transfers());
     let (fetched, help) = (
         registry.fetched_bytes(),

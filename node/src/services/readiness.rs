@@ -82,7 +82,11 @@ fn is_drained(raft: &RaftNode) -> bool {
 
 fn of_raft(raft: &RaftNode) -> Option<String> {
     if raft.is_claimed_elsewhere() {
-        return Some("this node ID is registered in another cluster with another disk".to_owned());
+        return Some(
+            "this node ID is registered in another cluster with another disk than the one that \
+             this node uses"
+                .to_owned(),
+        );
     }
     if raft.disk_hangs() {
         return Some("the Raft log disk is stalled".to_owned());
@@ -116,7 +120,8 @@ fn of_raft(raft: &RaftNode) -> Option<String> {
         }
         Some(_) => match (raft.behind(), status.committed) {
             (Some(Behind::Stalled(lag)), _) => format!(
-                "this node lags: a read has waited {} s for the entry after {} to be applied",
+                "this node lags: a read has waited {} s for the log entry after index {} to be \
+                 applied",
                 lag.as_secs(),
                 status.applied
             ),

@@ -153,7 +153,7 @@ impl Settings {
             return Err(ConfigError::Override {
                 origin: name.to_owned(),
                 message: format!(
-                    "this variable is empty, and would clear {guard}; unset it{remedy}"
+                    "this variable is empty, and would clear {guard}; unset the variable{remedy}"
                 ),
             });
         }

@@ -359,9 +359,9 @@ fn accept_copy(directory: &Path, is_move: bool) -> ExitCode {
             if !is_move {
                 println!(
                     "this copy may be out of date, so the node pauses its sync rules, backup \
-                     schedule and retention. They keep running if the node's peers or its bucket \
-                     show that the copy is current. If the node has not run since the copy was \
-                     made, repeat this command with --moved"
+                     schedule and retention. These jobs are not paused if the node's peers or its \
+                     bucket show that the copy is current. If the node has not run since the copy \
+                     was made, repeat this command with --moved"
                 );
             }
             ExitCode::SUCCESS

@@ -231,7 +231,7 @@ async fn run(
         outcome.notes.push(
             "Warning: the bucket's object argosy/owner is missing, damaged or out of date. Start \
              the node and run `clusterctl health`. If that command still reports the problem, run \
-             `clusterctl bucket claim`. Pushes fail until then."
+             `clusterctl bucket claim`. Pushes fail until the problem is fixed."
                 .to_owned(),
         );
     }
