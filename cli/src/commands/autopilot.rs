@@ -29,7 +29,7 @@ pub(crate) enum Command {
     },
     /// Turn autopilot off. A change in progress completes.
     Disable,
-    /// Show the settings, the nodes as the leader sees them, and what autopilot waits for.
+    /// Show the settings and the leader's view of the nodes. If autopilot is waiting, also show why.
     Status,
 }
 

@@ -76,7 +76,7 @@ fn judge(replies: &[CheckReply]) -> Result<(), CommandError> {
         });
         if let Some(other) = other {
             return refused(format!(
-                "nodes {} and {} differ at index {}: the state of one of them is damaged",
+                "nodes {} and {} differ at index {}: the state of one of these nodes is damaged",
                 one.node_id, other.node_id, one.applied_index
             ));
         }

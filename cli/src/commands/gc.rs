@@ -26,7 +26,7 @@ const PAGE: u32 = 1000;
 pub(crate) enum Command {
     /// Show garbage collection state, pending work and totals.
     Status,
-    /// Run one garbage collection round, and print what was freed and what is not due yet.
+    /// Run one garbage collection round, and print what was freed and what is still waiting to be freed.
     Run(round::Arguments),
     /// Show what would be collected, why and when, and the space freed. Changes nothing.
     DryRun {
@@ -171,7 +171,7 @@ fn print_status(status: &GcStatusReply) {
     }
     if let (Some(round), Some(age_ms)) = (&status.last_round, status.last_round_age_ms) {
         println!(
-            "\n{} ran on this node ({} had work); the last round, {} ago:",
+            "\n{} ran on this node ({} had work to do); the last round, {} ago:",
             counted(status.rounds, "round"),
             status.busy_rounds,
             output::duration(age_ms)

@@ -183,7 +183,7 @@ async fn delete_untagged(
         );
     }
     if done.has_more {
-        println!("more untagged manifests may remain; run this again");
+        println!("more untagged manifests may remain; run this command again");
     }
     Ok(())
 }

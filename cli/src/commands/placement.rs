@@ -114,7 +114,10 @@ async fn goal(
             println!("no survival goal is chosen; the cluster behaves as if the goal were `zone`")
         }
         Format::Table => {
-            println!("the survival goal is {goal}; `clusterctl health` says whether it is met")
+            println!(
+                "the survival goal is {goal}; `clusterctl health` says whether the cluster meets \
+                 this goal"
+            )
         }
     }
     Ok(())
@@ -380,8 +383,8 @@ fn describe_blob(blob: &BlobPlacement) -> Vec<String> {
     lines.extend(links.map(|link| format!("linked by {}: rule {}", link.repository, link.rule)));
     if blob.links.is_empty() {
         lines.push(
-            "linked by no repository: the copies stay where they are until garbage collection \
-             deletes the blob"
+            "the blob is linked by no repository: the copies stay where they are until garbage \
+             collection deletes the blob"
                 .to_owned(),
         );
     }

@@ -67,8 +67,8 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
         );
     }
     println!(
-        "Stop all nodes. Only node {node} may ever be started again. Then run on the host of node \
-         {node}, as the user that runs the node:"
+        "Stop all nodes. Only node {node} may ever be started again. Then run this command on the \
+         host of node {node}, as the user that runs the node:"
     );
     println!(
         "    argosy recover --config FILE --without {}",
@@ -93,7 +93,10 @@ fn print_salvage(plan: &Plan) {
     };
     // Its own directory can hold copies that the log had not counted yet, or had trimmed.
     let nodes = listed(&[&[plan.node], &plan.survivors[..]].concat());
-    println!("Then run on the hosts of nodes {nodes}, and wherever else a disk is readable:");
+    println!(
+        "Then run this command on the hosts of nodes {nodes}, and on any other host where a \
+         node's data directory is still readable:"
+    );
     println!("    argosy salvage --config FILE --to {target}");
 }
 

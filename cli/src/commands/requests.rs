@@ -45,8 +45,8 @@ pub(crate) async fn run(
         Format::Json => println!("{:#}", json!(listed)),
         Format::Table if listed.requests.is_empty() => {
             println!(
-                "no refused, failed or slow request matches; a node keeps its list of such \
-                 requests only until it restarts"
+                "found no refused, failed or slow request for this search; a node keeps its list \
+                 of such requests only until it restarts"
             );
         }
         Format::Table => output::rows(

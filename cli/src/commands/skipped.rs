@@ -79,7 +79,9 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
             [
                 one.source,
                 format!("{unnamed} more"),
-                "listed in the log or output of the import or sync that skipped them".to_owned(),
+                "these images are listed in the log or output of the import or sync that skipped \
+                 them"
+                    .to_owned(),
             ]
         }));
     }

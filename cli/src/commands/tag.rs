@@ -44,7 +44,8 @@ pub(crate) enum Command {
         repository: String,
         /// Tag, unless given as REPOSITORY:TAG.
         tag: Option<String>,
-        /// Roll the tag back to this revision (see `tag history`), even if the tag still exists.
+        /// Point the tag to the image that it had at this revision, even if the tag still exists. A revision is a log
+        /// index (see `tag history`).
         #[arg(long)]
         revision: Option<u64>,
     },

@@ -19,7 +19,7 @@ pub(crate) enum Command {
     Add(Box<Add>),
     /// List upstreams and the sizes of their caches.
     List,
-    /// Remove an upstream and delete its cached images.
+    /// Remove an upstream and delete its cached images. Imported images and images with an immutable tag stay.
     Remove {
         /// Upstream name.
         name: String,

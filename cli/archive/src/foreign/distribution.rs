@@ -25,7 +25,7 @@ pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found
                 {
                     found.skip(
                         path,
-                        "it is a link, which is not followed; import a copy made with cp -aL",
+                        "the path is a link, which is not followed; import a copy made with cp -aL",
                     );
                 }
             }

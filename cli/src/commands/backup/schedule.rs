@@ -33,7 +33,8 @@ pub(crate) struct SetArguments {
     /// Time between two backups.
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = values::period_ms)]
     every: u64,
-    /// Keep the newest N backups of each cluster in the store, and delete the rest.
+    /// Keep the newest N backups of this cluster, and delete its older backups. Other clusters' backups are not
+    /// deleted.
     #[arg(long, value_name = "N", default_value_t = 7, value_parser = super::parse_count)]
     keep: usize,
     /// Store this shell's AWS_, GOOGLE_ or AZURE_ variables in the cluster, encrypted. Otherwise each node uses its own
@@ -146,7 +147,8 @@ async fn await_first_backup(
     mut now: BackupScheduleStatus,
 ) -> Result<BackupScheduleStatus, CommandError> {
     eprintln!(
-        "clusterctl: the schedule is set; waiting for its first backup, which continues if you interrupt this"
+        "clusterctl: the schedule is set; waiting for its first backup, which continues if you \
+         interrupt this command"
     );
     loop {
         match &now.progress {

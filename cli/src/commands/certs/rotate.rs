@@ -232,8 +232,8 @@ impl Rotation {
             if least.is_none_or(|least| least + 1 >= self.steps.len()) {
                 for gone in known.difference(&now) {
                     eprintln!(
-                        "clusterctl: node {gone} was removed during the rotation and may have the new secret; \
-                         rotate again"
+                        "clusterctl: node {gone} was removed during the rotation and may have the \
+                         new secret; rotate again to replace that secret"
                     );
                 }
                 return Ok(now.into_iter().collect());

@@ -38,7 +38,9 @@ fn ask(deleted_manifests: u64, abandons_pushes: bool) -> Result<(), CommandError
         ""
     };
     confirm(
-        &format!("{deleted} can no longer be restored after this{pushes}; continue?"),
+        &format!(
+            "{deleted} can no longer be restored after this garbage collection{pushes}; continue?"
+        ),
         "nothing was collected; confirm, or pass --yes",
     )
 }

@@ -22,7 +22,7 @@ const COLUMNS: [&str; 8] = [
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Add or replace a rule. Tags that match the rule are deleted unless this or another rule keeps them.
+    /// Add or replace a rule. Matching tags are deleted, except those kept by the options below or by another rule.
     Add {
         /// Repository pattern, such as 'ci/*'.
         repositories: String,
@@ -173,8 +173,8 @@ fn show(done: &RetainReply, dry_run: bool) {
         println!("untagged images {verb}: {}", done.deleted_untagged);
     }
     println!(
-        "tags {verb}: {}, kept: {}; that frees {freed} once the deleted images can no longer be \
-         restored",
+        "tags {verb}: {}, kept: {}; the deletion frees {freed} once the deleted images can no \
+         longer be restored",
         done.deleted_tags, done.kept_tags
     );
     if !uncovered.is_empty() {

@@ -41,7 +41,8 @@ pub(crate) enum Trust {
         #[arg(long)]
         replace: bool,
     },
-    /// Stop accepting a key. Imported images stay.
+    /// Stop accepting a key. Imported images stay, but an image that --prune spared only because of this key can then
+    /// be deleted.
     Remove {
         /// The key's name.
         name: String,

@@ -255,7 +255,10 @@ impl Report<'_> {
             );
         }
         if status == ImportStatus::Conflicts {
-            println!("the import needs --on-conflict skip or overwrite");
+            println!(
+                "the import needs --on-conflict skip or overwrite, because it conflicts with \
+                 changes made in this cluster"
+            );
         }
     }
 }
