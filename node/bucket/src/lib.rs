@@ -148,8 +148,9 @@ pub enum BucketError {
     NotInUse,
     /// Another bucket is configured after `bucket leave`.
     #[error(
-        "the cluster has left its bucket, but a different bucket is now configured; run \
-         `clusterctl bucket leave --cancel` to start using the new bucket"
+        "the cluster has left its bucket, but a different bucket is now configured. The earlier \
+         leave still keeps the cluster from using any bucket; run `clusterctl bucket leave \
+         --cancel` to start using the new bucket"
     )]
     Left,
     /// The cluster keeps its blobs in another bucket.

@@ -270,7 +270,8 @@ impl Bucket {
                 .await
                 .is_ok()
         {
-            let message = format!("the bucket still has {key} after deleting it");
+            let message =
+                format!("the bucket still has {key}, although that object was just deleted");
             return (Vec::new(), Err(BucketError::Failing(message)));
         }
         (gone, outcome)

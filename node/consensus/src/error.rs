@@ -17,7 +17,10 @@ pub enum StartError {
     Options(String),
     /// The cluster, or this node's own state, knows the node with another disk. An empty disk that voted
     /// could undo what the lost one had acknowledged (invariant I8).
-    #[error("the disk of node {node} is empty or not the one registered; replace the node")]
+    #[error(
+        "the disk of node {node} is empty or not the one registered for that node; replace the \
+         node"
+    )]
     DiskReplaced {
         /// This node.
         node: NodeId,
@@ -158,7 +161,7 @@ pub enum MembershipError {
         in_force: u32,
     },
     /// Without the node, pushes would find too few nodes for their copies.
-    #[error("only {up} other nodes are up, and a push needs {needed}")]
+    #[error("only {up} other nodes are up, and a push needs {needed} nodes to store its copies")]
     TooFewNodes {
         /// Nodes that are up, without it.
         up: usize,
@@ -189,7 +192,8 @@ pub enum MembershipError {
     },
     /// Without the node there would be no quorum.
     #[error(
-        "change would lose quorum: {answering} remaining voters are reachable, {needed} required"
+        "this membership change would lose quorum: {answering} remaining voters are reachable, \
+         but a quorum needs {needed}"
     )]
     NoMajority {
         /// Those that answer, the leader among them.

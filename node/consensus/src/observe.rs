@@ -16,7 +16,8 @@ use runtime::metrics::Latency;
 use runtime::trace::{self, Span, SpanKind, TraceContext};
 
 static COMMIT: LazyLock<Latency<0>> = LazyLock::new(|| {
-    let help = "Time from a proposal on this node until it is applied here.";
+    let help =
+        "Time from when this node proposes a command until this node has applied the command.";
     Latency::new("argosy_consensus_commit_duration_seconds", help, [])
 });
 

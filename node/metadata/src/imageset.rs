@@ -74,7 +74,7 @@ bookkeeping! {
 }
 
 crate::plain_kind! {
-    /// Each edge node's report on a set, keyed by the [`member_name`] of the set and the node ID.
+    /// Each edge node's report on an image set. [`member_name`] builds the key from the set's name and the node ID.
     pub Reports(SetReport) = "imageset-report",
     const FEATURE_LEVEL: u32 = SITES_LEVEL;
     const IS_BOOKKEEPING: bool = true;

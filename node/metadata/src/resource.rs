@@ -122,7 +122,8 @@ pub fn put_command<K: Kind>(
             assert!(
                 declared.is_in_backups() == K::IN_BACKUPS
                     && declared.is_bookkeeping() == K::IS_BOOKKEEPING,
-                "this kind contradicts its entry in metadata::kinds"
+                "this resource kind's IN_BACKUPS or IS_BOOKKEEPING differs from its entry in \
+                 metadata::kinds"
             );
         }
     }

@@ -162,7 +162,9 @@ impl ContentRange {
         let number = |digits| exact(digits).ok_or_else(|| invalid("not a 64-bit number"));
         let (start, end_inclusive) = (number(start)?, number(end)?);
         if end_inclusive < start {
-            return Err(invalid("the last byte is before the first"));
+            return Err(invalid(
+                "the last byte is before the first byte of the range",
+            ));
         }
         match total {
             None | Some("*") => {}

@@ -33,7 +33,7 @@ impl<'de> Fields<'de> {
             let known = self.known.iter().find(|known| **known == key);
             if known.is_none() && self.known.iter().any(|known| same_folded(known, &key)) {
                 return Err(A::Error::custom(format_args!(
-                    "field {key:?} differs from a known one only by case"
+                    "field {key:?} differs from a known field name only by case"
                 )));
             }
             if let Some(repeated) = self.seen.replace(key) {

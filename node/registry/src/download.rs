@@ -28,8 +28,9 @@ const KEEPS_LOGIN: [&str; 9] = [
 static REDIRECTS: LazyLock<Counter<2>> = LazyLock::new(|| {
     Counter::new(
         "argosy_redirects_total",
-        "Downloads that matched a route or bucket.redirect. The outcome is either a redirect, or \
-         the reason why the client was not redirected.",
+        "Downloads that were considered for a redirect, because a route or the bucket.redirect \
+         setting applied. The outcome label shows whether the client was redirected, and if not, \
+         why.",
         ["target", "outcome"],
     )
 });

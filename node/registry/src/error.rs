@@ -66,7 +66,7 @@ pub enum RegistryError {
     #[error("the manifest references content that is not in the repository")]
     ReferencesUnknown(Vec<Digest>),
     /// A descriptor claims a wrong size.
-    #[error("the size of {digest} is {actual_bytes} bytes, the manifest says {claimed_bytes}")]
+    #[error("the size of {digest} is {actual_bytes} bytes, but the manifest says {claimed_bytes}")]
     ReferenceSizeInvalid {
         /// Which content.
         digest: Digest,

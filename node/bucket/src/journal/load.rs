@@ -60,8 +60,8 @@ fn starts(journal: &Journal, listed: &[Listed], load: Load) -> Result<Vec<(Strin
 impl Bucket {
     /// Loads the bucket's metadata into `loader`, and returns true if none was missing.
     ///
-    /// This process holds the lease on the prefix afterwards. The exception is a partial restore that had to find the
-    /// metadata without the help of the owner object.
+    /// Loading also acquires the lease on the prefix for this process. However, a partial restore does not acquire the
+    /// lease if it had to find the metadata without the owner object.
     pub async fn load(&self, load: Load, loader: &mut dyn Loader) -> Result<bool> {
         let read = match self.store.owner().await {
             Err(BucketError::OwnerDamaged) if load == Load::Partial => None,

@@ -25,8 +25,8 @@ fn blobs(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         let agrees = blob.unlinked_since.is_none() == is_linked;
         checker.expect(
             agrees,
-            "a blob is marked as unlinked although a repository links it, or an unlinked blob \
-             lacks that mark",
+            "a blob is marked as unlinked although a repository links it, or is not marked \
+             although no repository links it",
             key,
         );
         let agrees = blob.condemned_since.is_none() || blob.unlinked_since.is_some();
@@ -60,7 +60,8 @@ fn blobs(checker: &mut Checker<'_>) -> Result<(), ViewError> {
                 let listed = key::grouped_blob(&rules, &blob.holders, Some(&digest));
                 checker.expect_key(
                     &listed,
-                    "a blob is missing from the index of blobs by placement rules and holders",
+                    "a blob is missing from the index that groups blobs by placement rules and \
+                     holders",
                     key,
                 )?;
                 let group = key::blob_group(&rules, &blob.holders);
@@ -130,8 +131,8 @@ fn blob_indexes(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         let holds = blob.is_some_and(|blob| {
             (blob.rule_ids(), blob.holders) == group && blob.condemned_since.is_none()
         });
-        let law = "the index of blobs by placement rules and holders has an entry that does not match \
-             the blob's record";
+        let law = "a blob's record does not match its entry in the index that groups blobs by placement \
+             rules and holders";
         checker.expect(holds, law, key);
         Ok(())
     })?;
@@ -164,15 +165,16 @@ fn blob_indexes(checker: &mut Checker<'_>) -> Result<(), ViewError> {
 fn groups(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     checker.each_record::<BlobGroupRecord>(Table::BlobGroup, |checker, key, _, group| {
         let counted = checker.groups.remove(key);
-        let law = "the stored totals for a group of blobs with the same placement rules and holders \
-             differ from a recount";
+        let law = "the stored totals for a group of blobs differ from a recount (blobs are grouped by \
+             placement rules and holders)";
         checker.expect(counted == Some(group), law, key);
         Ok(())
     })?;
     for key in std::mem::take(&mut checker.groups).into_keys() {
         checker.expect(
             false,
-            "a group of blobs with the same placement rules and holders has no stored totals",
+            "a group of blobs has no stored totals (blobs are grouped by placement rules and \
+             holders)",
             &key,
         );
     }
@@ -202,7 +204,7 @@ fn links(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         checker.expect(
             agrees,
             "a blob link is marked as unreferenced although a live or deleted manifest references \
-             it, or an unreferenced link lacks that mark",
+             it, or is not marked although no manifest references it",
             key,
         );
         if let Some(since) = link.unreferenced_since {

@@ -44,8 +44,8 @@ fn deleted_manifests(checker: &mut Checker<'_>) -> Result<(), ViewError> {
             let agrees = record.manifest.subject.is_some() == record.referrer.is_some();
             checker.expect(
                 agrees,
-                "a deleted manifest has a subject but no saved referrer entry, or such an entry \
-                 but no subject",
+                "a deleted manifest has a subject but no saved referrer entry, or has a saved \
+                 referrer entry but no subject",
                 key,
             );
             let is_needed = record.manifest.unneeded_since.is_none();

@@ -102,8 +102,8 @@ fn need(
     let agrees = record.unneeded_since.is_none() == is_needed;
     checker.expect(
         agrees || is_reviewed,
-        "a manifest is marked as unneeded although a tag, index or subject needs it, or an \
-         unneeded manifest lacks that mark",
+        "a manifest is marked as unneeded although a tag, index or subject needs it, or is not \
+         marked although nothing needs it",
         key,
     );
     Ok(())

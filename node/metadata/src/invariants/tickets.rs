@@ -79,7 +79,8 @@ fn sessions(checker: &mut Checker<'_>) -> Result<(), ViewError> {
         let agrees = has_answer != session.is_retired;
         checker.expect(
             agrees,
-            "an active request session has no stored response, or a retired session still has one",
+            "an active request session has no stored response, or a retired session still has a \
+             stored response",
             key,
         );
         Ok(())

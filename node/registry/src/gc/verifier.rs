@@ -108,7 +108,9 @@ fn look_at_page(
             Ok(named) => named,
             Err(error) => {
                 // It was readable when it was pushed. What it needs is unknown now, so nothing may go.
-                let reason = format!("cannot be read ({error}), so what it needs is unknown");
+                let reason = format!(
+                    "cannot be read ({error}), so it is unknown which blobs the manifest needs"
+                );
                 page.disagreement = Some(complaint(view, stored, &reason)?);
                 break;
             }

@@ -136,7 +136,8 @@ impl Registry {
         match self.blobs.quarantine(digest).await.map_err(not_stored)? {
             Quarantined::Moved => self.heal.memory().counts.quarantined += 1,
             Quarantined::Full => {
-                tracing::error!(%digest, "quarantine is full; discarding the damaged copy to replace it");
+                tracing::error!(%digest, "quarantine is full; discarding the damaged copy so that an intact copy can \
+                     replace it");
             }
             Quarantined::Missing | Quarantined::Absent | Quarantined::Sound => {}
         }

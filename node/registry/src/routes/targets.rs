@@ -79,7 +79,7 @@ pub(super) enum Verdict {
     Blocked(Obstacle),
 }
 
-/// A client that matches a route, with the information needed to decide where it can be redirected.
+/// A client that matches a route. The fields are used to decide where the client can be redirected.
 pub(super) struct Routed<'a> {
     pub(super) client: &'a Client<'a>,
     /// Whether the operator has declared that the route's clients trust the target nodes' CA. See

@@ -356,7 +356,7 @@ impl Shelf {
         match damage {
             None => Ok(Found::Whole),
             Some(BlobError::Corrupt { chunk, .. }) => {
-                tracing::warn!(%digest, chunk, "ignoring a damaged blob; pushing it again replaces it");
+                tracing::warn!(%digest, chunk, "ignoring a damaged blob; pushing the blob again replaces the damaged copy");
                 Ok(Found::Damaged(record))
             }
             Some(error) => Err(error),
