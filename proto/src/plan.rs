@@ -67,11 +67,12 @@ impl Plan {
 }
 
 impl KeepReason {
-    /// Returns the kinds of deletion that this reason prevents, as text such as "owners' retention, pruning".
+    /// Returns the kinds of deletion that this reason prevents, as text such as "retention, cache eviction".
     pub fn deleters(&self) -> String {
         let has = |name: &str| self.stops.iter().any(|one| one == name);
         let words = self.stops.iter().filter_map(|name| match name.as_str() {
-            "person" => Some("deletes on request"),
+            "person" => Some("manual deletion"),
+            "pruning" => Some("pruning by imports or sync rules"),
             "admin-retention" => Some("retention"),
             "owner-retention" if has("admin-retention") => None,
             "owner-retention" => Some("owners' retention"),

@@ -84,7 +84,7 @@ def test_an_older_snapshot_rolls_back_only_on_request(source, far, export, name)
         assert "--allow-older" in far.refusal("snapshot", "import", "1.tar", *words)
     far.admin("snapshot", "import", "1.tar", "--allow-older")
     assert far.tags(name) == {f"{name}/app:v1": old.digest}
-    assert "base" in far.refusal("snapshot", "import", "3.tar", "--receipt", "receipt.json")
+    assert "builds on snapshot" in far.refusal("snapshot", "import", "3.tar", "--receipt", "receipt.json")
     assert json.loads(Path("receipt.json").read_text())["snapshot"] == first["id"]
 
 
@@ -109,7 +109,7 @@ def test_a_missing_base_gives_a_receipt_for_what_is_there(source, far, export, n
         source.registry.image(f"{name}/app", f"v{week}")
         last = ["--since", export(f"{week}.tar", *last)["id"]]
     far.admin("snapshot", "import", "1.tar")
-    assert "base" in far.refusal("snapshot", "import", "3.tar", "--receipt", "receipt.json")
+    assert "builds on snapshot" in far.refusal("snapshot", "import", "3.tar", "--receipt", "receipt.json")
     assert len(far.tags(name)) == 1
     Path("receipt.json").write_text(Path("receipt.json").read_text(), encoding="utf-16", newline="\r\n")
     assert export("4.tar", "--since", "receipt.json")["tags"] == 2

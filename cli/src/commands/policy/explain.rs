@@ -57,14 +57,14 @@ fn text(reply: &ImageExplanation) -> String {
         let stops = if reason.stops.is_empty() {
             String::new()
         } else {
-            format!(" (protects the image from {})", reason.deleters())
+            format!(". This protects the image from: {}", reason.deleters())
         };
         facts.push(("kept:", format!("{}{stops}", reason.text)));
     }
     if reply.reasons.is_empty() && reply.storage.is_some() {
         facts.push((
             "kept:",
-            "nothing protects this image from deletion".to_owned(),
+            "only for now, because no tag or rule protects this image from deletion".to_owned(),
         ));
     }
     facts.extend(reply.deletions.iter().map(|one| ("due:", one.clone())));
@@ -96,7 +96,12 @@ fn storage(storage: &ImageStorage) -> Vec<String> {
     if storage.blobs > 0 {
         let blobs = counted(storage.blobs, "blob");
         let fewest = counted(storage.fewest_copies, "readable copy");
-        lines.push(format!("{blobs}; the least replicated has {fewest}"));
+        let with = if storage.blobs == 1 {
+            "with"
+        } else {
+            "each with at least"
+        };
+        lines.push(format!("{blobs}, {with} {fewest}"));
     }
     if storage.absent_platforms > 0 {
         let platforms = counted(storage.absent_platforms, "platform");
@@ -119,6 +124,19 @@ fn storage(storage: &ImageStorage) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_number_of_copies_is_a_lower_bound_for_several_blobs() {
+        let lines = |blobs| {
+            storage(&ImageStorage {
+                blobs,
+                fewest_copies: 3,
+                ..ImageStorage::default()
+            })
+        };
+        assert_eq!(lines(1), ["1 blob, with 3 readable copies"]);
+        assert_eq!(lines(2), ["2 blobs, each with at least 3 readable copies"]);
+    }
 
     #[test]
     fn other_peoples_text_cannot_forge_a_line() {

@@ -78,7 +78,7 @@ impl Question {
             Reason::Index(_) => format!("this manifest is part of the index {name}"),
             Reason::Subject(_) => format!("this manifest is attached to the image {name}"),
             Reason::Immutable { tag, .. } => {
-                format!("the rule {name} makes the tag {tag} immutable")
+                format!("the rule '{name}' makes the tag {tag} immutable")
             }
             Reason::Set { by_owner, .. } if name.is_empty() => {
                 format!("{} image set keeps {what}", side(by_owner))
@@ -87,7 +87,9 @@ impl Question {
             Reason::Retention { by_owner, .. } if name.is_empty() => {
                 format!("{} retention rule keeps {what} for now", side(by_owner))
             }
-            Reason::Retention { .. } => format!("the retention rule {name} keeps {what}: {reason}"),
+            Reason::Retention { .. } => {
+                format!("the retention rule '{name}' keeps {what} ({reason})")
+            }
         };
         let yields = matches!(
             reason,

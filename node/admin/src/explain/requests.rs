@@ -140,7 +140,7 @@ impl Governance {
                      registry",
                 );
             }
-            None => return verdict("refused", "the image does not exist"),
+            None => return verdict("refused", "the repository has no such tag or digest"),
         };
         let pull = Pull {
             repository: name,
