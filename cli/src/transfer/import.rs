@@ -178,7 +178,7 @@ impl Import<'_> {
             }
             Some(mut report) if repairs => {
                 report.warnings.push(format!(
-                    "{} had no intact copy, and had to be sent again",
+                    "{} had to be sent again, because the cluster held no intact copy",
                     counted(self.sent.get().0, "blob")
                 ));
                 Ok(report)

@@ -62,8 +62,8 @@ impl Governance {
         self.select(principal, kinds, false).await
     }
 
-    /// Like [`Governance::get`], with a filter. If `is_mine` is true, returns only resources that a document can apply,
-    /// and that were created by administrators (for an administrator) or by owners (for an owner).
+    /// Like [`Governance::get`], but `is_mine` narrows the result to resources that `apply` accepts in a file. An
+    /// administrator then gets the resources that administrators created, and an owner gets those that owners created.
     #[crate::boxed]
     pub async fn select(
         &self,

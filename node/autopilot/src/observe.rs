@@ -18,8 +18,8 @@ use crate::{Autopilot, Result};
 
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 const LAG_MAX_ENTRIES: u64 = 1000;
-/// The maximum time that is counted between two observations. A longer gap may mean that the leader's process was
-/// paused, and did not observe the other nodes.
+/// Autopilot's timers advance by at most this much between two observations. A longer gap may mean that the leader's
+/// process was paused, and did not observe the other nodes.
 const STEP_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -55,9 +55,9 @@ impl RaftNode {
             tracing::error!(
                 cluster = theirs,
                 disk,
-                "another cluster has this node registered with a different disk, so this node is \
-                 refusing requests. Either replace the node in that cluster, or correct that \
-                 cluster's addresses. Then restart this node"
+                "another cluster lists this node as a member, but with a different disk, so this \
+                 node is refusing requests. Either replace the node in that cluster, or correct \
+                 that cluster's addresses. Then restart this node"
             );
         }
     }

@@ -26,7 +26,7 @@ pub enum Deleter {
     AdminRetention,
     /// An owner's retention rule.
     OwnerRetention,
-    /// A sync rule, an import or the scanner, when it removes content that its source no longer has.
+    /// Deletes content that its source no longer has. Sync rules, imports and the scanner delete in this way.
     Pruning,
     /// The pull-through cache, when it evicts images.
     Eviction,

@@ -9,7 +9,7 @@ pub const ROOT: &str = "docker/registry/v2/";
 pub const DATABASE_MARKER: &str = "docker/registry/lockfiles/database-in-use";
 /// The error message for a storage that contains [`DATABASE_MARKER`].
 pub const DATABASE_REFUSAL: &str =
-    "the registry's tags are in GitLab's database; copy the images with `clusterctl sync`";
+    "its tags are in GitLab's database; copy the images with `clusterctl sync`";
 
 /// Returns the path of a blob's or manifest's content, relative to [`ROOT`].
 pub fn blob_path(digest: &Digest) -> String {

@@ -155,8 +155,8 @@ fn note_skipped(findings: &mut Findings, skipped: &SkippedImages) {
     );
     if skipped.is_paused {
         warnings.push(format!(
-            "{source} is paused because this cluster or the sync rule's source was restored, \
-             recovered, copied or replaced; resume the rule with `clusterctl sync run NAME`"
+            "{source} is paused after a restore, recovery, copy or replacement of one of the two \
+             clusters; resume the rule with `clusterctl sync run NAME`"
         ));
     }
 }

@@ -200,8 +200,8 @@ impl<'a> Content<'a> {
     }
 
     /// Returns true if `base` may be used as the base of a patch. A patch copies bytes from its base, so the base must
-    /// be intact, be in a repository that the signer may access, and not be restricted to regions by a different
-    /// placement rule.
+    /// be intact and in a repository that the signer may access. If a placement rule restricts that repository to
+    /// certain regions, it must be `rule`.
     fn is_usable_base(&self, view: &dyn MetadataView, base: &Digest, rule: RuleId) -> Result<bool> {
         let is_open = |name: &RepositoryName| {
             self.scope.has_repository(name)

@@ -242,8 +242,9 @@ impl Importer<'_> {
             .find(is_rival)
         {
             import.warnings.insert(format!(
-                "the name {original}:{} already refers to another image in {}; pulls of that name \
-                 get whichever of the two images was imported last",
+                "the snapshot has an image named {original}:{}, but that name already refers to \
+                 another image in {}; pulls of that name get whichever of the two images was \
+                 imported last",
                 other.tag, other.repository
             ));
         }

@@ -29,7 +29,8 @@ pub(super) fn refuse(protection: Option<Reason>) -> Result<(), Refusal> {
         Some(Reason::Immutable { rule, tag, .. }) => Err(Rejection::Immutable { tag, rule }.into()),
         Some(Reason::Set { name, .. }) => Err(Rejection::Kept(name).into()),
         Some(_) => Err(ApplyError::Broken {
-            law: "a change was blocked by something other than an immutability rule or an image set",
+            law: "a change was blocked for an unexpected reason: only an immutability rule or an \
+                 image set should block a change",
         }
         .into()),
         None => Ok(()),

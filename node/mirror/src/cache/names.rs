@@ -280,8 +280,8 @@ impl Cache {
     /// Returns the places that can serve a pull of `name`. `namespace` is containerd's `ns` parameter. An empty list
     /// means that the repository `name` serves the pull itself.
     ///
-    /// A manifest resolves to one place, and no other is tried if access is refused. A blob or a tag list may resolve
-    /// to several places, because images share layers.
+    /// A manifest request resolves to one repository. If access to that repository is refused, the request fails. A
+    /// request for a blob or a tag list may resolve to several repositories. Blobs do so because images share layers.
     pub async fn places(
         &self,
         caller: &Caller,

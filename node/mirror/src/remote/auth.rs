@@ -108,7 +108,8 @@ pub(super) struct Authenticator {
     /// The registry's most recent challenge, kept so that later requests can authenticate without first receiving a
     /// 401.
     challenge: Mutex<Option<Challenge>>,
-    /// The scopes that the registry demanded in its challenges, keyed by the scopes that the request originally used.
+    /// A registry may demand other token scopes than this client expects. This cache maps the expected scopes to the
+    /// demanded ones.
     named: Cache<String, String>,
     /// Cached `Authorization` header values with their expiry times, keyed by scopes.
     tokens: Cache<String, Arc<(HeaderValue, Instant)>>,

@@ -108,9 +108,7 @@ fn look_at_page(
             Ok(named) => named,
             Err(error) => {
                 // It was readable when it was pushed. What it needs is unknown now, so nothing may go.
-                let reason = format!(
-                    "cannot be read ({error}), so it is unknown which blobs the manifest needs"
-                );
+                let reason = format!("cannot be read ({error}), so what it needs is unknown");
                 page.disagreement = Some(complaint(view, stored, &reason)?);
                 break;
             }

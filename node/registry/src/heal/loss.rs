@@ -13,8 +13,7 @@ use crate::error::{RegistryError, unreadable};
 use crate::{Registry, Result};
 
 const PAGE_BLOBS: usize = 256;
-/// The number of listed images after which a page ends. It is also the maximum number of images listed for a single
-/// blob.
+/// A page ends once it lists this many images. A single blob also contributes at most this many images.
 const PAGE_IMAGES: usize = 2_000;
 /// The maximum number of pages of lost blobs that are merged while searching for affected images. The result must fit
 /// in one gRPC message.

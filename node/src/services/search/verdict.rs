@@ -99,7 +99,8 @@ pub(super) fn conclude(own: &Lineage, answers: &[(Option<NodeId>, Answer)]) -> O
         .min_by_key(|finding| !matches!(finding, Finding::Successor(_)))
 }
 
-/// Returns the lineage of each other cluster that responded at a member's address, with that member's ID.
+/// Finds the members' addresses at which a different cluster responded. Returns each such member's ID with that
+/// cluster's lineage.
 pub(super) fn others<'a>(
     own: &'a Lineage,
     answers: &'a [(Option<NodeId>, Answer)],
