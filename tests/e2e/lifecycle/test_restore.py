@@ -64,7 +64,7 @@ def test_one_command_brings_a_registry_back_under_the_same_ca(fleet, tmp_path):
     assert "the CA is new" in restore(other, store, "--new-ca").stdout
     shutil.copy(other.config.with_suffix(".ca.crt"), fleet.ca)
     assert fleet.pull_all(started(other))
-    other.says("webhook/hook is encrypted with another", "health")
+    other.says("webhook/hook, because it is encrypted with another", "health")
 
 
 def test_all_that_is_wrong_is_said_at_once_and_the_rules_come_back(fleet, tmp_path):
