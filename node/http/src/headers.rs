@@ -29,6 +29,8 @@ pub(super) const ARGOSY_MIN_REVISION: HeaderName = HeaderName::from_static("argo
 pub(super) const ARGOSY_READ: HeaderName = HeaderName::from_static("argosy-read");
 /// How far behind the answer to a read may be.
 pub(super) const ARGOSY_LAG: HeaderName = HeaderName::from_static("argosy-lag");
+/// See [`mirror::headers::CACHE`].
+pub(super) const ARGOSY_CACHE: HeaderName = HeaderName::from_static(mirror::headers::CACHE);
 /// Names a request in the log of the node.
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static(runtime::REQUEST_ID_HEADER);
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::response::Response;
-use http::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE};
-use http::{Method, StatusCode};
+use http::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE, WARNING};
+use http::{HeaderValue, Method, StatusCode};
 use mirror::MirrorError;
-use mirror::cache::{BlobRequest, Cache, Content, Place, Presence, PullError, Target};
+use mirror::cache::{BlobRequest, Cache, Content, Place, Presence, PullError, TagStanding, Target};
 use oci::{Digest, ErrorCode, Page, Reference, RepositoryName, Route, Tag, media_type};
 use registry::{Freshness, Seen};
 use responses::HttpError;
@@ -15,9 +15,11 @@ use serde_json::json;
 
 use super::Front;
 use super::blobs::{blob_headers, describe, finish, wanted};
-use super::headers::OCI_FILTERS_APPLIED;
+use super::headers::{ARGOSY_CACHE, OCI_FILTERS_APPLIED};
 use super::lists::{json_response, with_link};
 use super::request::Head;
+
+const STALE_WARNING: &str = "110 - \"the upstream is unavailable, so the tag may be out of date\"";
 
 fn failure(error: PullError) -> HttpError {
     match error {
@@ -133,7 +135,8 @@ impl Front {
         (requested, reference): (&RepositoryName, &Reference),
     ) -> Result<Response, HttpError> {
         let is_head = head.parts.method == Method::HEAD;
-        let found = match cache.manifest(&head.caller, target, reference).await {
+        let found = cache.manifest_with_standing(&head.caller, target, reference);
+        let found = match found.await {
             // Docker Hub responds with "denied" for unknown repositories. Report "not found" instead, because clients
             // check for the manifest before their first push.
             Err(MirrorError::Denied(_)) if target.is_default => {
@@ -150,17 +153,27 @@ impl Front {
             }
             found => found,
         };
-        let Seen {
-            revision,
-            value: (info, body),
-        } = found.map_err(|error| HttpError::of_upstream(error, ErrorCode::ManifestUnknown))?;
+        let (found, standing) =
+            found.map_err(|error| HttpError::of_upstream(error, ErrorCode::ManifestUnknown))?;
+        let (info, body) = found.value;
         let found = Seen {
-            revision,
+            revision: found.revision,
             value: info,
         };
         let body = Some(body).filter(|_| !is_head);
-        self.send_manifest(head, (&target.local, reference), Some(target), found, body)
-            .await
+        let mut response = self
+            .send_manifest(head, (&target.local, reference), Some(target), found, body)
+            .await?;
+        let mark = match standing {
+            TagStanding::Current => None,
+            TagStanding::Incomplete => Some((ARGOSY_CACHE, mirror::headers::INCOMPLETE)),
+            TagStanding::Stale => Some((WARNING, STALE_WARNING)),
+        };
+        if let Some((name, text)) = mark {
+            let value = HeaderValue::from_static(text);
+            response.headers_mut().entry(name).or_insert(value);
+        }
+        Ok(response)
     }
 
     /// Lists the tags of a name that resolves to several repositories or to an upstream registry.

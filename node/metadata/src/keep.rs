@@ -100,6 +100,9 @@ pub enum Reason {
         /// True if the set does not list this manifest itself, but the image that it is attached to.
         is_attached: bool,
     },
+    /// The manifest is the last whole image of this cached tag, which is served while the upstream is down. Apply does
+    /// not check this reason; the jobs that delete untagged images do.
+    EarlierImage(Tag),
     /// A retention rule covers the image and has decided to keep it. This reason comes from the `policy` crate, which
     /// knows the ages of images.
     Retention {
@@ -120,6 +123,7 @@ impl Reason {
             // A tag only stops garbage collection. The other deleters can delete the tag too, unless the tag itself is
             // protected.
             (Reason::Tag(_), _) => deleter == Collection,
+            (Reason::EarlierImage(_), _) => !matches!(deleter, Person | Pruning | Eviction),
             (Reason::Index(_), _) => !matches!(deleter, Person | Eviction),
             // Pruning must be able to delete a signature that the source has withdrawn.
             (Reason::Subject(_), _) => !matches!(deleter, Person | Pruning | Eviction),
@@ -158,6 +162,7 @@ impl fmt::Display for Reason {
             Reason::Subject(_) => f.write_str("belongs to an image"),
             Reason::Immutable { rule, .. } => write!(f, "immutable by the rule {rule}"),
             Reason::Set { name, .. } => write!(f, "in the image set {name}"),
+            Reason::EarlierImage(tag) => write!(f, "the last whole image of the cached tag {tag}"),
             Reason::Retention { condition, .. } => f.write_str(condition),
         }
     }
@@ -287,10 +292,19 @@ impl<'a> Reasons<'a> {
         for subject in BTreeSet::from_iter(attached.chain(subject)) {
             reasons.extend(self.subject(subject)?);
         }
+        if tags.is_empty() {
+            reasons.extend(self.earlier_image(digest)?);
+        }
         reasons.extend(tags.into_iter().map(Reason::Tag));
         let indexes = query::referencing(view, name, &digest, limit)?;
         reasons.extend(indexes.into_iter().map(Reason::Index));
         Ok(reasons)
+    }
+
+    /// Returns a reason to keep an image that a cached tag falls back to in an outage.
+    pub fn earlier_image(&self, digest: Digest) -> Read<Option<Reason>> {
+        let mut earlier = crate::cached::earlier_images(self.view, self.name)?;
+        Ok(earlier.remove(&digest).map(Reason::EarlierImage))
     }
 
     /// Returns a reason to keep an attachment if its subject exists or can be restored. A restored image must still

@@ -34,6 +34,7 @@ pub mod age;
 pub mod apply;
 pub mod backup;
 pub mod bucket;
+pub mod cached;
 pub mod changes;
 pub mod codec;
 pub mod command;

@@ -48,7 +48,7 @@ pub use gc::{
 pub use images::{blobs_of_image, tags_set_since};
 pub use lists::{
     DeletedBlob, DeletedManifest, ManifestBody, deleted_blob, deleted_blobs, deleted_images,
-    deleted_manifest, deleted_manifests, manifest_bodies, tag_history_before,
+    deleted_manifest, deleted_manifests, manifest_bodies, tag_history_before, tag_moves,
 };
 pub use loss::{ImageName, Loss, blobs_outside, blobs_without_live_copy, images_with, loss};
 pub use placement::{

@@ -12,6 +12,7 @@ pub mod cache;
 mod copy;
 mod distribution;
 mod error;
+pub mod headers;
 pub mod import;
 mod local;
 mod remote;

@@ -1,6 +1,6 @@
 //! Selects platforms from a multi-platform index.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::{Descriptor, Digest, Manifest, Platform};
@@ -191,6 +191,33 @@ impl Platforms {
             .manifests()
             .map(|child| child.digest)
             .filter(|child| !left_out.contains(child))
+            .collect()
+    }
+}
+
+impl Manifest {
+    /// Returns each manifest that this index lists, with a name for its role that stays the same from one build of the
+    /// image to the next. The name is a platform, the attestation of a platform, or empty if the index gives neither.
+    pub fn children_by_role(&self) -> Vec<(Digest, String)> {
+        let platform_of = |child: &Descriptor| {
+            child.platform.as_ref().map_or(String::new(), |platform| {
+                let architecture = architecture(&platform.architecture);
+                format!("{}/{architecture}/{}", platform.os, variant_of(platform))
+            })
+        };
+        let platforms = BTreeMap::from_iter(
+            self.manifests()
+                .map(|child| (child.digest, platform_of(child))),
+        );
+        let role_of = |child: &Descriptor| {
+            let attested = child.annotations.get(ATTESTED);
+            match attested.and_then(|text| platforms.get(&Digest::parse(text).ok()?)) {
+                Some(platform) => format!("attestation of {platform}"),
+                None => platform_of(child),
+            }
+        };
+        self.manifests()
+            .map(|child| (child.digest, role_of(child)))
             .collect()
     }
 }

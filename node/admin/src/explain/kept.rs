@@ -38,6 +38,7 @@ impl Question {
             Reason::Tag(tag) => ("tag", tag.to_string()),
             Reason::Index(index) => ("index", index.to_string()),
             Reason::Subject(subject) => ("subject", subject.to_string()),
+            Reason::EarlierImage(tag) => ("cached-tag", tag.to_string()),
             // The rule's name is not secret, because the error for a refused push includes it too.
             Reason::Immutable { rule, .. } => ("immutable", rule.clone()),
             Reason::Set { name, .. } if self.may_see_set(view, name)? => ("imageset", name.clone()),
@@ -77,6 +78,10 @@ impl Question {
             Reason::Tag(_) => format!("the tag {name} points to this manifest"),
             Reason::Index(_) => format!("this manifest is part of the index {name}"),
             Reason::Subject(_) => format!("this manifest is attached to the image {name}"),
+            Reason::EarlierImage(_) => format!(
+                "the cache serves this image for the tag {name} during an outage of the upstream, \
+                 because the tag's current image is not fully cached"
+            ),
             Reason::Immutable { tag, .. } => {
                 format!("the rule '{name}' makes the tag {tag} immutable")
             }

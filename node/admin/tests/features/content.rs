@@ -65,7 +65,7 @@ pub(crate) fn image(letter: &str) -> Content {
     content(&manifest, vec!["{}".to_owned(), layer], Vec::new())
 }
 
-fn index(images: &[Content], platforms: Vec<usize>) -> Content {
+pub(crate) fn index(images: &[Content], platforms: Vec<usize>) -> Content {
     let listed = platforms
         .iter()
         .zip(["amd64", "arm64"])

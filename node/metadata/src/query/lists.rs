@@ -35,6 +35,23 @@ pub fn tag_history_before(
     })
 }
 
+/// Returns the images that a tag has pointed to since it was last deleted, newest first, each with the change that set
+/// it. Only the last 64 changes are read.
+///
+/// Images from before a deletion are left out, because they were withdrawn and must not be served.
+pub fn tag_moves(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    tag: &Tag,
+) -> Result<Vec<(Digest, TagChange)>, ViewError> {
+    const MOVES_MAX: usize = 64;
+    let history = tag_history_before(view, name, tag, None, MOVES_MAX)?;
+    let moves = history
+        .into_iter()
+        .map_while(|change| Some((change.digest?, change)));
+    Ok(moves.collect())
+}
+
 /// A deleted manifest that can be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletedManifest {

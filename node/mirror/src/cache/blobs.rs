@@ -5,10 +5,11 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use metadata::ids::LogIndex;
+use metadata::ids::{LogIndex, NodeId};
 use metadata::query;
 use oci::{Digest, RepositoryName};
 use parking_lot::{Mutex, MutexGuard};
@@ -16,6 +17,7 @@ use proto::mirror::blob_frame::{Frame, Start};
 use proto::mirror::{BlobFrame, FetchRequest};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use super::owners::unless_silent;
 use super::spool::{self, Spool};
 use super::{Cache, Target};
 use crate::store::{ByteStream, part};
@@ -30,6 +32,11 @@ const READERS_MAX: usize = 256;
 /// A range that starts within this many bytes of the blob's start is served from the running download of the whole
 /// blob. A later range is requested from the upstream separately.
 const NEAR_BYTES: u64 = 4 << 20;
+/// How long this node waits for the next frame from a blob's owner. It is longer than the owner keeps trying to resume
+/// a stalled download.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(300);
+/// The interval at which an owner reports progress to a node that is waiting for a blob.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The result of fetching a blob from an upstream registry.
 pub enum Blob {
@@ -105,24 +112,39 @@ impl Cache {
             repository: target.local.to_string(),
             reference: digest.to_string(),
             waits,
+            reports_progress: true,
         };
         for owner in self.owners(target, &request.reference)? {
-            let Some(mut frames) = self.peers.blob(owner, request.clone()).await else {
-                continue;
-            };
-            match frames.next().await.and_then(|frame| frame.frame) {
-                Some(Frame::StoredAt(index)) => return Ok(Blob::Stored(LogIndex(index))),
-                Some(Frame::Start(start)) => {
-                    return Ok(Blob::Arriving(
-                        start.size_bytes,
-                        frames.map(unframed).boxed(),
-                    ));
-                }
-                Some(Frame::Failure(failure)) => return Err(failure.into()),
-                Some(Frame::Data(_)) | None => {}
+            if let Some(outcome) = self.ask_for_blob(owner, request.clone()).await {
+                return outcome;
             }
         }
         self.fetch_blob(target, digest, waits).await
+    }
+
+    /// Forwards a blob cache miss to `owner`. Returns `None` if the owner does not accept it, or goes silent.
+    async fn ask_for_blob(&self, owner: NodeId, request: FetchRequest) -> Option<Result<Blob>> {
+        let peers = self.peers.clone();
+        let call = peers.blob(owner, request);
+        let mut frames = unless_silent(&*peers, owner, FRAME_TIMEOUT, call).await??;
+        let size_bytes = loop {
+            let frame = unless_silent(&*peers, owner, FRAME_TIMEOUT, frames.next()).await??;
+            match frame.frame? {
+                Frame::StoredAt(index) => return Some(Ok(Blob::Stored(LogIndex(index)))),
+                Frame::Failure(failure) => return Some(Err(failure.into())),
+                Frame::Start(start) => break start.size_bytes,
+                // Before the start, a data frame only reports progress.
+                Frame::Data(_) => {}
+            }
+        };
+        let bytes = stream::try_unfold((frames, peers), move |(mut frames, peers)| async move {
+            let silent =
+                || MirrorError::Unavailable(format!("node {owner} stopped sending a blob"));
+            let frame = unless_silent(&*peers, owner, FRAME_TIMEOUT, frames.next()).await;
+            let bytes = frame.ok_or_else(silent)?.map(unframed).transpose()?;
+            Ok(bytes.map(|bytes| (bytes, (frames, peers))))
+        });
+        Some(Ok(Blob::Arriving(size_bytes, bytes.boxed())))
     }
 
     /// Requests a blob's size from the upstream with a HEAD request.
@@ -142,7 +164,32 @@ impl Cache {
             self.target(&request.repository).ok()??,
             Digest::parse(&request.reference).ok()?,
         );
-        let (first, bytes) = match self.fetch_blob(&target, &digest, request.waits).await {
+        let remote = self.remote(&target.upstream).ok();
+        let remote = remote.filter(|_| request.reports_progress);
+        let fetch = Box::pin(self.clone().blob_frames(target, digest, request.waits));
+        let Some(remote) = remote else {
+            return Some(fetch.await);
+        };
+        let parts = stream::unfold(Some((fetch, remote)), async |waiting| {
+            let (mut fetch, remote) = waiting?;
+            if let Ok(frames) = tokio::time::timeout(PROGRESS_INTERVAL, &mut fetch).await {
+                return Some((frames, None));
+            }
+            let progress = remote
+                .is_receiving()
+                .then(|| framed(Frame::Data(bytes::Bytes::new())));
+            Some((stream::iter(progress).boxed(), Some((fetch, remote))))
+        });
+        Some(parts.flatten().boxed())
+    }
+
+    async fn blob_frames(
+        self: Arc<Self>,
+        target: Target,
+        digest: Digest,
+        waits: bool,
+    ) -> BoxStream<'static, BlobFrame> {
+        let (first, bytes) = match self.fetch_blob(&target, &digest, waits).await {
             Ok(Blob::Stored(index)) => (Frame::StoredAt(index.0), None),
             Ok(Blob::Arriving(size_bytes, bytes)) => {
                 (Frame::Start(Start { size_bytes }), Some(bytes))
@@ -152,7 +199,7 @@ impl Cache {
         let rest = stream::iter(bytes)
             .flatten()
             .map(|bytes| bytes.map_or_else(|error| Frame::Failure(error.into()), Frame::Data));
-        Some(stream::iter([first]).chain(rest).map(framed).boxed())
+        stream::iter([first]).chain(rest).map(framed).boxed()
     }
 
     async fn fetch_blob(

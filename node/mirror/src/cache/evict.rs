@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::age::{Now, Stamp};
+use metadata::cached::{self, Cached};
 use metadata::command::{Command, DeleteManifest, UnlinkBlob};
 use metadata::ids::LogTime;
 use metadata::imageset::{ImageSets, Keepers};
@@ -23,7 +24,6 @@ use runtime::Age as _;
 use runtime::Job;
 
 use super::Cache;
-use super::upstreams::Cached;
 use crate::{Local, Result};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -43,12 +43,42 @@ struct Item {
     running_bytes: u64,
     /// The reason why this manifest cannot be evicted, if any. Protected manifests count against the size limit first.
     protection: Option<Reason>,
+    /// True if the manifest is kept as an earlier image of a tag.
+    is_earlier: bool,
+}
+
+/// Counts the use of a tag whose image is not whole as a use of the earlier images that an outage would need. `items`
+/// are the manifests of the repository `name`.
+fn keep_earlier_images(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    items: &mut [Item],
+    max_idle_ms: u64,
+) -> std::result::Result<(), ViewError> {
+    for (_, current, whole) in cached::incomplete_tags(view, name)? {
+        let Some(used) = items.iter().find(|item| item.digest == current) else {
+            continue;
+        };
+        let idle_ms = used.idle_ms;
+        for item in items.iter_mut().filter(|item| item.digest != current) {
+            // If clients have moved on to a later image, a platform that only the whole image has expires like any
+            // unused image. Otherwise a single pull of a rare platform would hold back the tag for ever.
+            let has_expired = whole.partial.is_some() && (1..item.idle_ms).contains(&max_idle_ms);
+            let is_needed =
+                whole.partial == Some(item.digest) || (whole.digest == item.digest && !has_expired);
+            if is_needed && idle_ms <= item.idle_ms {
+                (item.idle_ms, item.is_earlier) = (idle_ms, true);
+            }
+        }
+    }
+    Ok(())
 }
 
 fn load(
     view: &dyn MetadataView,
     upstream: &str,
     now: Now,
+    max_idle_ms: u64,
 ) -> std::result::Result<Vec<Item>, ViewError> {
     let records =
         resource::list::<Cached>(view, &format!("{upstream}/"), None, usize::MAX)?.into_iter();
@@ -63,11 +93,13 @@ fn load(
             }),
             running_bytes: 0,
             protection: None,
+            is_earlier: false,
             record,
         })
     }));
     for items in items.chunk_by_mut(|one, next| one.repository == next.repository) {
         let name = items[0].repository.clone();
+        keep_earlier_images(view, &name, items, max_idle_ms)?;
         let reasons = Reasons::of(view, &name)?;
         for item in items {
             item.protection = reasons.protecting_manifest(item.digest, Deleter::Eviction)?;
@@ -82,12 +114,15 @@ fn items(
     view: &dyn MetadataView,
     upstream: &str,
     now: Now,
+    max_idle_ms: u64,
 ) -> std::result::Result<Vec<Item>, ViewError> {
-    let mut items = load(view, upstream, now)?;
+    let mut items = load(view, upstream, now, max_idle_ms)?;
     items.sort_by_key(|item| {
         (
             item.protection.is_none(),
             item.idle_ms,
+            // An earlier image is useless once the tag's current image is evicted, because that deletes the tag.
+            item.is_earlier,
             Reverse(item.record.revision),
         )
     });
@@ -169,10 +204,10 @@ impl Item {
 }
 
 impl Cache {
-    async fn items(&self, upstream: &str) -> Result<Vec<Item>> {
+    async fn items(&self, upstream: &str, max_idle_ms: u64) -> Result<Vec<Item>> {
         let (upstream, unix_ms) = (upstream.to_owned(), self.now_ms());
         self.local
-            .scan(move |view| items(view, &upstream, Now::read(view, unix_ms)?))
+            .scan(move |view| items(view, &upstream, Now::read(view, unix_ms)?, max_idle_ms))
             .await
     }
 
@@ -180,7 +215,7 @@ impl Cache {
     pub async fn statuses(&self) -> Result<Vec<UpstreamStatus>> {
         let mut statuses = Vec::new();
         for entry in &self.table()?.entries {
-            let items = self.items(&entry.name).await?;
+            let items = self.items(&entry.name, entry.settings.max_idle_ms).await?;
             statuses.push(UpstreamStatus {
                 name: entry.name.clone(),
                 upstream: Some(entry.settings.clone()),
@@ -196,7 +231,7 @@ impl Cache {
     /// Evicts an upstream's cached manifests, except those that are immutable or were also imported. Returns how many
     /// manifests were cached before the purge.
     pub async fn purge(&self, upstream: &str) -> Result<usize> {
-        let mut items = self.items(upstream).await?;
+        let mut items = self.items(upstream, 0).await?;
         let count = items.len();
         items.retain(|item| !matches!(item.protection, Some(Reason::Immutable { .. })));
         for record in self.local.look(|view| take_imported(view, &mut items))? {
@@ -234,7 +269,7 @@ impl Cache {
             if limits.max_bytes == 0 && limits.max_idle_ms == 0 {
                 continue;
             }
-            let mut items = self.items(&entry.name).await?;
+            let mut items = self.items(&entry.name, limits.max_idle_ms).await?;
             *scanning += started.age();
             if items
                 .iter()
@@ -333,7 +368,7 @@ mod tests {
                 wholes.push((index, parts, used_ms + 1));
             }
             let limits = Upstream { max_bytes, max_idle_ms, ..Upstream::default() };
-            let mut items = items(&images.log.snapshot(), "hub", Now { unix_ms: 100, ..Now::default() }).unwrap();
+            let mut items = items(&images.log.snapshot(), "hub", Now { unix_ms: 100, ..Now::default() }, max_idle_ms).unwrap();
             items.retain(|item| !item.exceeds(&limits));
             assert!(max_bytes == 0 || items.iter().all(|item| item.running_bytes <= max_bytes));
             let left = BTreeSet::from_iter(items.iter().map(|item| item.digest));

@@ -7,18 +7,25 @@ use metadata::query;
 use oci::{Descriptor, Digest, Tag};
 
 use super::names::is_imported_tag;
+use super::tags::CHECK_TIMEOUT;
 use super::{Cache, Place, Target};
-use crate::Result;
 use crate::store::Source as _;
+use crate::{MirrorError, Result};
 
 /// How long to wait for the upstream's list before falling back to the cached entries.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Awaits a request to the upstream. Returns `None` if the upstream is down, too slow or rate limiting this cluster.
-async fn unless_down<T>(list: impl Future<Output = Result<T>>) -> Result<Option<T>> {
-    match tokio::time::timeout(TIMEOUT, list).await {
-        Ok(Err(error)) if !error.is_retryable() => Err(error),
-        outcome => Ok(outcome.ok().and_then(Result::ok)),
+/// Awaits a request to the upstream for up to `limit`.
+async fn within<T>(limit: Duration, list: impl Future<Output = Result<T>>) -> Result<T> {
+    let outcome = tokio::time::timeout(limit, list).await;
+    outcome.unwrap_or_else(|_| Err(MirrorError::unavailable("the upstream timed out")))
+}
+
+/// Returns `None` if the upstream is down, too slow or rate limiting this cluster.
+fn unless_down<T>(outcome: Result<T>) -> Result<Option<T>> {
+    match outcome {
+        Err(error) if error.is_retryable() => Ok(None),
+        outcome => outcome.map(Some),
     }
 }
 
@@ -26,7 +33,8 @@ impl Cache {
     /// Returns the upstream's tags, sorted. Returns `None` if the upstream is unavailable, in which case the caller
     /// should list the cached tags.
     pub async fn tags(&self, target: &Target) -> Result<Option<Vec<Tag>>> {
-        let mut tags = unless_down(self.remote(&target.upstream)?.tags(&target.remote)).await?;
+        let remote = self.remote(&target.upstream)?;
+        let mut tags = unless_down(within(TIMEOUT, remote.tags(&target.remote)).await)?;
         tags.iter_mut().for_each(|tags| tags.sort());
         Ok(tags)
     }
@@ -75,10 +83,14 @@ impl Cache {
         target: &Target,
         subject: &Digest,
     ) -> Result<Option<Vec<Descriptor>>> {
-        unless_down(
-            self.remote(&target.upstream)?
-                .referrer_descriptors(&target.remote, subject),
-        )
-        .await
+        // A pull may ask for the referrers of several manifests, so only the first request of an outage waits long.
+        let limit = if self.is_failing(&target.upstream) {
+            CHECK_TIMEOUT
+        } else {
+            TIMEOUT
+        };
+        let remote = self.remote(&target.upstream)?;
+        let listed = within(limit, remote.referrer_descriptors(&target.remote, subject)).await;
+        unless_down(self.observe(&target.upstream, listed))
     }
 }

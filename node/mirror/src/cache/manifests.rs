@@ -1,39 +1,38 @@
-//! Caches manifests. A manifest is served as soon as it is fetched, and stored once its blobs are stored. When a tag's
-//! TTL expires, a HEAD request to the upstream revalidates it.
+//! Caches manifests. A manifest is served as soon as it is fetched, and stored once its blobs are stored.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use metadata::cached::Cached;
 use metadata::ids::LogIndex;
-use metadata::imageset::Keepers;
-use metadata::policy::{self, Immutables};
-use metadata::resource;
+use metadata::{query, resource};
 use oci::{Digest, MediaType, Reference, RepositoryName};
-use proto::mirror::{FetchRequest, FetchedManifest};
+use proto::mirror::{FetchRequest, FetchedManifest, TagStanding};
 use proto::resource::CachedManifest;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache as Lru;
 use registry::{Caller, ManifestInfo, Seen};
 use runtime::Age as _;
-use tokio::sync::{Semaphore, oneshot};
-use tokio::time::timeout;
+use tokio::sync::Semaphore;
 
-use super::upstreams::Cached;
+use super::owners::unless_silent;
+use super::tags::{CHECK_TIMEOUT, Checked, FailedFetch};
 use super::{Cache, LOOKUPS, Target};
 use crate::error::optional;
 use crate::store::{Destination as _, Document, Source as _};
 use crate::{MirrorError, Result};
 
-const REMEMBERED: usize = 16_384;
+pub(super) const REMEMBERED: usize = 16_384;
 /// The memory limit for manifests that were fetched but are not stored yet. The queue of manifests that wait for their
 /// blobs has a separate limit of the same size.
 const PENDING_BYTES: usize = 16 << 20;
-/// How long a pull waits for the upstream to revalidate a tag before the stale cached tag is served.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long this node waits for a manifest from its owner. It is longer than the timeout of the owner's request to the
+/// upstream, so that this node does not repeat a request that is about to fail.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(45);
 /// The longest time for which a stale tag is served before the upstream is tried again. It is also the minimum time
 /// between overlapping attempts to store a manifest.
-const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval at which an image's last pull time is updated, so that most pulls write no Raft log entry. A tenth of
 /// the upstream's idle limit is used instead if that is shorter.
 const USE_RESOLUTION: Duration = Duration::from_secs(600);
@@ -42,7 +41,7 @@ const IMAGES_AT_ONCE: usize = 8;
 
 /// A cache key: the repository, the revision of the upstream's settings, and the tag or digest. Including the revision
 /// makes changed settings take effect immediately.
-type Key = (RepositoryName, Option<LogIndex>, String);
+pub(super) type Key = (RepositoryName, Option<LogIndex>, String);
 
 #[derive(Clone)]
 struct BySize;
@@ -54,11 +53,6 @@ impl Weighter<Key, Document> for BySize {
 }
 
 pub(super) struct State {
-    /// The digest that each tag had at the upstream, and the time at which that result expires.
-    tags: Lru<Key, (Digest, Instant)>,
-    /// The last stored digest seen for each tag that belongs to an image set, used to detect that the set has updated
-    /// the tag.
-    kept: Lru<Key, Digest>,
     pending: Lru<Key, Document, BySize>,
     /// The manifests that are being stored in the background, each with its digest and start time.
     storing: Lru<Key, (Digest, Instant)>,
@@ -70,8 +64,6 @@ pub(super) struct State {
 impl Default for State {
     fn default() -> State {
         State {
-            tags: Lru::new(REMEMBERED),
-            kept: Lru::new(REMEMBERED),
             pending: Lru::with_weighter(64, PENDING_BYTES as u64, BySize),
             storing: Lru::new(REMEMBERED),
             uses: Lru::new(REMEMBERED),
@@ -81,7 +73,7 @@ impl Default for State {
     }
 }
 
-fn key(target: &Target, reference: &dyn ToString) -> Key {
+pub(super) fn key(target: &Target, reference: &dyn ToString) -> Key {
     (
         target.local.clone(),
         target.upstream.revision,
@@ -97,15 +89,28 @@ impl Cache {
         target: &Target,
         reference: &Reference,
     ) -> Result<Seen<(ManifestInfo, bytes::Bytes)>> {
-        self.follow_sets(target, reference)?;
-        let tag = key(target, reference);
-        let fresh = || {
-            self.manifests
-                .tags
-                .get(&tag)
-                .filter(|(_, until)| runtime::now() < *until)
+        let found = self.manifest_with_standing(caller, target, reference);
+        Ok(found.await?.0)
+    }
+
+    /// Like [`Cache::manifest`], and also says whether the upstream has confirmed the tag's digest.
+    pub async fn manifest_with_standing(
+        self: &Arc<Self>,
+        caller: &Caller,
+        target: &Target,
+        reference: &Reference,
+    ) -> Result<(Seen<(ManifestInfo, bytes::Bytes)>, TagStanding)> {
+        let known = match reference {
+            Reference::Digest(digest) => Some((*digest, TagStanding::Current)),
+            Reference::Tag(tag) => {
+                self.follow_sets(target, tag)?;
+                let checked = self.tags.checked.get(&key(target, tag));
+                checked
+                    .filter(|checked| runtime::now() < checked.until)
+                    .map(|checked| (checked.digest, checked.standing))
+            }
         };
-        if let Some(digest) = reference.digest().copied().or_else(|| Some(fresh()?.0)) {
+        if let Some((digest, standing)) = known {
             let stored = self
                 .local
                 .registry
@@ -114,59 +119,91 @@ impl Cache {
             if let Some(stored) = optional(stored.map_err(MirrorError::from))? {
                 LOOKUPS.add([&target.upstream.name, "hit"], 1);
                 self.note_use(target, &digest);
-                return Ok(stored);
+                return Ok((stored, standing));
             }
         }
-        let Document {
-            digest,
-            media_type,
-            body,
-        } = self.ask_owner(target, reference).await?;
+        let (document, checked) = Box::pin(self.ask_owner(target, reference)).await?;
         let info = ManifestInfo {
-            digest,
-            media_type,
-            size_bytes: body.len() as u64,
+            digest: document.digest,
+            media_type: document.media_type,
+            size_bytes: document.body.len() as u64,
         };
-        Ok(Seen {
+        let found = Seen {
             revision: self.local.look(|view| Ok(view.applied()))?,
-            value: (info, self.local.registry.memory().hold(body)?),
-        })
+            value: (info, self.local.registry.memory().hold(document.body)?),
+        };
+        Ok((found, checked.standing))
+    }
+
+    fn stored_tag(&self, target: &Target, reference: &Reference) -> Result<Option<Digest>> {
+        let Some(tag) = reference.tag() else {
+            return Ok(None);
+        };
+        let record = self
+            .local
+            .look(|view| query::tag(view, &target.local, tag))?;
+        Ok(record.map(|record| record.digest))
+    }
+
+    pub(super) fn is_stored(&self, target: &Target, digest: &Digest) -> Result<bool> {
+        self.local
+            .look(|view| Ok(query::manifest(view, &target.local, digest)?.is_some()))
     }
 
     async fn ask_owner(
         self: &Arc<Self>,
         target: &Target,
         reference: &Reference,
-    ) -> Result<Document> {
+    ) -> Result<(Document, Checked)> {
         let request = FetchRequest {
             repository: target.local.to_string(),
             reference: reference.to_string(),
-            waits: false,
+            ..FetchRequest::default()
+        };
+        // For a stored tag, a working owner responds after one short check, whatever the upstream does.
+        let limit = match self.stored_tag(target, reference)? {
+            Some(_) => 2 * CHECK_TIMEOUT,
+            None => OWNER_TIMEOUT,
         };
         for owner in self.owners(target, target.local.as_str())? {
-            let Some(reply) = self.peers.manifest(owner, request.clone()).await else {
-                continue;
-            };
-            if let Some(failure) = reply.failure {
-                return Err(failure.into());
+            let call = self.peers.manifest(owner, request.clone());
+            match unless_silent(&*self.peers, owner, limit, call).await {
+                Some(Some(reply)) => return self.accept_reply(target, reference, reply),
+                Some(None) => {}
+                // This node may be cut off from all owners, so it does not wait for each of them in turn.
+                None => break,
             }
-            let digest = Digest::parse(&reply.digest)?;
-            if reference.tag().is_some() {
-                self.manifests.tags.insert(
-                    key(target, reference),
-                    (
-                        digest,
-                        runtime::now() + Duration::from_millis(reply.fresh_ms),
-                    ),
-                );
-            }
-            return Ok(Document {
-                digest,
-                media_type: MediaType::parse(&reply.media_type)?,
-                body: reply.body,
-            });
         }
-        Ok(self.fetch_manifest(target, reference).await?.0)
+        self.fetch_manifest(target, reference).await
+    }
+
+    /// Decodes an owner's reply, and remembers what it says about a tag.
+    fn accept_reply(
+        &self,
+        target: &Target,
+        reference: &Reference,
+        mut reply: FetchedManifest,
+    ) -> Result<(Document, Checked)> {
+        let slot = reference.tag().map(|tag| key(target, tag));
+        if let Some(error) = reply.failure.take().map(MirrorError::from) {
+            if let (Some(slot), MirrorError::NotFound(_)) = (slot, &error) {
+                self.tags.absent.insert(slot, ());
+            }
+            return Err(error);
+        }
+        let digest = Digest::parse(&reply.digest)?;
+        let time = Duration::from_millis(reply.fresh_ms);
+        let checked = Checked::valid_for(time, digest, reply.standing());
+        if let Some(slot) = slot {
+            self.tags.absent.remove(&slot);
+            self.tags.checked.insert(slot, checked);
+        }
+        let document = Document {
+            digest,
+            media_type: MediaType::parse(&reply.media_type)?,
+            body: reply.body,
+        };
+        Ok((document, checked))
     }
 
     /// Serves a manifest cache miss that another node forwarded to this one. Returns `None` if this node does not know
@@ -180,13 +217,17 @@ impl Cache {
             Reference::parse(&request.reference).ok()?,
         );
         Some(match self.fetch_manifest(&target, &reference).await {
-            Ok((document, fresh)) => FetchedManifest {
-                digest: document.digest.to_string(),
-                media_type: document.media_type.as_str().to_owned(),
-                body: document.body,
-                fresh_ms: u64::try_from(fresh.as_millis()).unwrap_or(0),
-                failure: None,
-            },
+            Ok((document, checked)) => {
+                let fresh = checked.until.saturating_duration_since(runtime::now());
+                FetchedManifest {
+                    digest: document.digest.to_string(),
+                    media_type: document.media_type.as_str().to_owned(),
+                    body: document.body,
+                    fresh_ms: u64::try_from(fresh.as_millis()).unwrap_or(0),
+                    failure: None,
+                    standing: checked.standing.into(),
+                }
+            }
             Err(error) => FetchedManifest {
                 failure: Some(error.into()),
                 ..FetchedManifest::default()
@@ -194,46 +235,36 @@ impl Cache {
         })
     }
 
-    /// Fetches a manifest on this node. Returns it with the time left until its tag must be revalidated.
+    /// Fetches a manifest on this node, and starts to store its image.
     async fn fetch_manifest(
         self: &Arc<Self>,
         target: &Target,
         reference: &Reference,
-    ) -> Result<(Document, Duration)> {
-        let (digest, until) = match reference {
-            Reference::Digest(digest) => (*digest, runtime::now()),
-            Reference::Tag(_) => {
-                self.follow_sets(target, reference)?;
-                let tag = key(target, reference);
-                let expired = self
-                    .manifests
-                    .tags
-                    .remove_if(&tag, |(_, until)| *until <= runtime::now());
-                let check =
-                    self.check_tag(target, reference, expired.map(|(_, (digest, _))| digest));
-                self.manifests.tags.get_or_insert_async(&tag, check).await?
+    ) -> Result<(Document, Checked)> {
+        let checked = match reference {
+            Reference::Tag(tag) => self.resolve_tag(target, tag).await?,
+            Reference::Digest(digest) => {
+                Checked::valid_for(Duration::ZERO, *digest, TagStanding::Current)
             }
         };
+        let digest = checked.digest;
         let document = self.document(target, digest).await?;
-        if optional(self.local.resolve(&target.local, reference).await)? == Some(digest) {
-            self.note_use(target, &digest);
-        } else {
-            self.store_later(target, reference, &document);
+        let stored = optional(self.local.resolve(&target.local, reference).await)?;
+        let is_earlier =
+            checked.standing == TagStanding::Stale && self.is_stored(target, &digest)?;
+        match stored {
+            // Serving an earlier image must not move the tag back. The tag's current image counts as used too, because
+            // its eviction would delete the tag.
+            Some(current) if current == digest || is_earlier => {
+                self.note_use(target, &digest);
+                self.note_use(target, &current);
+            }
+            _ => self.store_later(target, reference, &document),
         }
-        Ok((document, until.saturating_duration_since(runtime::now())))
+        Ok((document, checked))
     }
 
-    /// Resolves a tag at the upstream and returns its digest. Also fetches the manifest into memory, unless this node
-    /// already has it.
-    async fn ask_upstream(&self, target: &Target, tag: &Reference) -> Result<Digest> {
-        let remote = self.remote(&target.upstream)?;
-        let digest = self.observe(&target.upstream, remote.resolve(&target.remote, tag).await)?;
-        // Fetch the manifest before accepting the new digest. Docker Hub rate limits GET but not HEAD, so a tag can
-        // resolve to a manifest that cannot be downloaded now.
-        self.document(target, digest).await.map(|_| digest)
-    }
-
-    async fn document(&self, target: &Target, digest: Digest) -> Result<Document> {
+    pub(super) async fn document(&self, target: &Target, digest: Digest) -> Result<Document> {
         let reference = Reference::Digest(digest);
         if let Some(stored) = optional(self.local.manifest(&target.local, &reference).await)? {
             return Ok(stored);
@@ -241,10 +272,11 @@ impl Cache {
         let download = async {
             LOOKUPS.add([&target.upstream.name, "miss"], 1);
             let remote = self.remote(&target.upstream)?;
-            self.observe(
-                &target.upstream,
-                remote.manifest(&target.remote, &reference).await,
-            )
+            let outcome = remote.manifest(&target.remote, &reference).await;
+            if outcome.as_ref().is_err_and(MirrorError::is_retryable) {
+                self.note_failed_fetch(target, digest, None);
+            }
+            self.observe(&target.upstream, outcome)
         };
         self.manifests
             .pending
@@ -252,122 +284,9 @@ impl Cache {
             .await
     }
 
-    pub(super) fn is_immutable(&self, target: &Target, tag: &Reference) -> Result<bool> {
-        let rules = self
-            .local
-            .look(|view| policy::matching::<Immutables>(view, &target.local))?;
-        Ok(tag
-            .tag()
-            .is_some_and(|tag| policy::immutable_by(&rules, tag).is_some()))
-    }
-
-    /// Invalidates a tag's cached lookup if an image set has stored a different digest for the tag. Every node then
-    /// serves the new image without waiting for the TTL.
-    fn follow_sets(&self, target: &Target, reference: &Reference) -> Result<()> {
-        let Some(tag) = reference.tag() else {
-            return Ok(());
-        };
-        let kept = self
-            .local
-            .look(|view| match Keepers::of(view, &target.local)?.tag(tag)? {
-                Some(_) => metadata::query::tag(view, &target.local, tag),
-                None => Ok(None),
-            })?;
-        let (state, slot) = (&self.manifests, key(target, reference));
-        if let Some(record) = kept.filter(|record| state.kept.get(&slot) != Some(record.digest)) {
-            state
-                .tags
-                .remove_if(&slot, |(digest, _)| *digest != record.digest);
-            state.kept.insert(slot, record.digest);
-        }
-        Ok(())
-    }
-
-    /// Resolves a tag at the upstream even if its TTL has not expired, and fails instead of returning a stale digest.
-    /// An immutable tag that is already stored keeps its digest.
-    pub(super) async fn resolve_now(
-        self: &Arc<Self>,
-        target: &Target,
-        reference: &Reference,
-    ) -> Result<Digest> {
-        if let Reference::Digest(digest) = reference {
-            return self.document(target, *digest).await.map(|_| *digest);
-        }
-        if self.is_immutable(target, reference)? {
-            return Ok(self.check_tag(target, reference, None).await?.0);
-        }
-        let digest = self.ask_upstream(target, reference).await?;
-        let until = runtime::now() + Duration::from_millis(target.upstream.settings.ttl_ms);
-        self.manifests
-            .tags
-            .insert(key(target, reference), (digest, until));
-        Ok(digest)
-    }
-
-    /// Revalidates a tag at the upstream, and returns its digest and expiry time. If the upstream is unavailable, falls
-    /// back to the stored tag, or else to `last`, the previous result. `last` may be newer, but its image may be
-    /// incomplete.
-    async fn check_tag(
-        self: &Arc<Self>,
-        target: &Target,
-        tag: &Reference,
-        last: Option<Digest>,
-    ) -> Result<(Digest, Instant)> {
-        let (ttl, name) = (
-            Duration::from_millis(target.upstream.settings.ttl_ms),
-            &target.upstream.name,
-        );
-        let stored = optional(self.local.resolve(&target.local, tag).await)?;
-        if let Some(digest) = stored
-            && self.is_immutable(target, tag)?
-        {
-            return Ok((digest, runtime::now() + ttl));
-        }
-        let Some(stale) = stored.or(last) else {
-            return Ok((self.ask_upstream(target, tag).await?, runtime::now() + ttl));
-        };
-        let ((sender, checked), cache, of, reference) = (
-            oneshot::channel(),
-            self.clone(),
-            target.clone(),
-            tag.clone(),
-        );
-        // Run the check in the background, so that it continues after the timeout. With a slow upstream, the tag would
-        // otherwise never be refreshed.
-        self.work.background("check a tag", async move {
-            if let Err(Ok(digest)) = sender.send(cache.ask_upstream(&of, &reference).await) {
-                cache.manifests.tags.insert(
-                    key(&of, &reference),
-                    (digest, runtime::now() + ttl.max(CHECK_TIMEOUT)),
-                );
-            }
-        });
-        let checked = timeout(CHECK_TIMEOUT, checked)
-            .await
-            .ok()
-            .and_then(|checked| checked.ok());
-        match checked.unwrap_or_else(|| Err(MirrorError::unavailable("timed out"))) {
-            Ok(digest) => {
-                LOOKUPS.add([name, "checked"], 1);
-                Ok((digest, runtime::now() + ttl))
-            }
-            Err(error) if error.is_retryable() => {
-                tracing::warn!(repository = %target.local, %tag, %error, "failed to check a tag upstream; serving the cached tag");
-                LOOKUPS.add([name, "stale"], 1);
-                Ok((stale, runtime::now() + ttl.min(RETRY_INTERVAL)))
-            }
-            Err(error) => {
-                // The upstream served this tag before, so a refusal probably means that the credentials have expired.
-                if matches!(error, MirrorError::Denied(_)) {
-                    self.warn(&target.upstream, &error);
-                }
-                // If the tag belongs to an image set, keep serving it even though the upstream no longer does.
-                match stored.zip(self.local.registry.keeper(&target.local, tag)?) {
-                    Some((digest, _)) => Ok((digest, runtime::now() + ttl)),
-                    None => Err(error),
-                }
-            }
-        }
+    fn note_failed_fetch(&self, target: &Target, manifest: Digest, blob: Option<Digest>) {
+        let failed = FailedFetch { manifest, blob };
+        self.tags.failed.insert(target.local.clone(), failed);
     }
 
     /// Stores an image in the background. If that fails or the queue is full, a later pull tries again.
@@ -412,8 +331,13 @@ impl Cache {
         let blobs: Vec<Digest> = document.parse()?.blobs().map(|blob| blob.digest).collect();
         if !blobs.is_empty() {
             let _turn = self.manifests.images.acquire().await;
-            let fetches = stream::iter(blobs)
-                .map(|digest| async move { self.blob(target, &digest, true).await.map(drop) });
+            let fetches = stream::iter(blobs).map(|blob| async move {
+                let outcome = self.blob(target, &blob, true).await.map(drop);
+                if outcome.as_ref().is_err_and(MirrorError::is_retryable) {
+                    self.note_failed_fetch(target, document.digest, Some(blob));
+                }
+                outcome
+            });
             fetches
                 .buffer_unordered(BLOBS_AT_ONCE)
                 .try_collect::<()>()
@@ -431,11 +355,12 @@ impl Cache {
         // one that users pushed to.
         self.record_use(target, &document.digest).await?;
         let has_moved = self
-            .manifests
             .tags
+            .checked
             .get(&key(target, reference))
-            .is_some_and(|(digest, _)| digest != document.digest);
-        let tag = reference.tag().filter(|_| !has_moved);
+            .is_some_and(|checked| checked.digest != document.digest);
+        let is_absent = self.tags.absent.get(&key(target, reference)).is_some();
+        let tag = reference.tag().filter(|_| !has_moved && !is_absent);
         self.writer(&target.upstream.name)
             .put_manifest(&target.local, document, tag)
             .await

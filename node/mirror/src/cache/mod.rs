@@ -11,9 +11,11 @@ mod lists;
 mod locate;
 mod manifests;
 mod names;
+mod owners;
 mod reach;
 mod sets;
 mod spool;
+mod tags;
 mod upstreams;
 mod view;
 
@@ -24,8 +26,7 @@ use async_trait::async_trait;
 use futures::stream::BoxStream;
 use metadata::ids::NodeId;
 use metadata::log::MetadataLog;
-use metadata::placement::Topology;
-use oci::{Algorithm, Digest, RepositoryName};
+use oci::RepositoryName;
 use parking_lot::RwLock;
 use proto::mirror::{BlobFrame, FetchRequest, FetchedManifest};
 use proto::resource::{RemoteSecret, Upstream};
@@ -36,12 +37,13 @@ use runtime::{Shutdown, Turns};
 pub use blobs::Blob;
 pub use download::{BlobRequest, Content, Presence, PullError};
 pub use locate::{Location, OwnNames};
+pub use metadata::cached::is_cached;
 pub use names::{Place, Wanted};
+pub use proto::mirror::TagStanding;
 pub use reach::Reach;
-pub use upstreams::{Target, Upstreams, is_cached, secret_name};
+pub use upstreams::{Target, Upstreams, secret_name};
 
 use self::upstreams::{Entry, Table};
-use crate::Result;
 use crate::local::Local;
 use crate::remote::Connector;
 
@@ -111,6 +113,7 @@ pub struct Cache {
     copying: Turns<RepositoryName>,
     table: RwLock<Arc<Table>>,
     manifests: manifests::State,
+    tags: tags::State,
     blobs: blobs::State,
     work: Shutdown,
 }
@@ -136,6 +139,7 @@ impl Cache {
             copying: Turns::default(),
             table: RwLock::default(),
             manifests: manifests::State::default(),
+            tags: tags::State::default(),
             blobs: blobs::State::new(parts.spool_directory),
             work: work.clone(),
         });
@@ -172,24 +176,5 @@ impl Cache {
             "{}{upstream}",
             metadata::event::CACHE_SUBJECT_PREFIX
         ))
-    }
-
-    /// Returns the nodes to which a cache miss for `key` is forwarded, in order of preference. If none accepts it, this
-    /// node fetches from the upstream itself.
-    fn owners(&self, target: &Target, key: &str) -> Result<Vec<NodeId>> {
-        let (topology, me, reachable) = (
-            self.local.look(Topology::load)?,
-            self.local.log.node_id(),
-            self.peers.reachable(),
-        );
-        let rule = [topology.rule_of(&target.local)];
-        let mut nodes = topology.up();
-        nodes.retain(|node| {
-            topology.may_store(&rule, *node) && (*node == me || reachable.contains(node))
-        });
-        nodes.sort_by_cached_key(|node| {
-            Digest::of(Algorithm::Sha256, format!("{node} {key}").as_bytes())
-        });
-        Ok(nodes.into_iter().take_while(|node| *node != me).collect())
     }
 }

@@ -1,5 +1,6 @@
 //! Resolves the repository name in a pull to the local repository or upstream registry that serves it. See decision 65.
 
+use metadata::cached::Cached;
 use metadata::event::SNAPSHOT_SUBJECT_PREFIX;
 use metadata::view::{MetadataView, ViewError};
 use metadata::{imageset, query, resource};
@@ -7,7 +8,7 @@ use oci::{DOCKER_HUB, Digest, Reference, RepositoryName, Tag};
 use proto::resource::SetOrigin;
 use registry::{Caller, Freshness};
 
-use super::upstreams::{Cached, Table, is_imported, is_pushed};
+use super::upstreams::{Table, is_imported, is_pushed};
 use super::{Cache, Target};
 use crate::Result;
 

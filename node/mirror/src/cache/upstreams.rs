@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use metadata::cached::is_cached;
 use metadata::event;
 use metadata::ids::LogIndex;
 use metadata::imageset::SetVersions;
@@ -11,7 +12,7 @@ use metadata::resource::{self, Invalid, Kind};
 use metadata::view::{MetadataView, ViewError};
 use oci::RepositoryName;
 use parking_lot::Mutex;
-use proto::resource::{CachedManifest, Upstream};
+use proto::resource::Upstream;
 use runtime::Job;
 
 use super::Cache;
@@ -20,8 +21,6 @@ use crate::{MirrorError, Result};
 
 /// The resource kind of upstream registries. An upstream's name is the prefix of its cached repositories.
 pub struct Upstreams;
-/// The resource kind that records each cached manifest and when it was last pulled.
-pub(super) struct Cached;
 
 impl Kind for Upstreams {
     type Body = Upstream;
@@ -42,16 +41,6 @@ impl Kind for Upstreams {
 
     fn summary(body: &Upstream) -> String {
         body.endpoint.clone().unwrap_or_default().url
-    }
-}
-
-impl Kind for Cached {
-    type Body = CachedManifest;
-    const NAME: &'static str = "cached-manifest";
-    const IS_BOOKKEEPING: bool = true;
-
-    fn redact(body: CachedManifest) -> CachedManifest {
-        body
     }
 }
 
@@ -134,14 +123,6 @@ pub(super) fn is_pushed(
     name: &RepositoryName,
 ) -> std::result::Result<bool, ViewError> {
     Ok(!is_cached(view, name)? && !browse::manifests(view, name, None, 1)?.is_empty())
-}
-
-/// Whether the cache has stored something in the repository.
-pub fn is_cached(
-    view: &dyn MetadataView,
-    name: &RepositoryName,
-) -> std::result::Result<bool, ViewError> {
-    Ok(!resource::list::<Cached>(view, &format!("{name}@"), None, 1)?.is_empty())
 }
 
 /// Returns true if the repository was imported from a snapshot archive. Only the writer of its first tag, or else of
@@ -313,6 +294,11 @@ impl Cache {
             Err(error) => self.warn(entry, error),
         }
         outcome
+    }
+
+    /// Returns true if this node's last request to the upstream has failed.
+    pub(super) fn is_failing(&self, entry: &Entry) -> bool {
+        entry.outage.lock().is_some()
     }
 
     /// Reports a failing upstream in `clusterctl health`. This is only a warning, because the cause is usually outside

@@ -166,7 +166,7 @@ impl Remote {
         scopes: &str,
     ) -> Result<Response> {
         let response = self.send(request, scopes).await?;
-        http::success(response, &format!("the blob {digest}")).await
+        self.answer(response, &format!("the blob {digest}")).await
     }
 
     pub(super) async fn probe_blob(

@@ -7,6 +7,7 @@ pub(crate) mod feed;
 mod helper;
 mod http;
 mod link;
+mod outage;
 mod push;
 mod resolve;
 mod send;
@@ -20,8 +21,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use input::Limits;
 use oci::{Descriptor, Digest, Manifest, MediaType, Reference, RepositoryName, Tag, media_type};
+use proto::mirror::TagStanding;
 use quick_cache::sync::Cache;
-use reqwest::header::{ACCEPT, CONTENT_TYPE};
+use reqwest::header::{ACCEPT, CONTENT_TYPE, WARNING};
 use reqwest::{Client, Method, RequestBuilder, Response, Url};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
@@ -33,7 +35,7 @@ pub(crate) use send::Throttle;
 use self::auth::{Authenticator, Login};
 use crate::error::optional;
 use crate::store::{ByteStream, Document, Source};
-use crate::{MirrorError, Result};
+use crate::{MirrorError, Result, headers};
 
 /// The timeout for all requests except blob transfers.
 const SMALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -107,6 +109,21 @@ fn pull_scope(repository: &RepositoryName) -> String {
     format!("repository:{repository}:pull")
 }
 
+fn image_name(repository: &RepositoryName, reference: &Reference) -> String {
+    let separator = if reference.tag().is_some() { ':' } else { '@' };
+    format!("{repository}{separator}{reference}")
+}
+
+fn standing(response: &Response) -> TagStanding {
+    if http::header(response, WARNING).is_some_and(|text| text.starts_with("110 ")) {
+        TagStanding::Stale
+    } else if http::header(response, headers::CACHE) == Some(headers::INCOMPLETE) {
+        TagStanding::Incomplete
+    } else {
+        TagStanding::Current
+    }
+}
+
 fn timed_out(_: tokio::time::error::Elapsed) -> MirrorError {
     MirrorError::unavailable("the remote registry timed out")
 }
@@ -142,6 +159,11 @@ impl Remote {
     /// Returns true if the connection has both failed and worked recently, so that a new failure is probably brief.
     pub(crate) fn is_flapping(&self) -> bool {
         self.link.is_unreliable() && self.link.was_just_up()
+    }
+
+    /// Returns true if any request has received data from the registry in the last few seconds.
+    pub(crate) fn is_receiving(&self) -> bool {
+        self.link.was_just_up()
     }
 
     /// Returns true if `/v2/` is unreachable or returns a server error. This distinguishes an outage from a single
@@ -188,7 +210,8 @@ impl Remote {
         }
     }
 
-    async fn manifest_response(
+    /// Requests a manifest, and returns the response whatever its status is.
+    async fn request_manifest(
         &self,
         method: Method,
         repository: &RepositoryName,
@@ -198,14 +221,51 @@ impl Remote {
             method,
             self.url(&format!("{repository}/manifests/{reference}")),
         );
-        let response = self
-            .send(
-                request.header(ACCEPT, MANIFEST_TYPES.join(", ")),
-                &pull_scope(repository),
-            )
-            .await?;
-        let separator = if reference.tag().is_some() { ':' } else { '@' };
-        http::success(response, &format!("{repository}{separator}{reference}")).await
+        self.send(
+            request.header(ACCEPT, MANIFEST_TYPES.join(", ")),
+            &pull_scope(repository),
+        )
+        .await
+    }
+
+    async fn manifest_response(
+        &self,
+        method: Method,
+        repository: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<Response> {
+        let response = self.request_manifest(method, repository, reference).await?;
+        self.answer(response, &image_name(repository, reference))
+            .await
+    }
+
+    /// Returns a manifest's digest. If the registry is an Argosy cache, also returns what it says about the tag.
+    pub(crate) async fn resolve_with_standing(
+        &self,
+        repository: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<(Digest, TagStanding)> {
+        let head = self.request_manifest(Method::HEAD, repository, reference);
+        let head = head.await?;
+        let is_absent = head.status() == reqwest::StatusCode::NOT_FOUND;
+        match self.answer(head, &image_name(repository, reference)).await {
+            // Retry with GET. Some registries refuse all HEAD requests, and only a GET response has a body that
+            // explains a refusal, or that shows a 404 to be a registry's.
+            Err(MirrorError::Denied(_) | MirrorError::Invalid(_)) => {}
+            Err(MirrorError::Unavailable(_)) if is_absent => {}
+            Err(error) => return Err(error),
+            Ok(response) => {
+                let named = http::header(&response, DIGEST_HEADER)
+                    .and_then(|text| Digest::parse(text).ok());
+                if let Some(digest) = reference.digest().copied().or(named)
+                    && (named.is_some() || !outage::is_web_page(&response))
+                {
+                    return Ok((digest, standing(&response)));
+                }
+            }
+        }
+        let document = self.manifest(repository, reference).await?;
+        Ok((document.digest, TagStanding::Current))
     }
 
     async fn pages(
@@ -239,7 +299,7 @@ impl Remote {
 
     async fn list(&self, path: &str, scopes: &str, what: &str) -> Result<Vec<String>> {
         let mut names = Vec::new();
-        self.pages(self.url(path), scopes, what, |page| {
+        let listed = self.pages(self.url(path), scopes, what, |page| {
             let page: Names = NAMES_PAGE.json(&page).map_err(|error| {
                 MirrorError::Invalid(format!("{what} is malformed: {:.200}", error.to_string()))
             })?;
@@ -257,9 +317,13 @@ impl Remote {
                 )));
             }
             Ok(())
-        })
-        .await?;
-        Ok(names)
+        });
+        match listed.await {
+            Err(error @ (MirrorError::NotFound(_) | MirrorError::Invalid(_))) => {
+                Err(self.unless_outage(error).await)
+            }
+            outcome => outcome.map(|()| names),
+        }
     }
 
     /// Lists referrers through the referrers API, or else through the fallback tag. Returns `Denied` if the API refuses
@@ -363,23 +427,7 @@ impl Source for Remote {
     }
 
     async fn resolve(&self, repository: &RepositoryName, reference: &Reference) -> Result<Digest> {
-        let response = match self
-            .manifest_response(Method::HEAD, repository, reference)
-            .await
-        {
-            // Retry with GET. Some registries refuse all HEAD requests, and only a GET response has a body that
-            // explains a refusal.
-            Err(MirrorError::Denied(_) | MirrorError::Invalid(_)) => {
-                return Ok(self.manifest(repository, reference).await?.digest);
-            }
-            response => response?,
-        };
-        let named =
-            http::header(&response, DIGEST_HEADER).and_then(|text| Digest::parse(text).ok());
-        match reference.digest().copied().or(named) {
-            Some(digest) => Ok(digest),
-            None => Ok(self.manifest(repository, reference).await?.digest),
-        }
+        Ok(self.resolve_with_standing(repository, reference).await?.0)
     }
 
     async fn manifest(
@@ -394,7 +442,10 @@ impl Source for Remote {
         let content_type =
             http::header(&response, CONTENT_TYPE).and_then(|text| MediaType::parse(text).ok());
         let body = http::read(response, self.manifest_max_bytes).await?;
-        Document::check(reference.digest(), content_type.as_ref(), body)
+        match Document::check(reference.digest(), content_type.as_ref(), body) {
+            Ok(document) => Ok(document),
+            Err(error) => Err(self.unless_outage(error).await),
+        }
     }
 
     async fn referrers(

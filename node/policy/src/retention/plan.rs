@@ -364,6 +364,10 @@ fn untagged(
             .filter(|since| record.subject.is_none() && since.plus_ms(period_ms) < now);
         old.extend(since.map(|since| (digest, since)));
     })?;
+    if !old.is_empty() {
+        let earlier = metadata::cached::earlier_images(view, name)?;
+        old.retain(|(digest, _)| !earlier.contains_key(digest));
+    }
     for (digest, since) in old {
         if idle_ms(view, name, digest, times.now)?.min(times.now.age_ms(times.pulls_known_since))
             > period_ms

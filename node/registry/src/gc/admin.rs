@@ -204,7 +204,7 @@ impl Registry {
                 )
             });
             let mut items = Vec::new();
-            for unneeded in page {
+            for unneeded in metadata::cached::without_earlier_images(view, page)? {
                 let (name, lost_subject) = (&unneeded.repository, unneeded.lost_subject);
                 let digest = unneeded.manifest.digest;
                 if let Some(rule) = UntaggedRule::soonest(rules, name, lost_subject)

@@ -55,7 +55,11 @@ impl Registry {
         for manifest in &facts.manifests {
             let name = &manifest.repository;
             let found = self.gc_look(|view| {
-                Reasons::of(view, name)?.protecting_manifest(*digest, Deleter::Collection)
+                let reasons = Reasons::of(view, name)?;
+                match reasons.protecting_manifest(*digest, Deleter::Collection)? {
+                    Some(protection) => Ok(Some(protection)),
+                    None => reasons.earlier_image(*digest),
+                }
             })?;
             protections.extend(found.map(|reason| (name.clone(), reason)));
         }

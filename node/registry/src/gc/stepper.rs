@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use metadata::apply::{DELETED_TTL_MS, MAX_BLOBS_PER_COMMAND, MAX_MANIFESTS_PER_COMMAND};
+use metadata::cached;
 use metadata::command::{
     CollectManifests, Command, CondemnedBlob, DeleteBlobs, GcLimits, GcStep, PauseGc,
     UnneededManifest,
@@ -301,11 +302,10 @@ impl Registry {
                 *after = last.filter(|_| page.len() == UNNEEDED_PAGE);
                 let matches =
                     |found: &Unneeded| rule.matches(&found.repository, found.lost_subject);
-                let found: Vec<UnneededManifest> = page
-                    .into_iter()
-                    .filter(matches)
-                    .map(|found| found.manifest)
-                    .collect();
+                let matching = Vec::from_iter(page.into_iter().filter(matches));
+                let found = self.gc_look(|view| cached::without_earlier_images(view, matching))?;
+                let found: Vec<UnneededManifest> =
+                    found.into_iter().map(|found| found.manifest).collect();
                 self.collect_manifests(epoch, rule.min_age_ms, &found, round)
                     .await?;
                 if !is_wanted || after.is_none() {

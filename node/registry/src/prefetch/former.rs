@@ -1,22 +1,22 @@
 //! When a tag in an image set moves, an edge keeps the tag's previous image until it has all blobs of the new one. It
-//! can serve the previous image if it is disconnected in the meantime.
+//! can serve the previous image if it is disconnected in the meantime. A disconnected edge does the same for a tag of
+//! the pull-through cache, if it still has an earlier image.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use metadata::ids::LogIndex;
-use metadata::imageset;
+use metadata::profile::BlobDuty;
 use metadata::query::{self, Attachments};
 use metadata::record::TagChange;
 use metadata::view::{MetadataView, ViewError};
+use metadata::{cached, imageset};
 use oci::{Digest, Platforms, RepositoryName, Tag};
 
 use crate::{Caller, Lag, ReadLevel, Registry, Result, Seen};
 
 type Read<T> = std::result::Result<T, ViewError>;
 
-/// The maximum number of entries of a tag's history that are searched for a fully cached image.
-const MOVES_MAX: usize = 64;
 const MANIFESTS_MAX: usize = 10_000;
 
 /// The tags of the image sets that this edge keeps, each with the platforms to keep. If a tag is in several sets, the
@@ -53,15 +53,28 @@ pub(super) fn former(
     platforms: &Platforms,
 ) -> Read<Option<(Digest, TagChange)>> {
     let mut successor = None;
-    for change in query::tag_history(view, name, tag, MOVES_MAX)? {
-        // Stop at a deletion of the tag. Images from before the deletion were withdrawn and must not be served.
-        let Some(digest) = change.digest else { break };
+    for (digest, change) in query::tag_moves(view, name, tag)? {
         if is_whole(view, has_all, (name, digest), platforms)? {
             return Ok(successor.map(|successor| (digest, successor)));
         }
         successor = Some(change);
     }
     Ok(None)
+}
+
+/// Like [`former`]. Without `platforms`, the tag belongs to the pull-through cache, and the platforms that count are
+/// those which were pulled through this node.
+fn search(
+    view: &dyn MetadataView,
+    has_all: &mut dyn FnMut(Vec<Digest>) -> bool,
+    (name, tag): (&RepositoryName, &Tag),
+    platforms: Option<&Platforms>,
+) -> Read<Option<(Digest, TagChange)>> {
+    if let Some(platforms) = platforms {
+        return former(view, has_all, (name, tag), platforms);
+    }
+    let whole = cached::whole_image_with(view, has_all, name, tag)?;
+    Ok(whole.and_then(|whole| Some((whole.digest, whole.replaced_by?))))
 }
 
 impl Registry {
@@ -76,18 +89,30 @@ impl Registry {
         held.get(&(name.clone(), tag.clone())).cloned()
     }
 
+    /// Returns true if this node is an edge, and the cluster has stored `digest` as the whole image of a cached tag.
+    fn is_cached_for_edge(&self, name: &RepositoryName, tag: &Tag, digest: Digest) -> Result<bool> {
+        let seen = self.look(|view| {
+            let own = query::node(view, self.log.node_id())?;
+            Ok(own.is_some_and(|own| own.profile.blobs == BlobDuty::Cache)
+                && cached::is_cached_tag(view, name, tag)?
+                && cached::whole_image(view, name, tag)?
+                    .is_some_and(|whole| whole.digest == digest))
+        })?;
+        Ok(seen.value)
+    }
+
     /// Returns the blobs of the tag's current and previous images that are on this node's disk.
     async fn stored_blobs(
         &self,
         tag: (&RepositoryName, &Tag),
-        platforms: &Platforms,
+        platforms: Option<&Platforms>,
     ) -> Result<BTreeSet<Digest>> {
         let (mut named, mut stored) = (BTreeSet::new(), BTreeSet::new());
         let mut collect = |blobs| {
             named.extend(blobs);
             false
         };
-        self.look(|view| former(view, &mut collect, tag, platforms))?;
+        self.look(|view| search(view, &mut collect, tag, platforms))?;
         for blob in named {
             stored.extend(self.blobs.stat(&blob).await.ok().flatten().map(|_| blob));
         }
@@ -97,8 +122,8 @@ impl Registry {
     /// Returns a previous image of the tag to serve instead of `current`, if this edge is disconnected and lacks blobs
     /// of `current`.
     ///
-    /// The tag must belong to an image set that this edge keeps, and the caller's read level must accept data from
-    /// before the tag moved.
+    /// The tag must belong to the pull-through cache, or to an image set that this edge keeps. The caller's read level
+    /// must accept data from before the tag moved.
     ///
     /// # Errors
     /// Fails if the state cannot be read.
@@ -115,27 +140,28 @@ impl Registry {
         {
             return Ok(None);
         }
-        let Some(platforms) = self.held_platforms(name, tag) else {
+        let held = self.held_platforms(name, tag);
+        let platforms = held.as_ref();
+        if platforms.is_none() && !self.is_cached_for_edge(name, tag, current)? {
             return Ok(None);
-        };
+        }
         let cache = self.replication.cache();
         // After a restart, the cache does not know its contents until the node has reached the cluster. Check the disk
         // directly in that case.
         let on_disk = match cache.status() {
             Some(_) => BTreeSet::new(),
-            None => self.stored_blobs((name, tag), &platforms).await?,
+            None => self.stored_blobs((name, tag), platforms).await?,
         };
         let has = |blob: &Digest| cache.contains(blob) || on_disk.contains(blob);
-        let seen = self.look(|view| match query::tag(view, name, tag)? {
-            Some(record) if record.digest == current => former(
-                view,
-                &mut |blobs| blobs.iter().all(has),
-                (name, tag),
-                &platforms,
-            ),
-            _ => Ok(None),
+        let seen = self.look(|view| {
+            let is_current = query::tag(view, name, tag)?.is_some_and(|tag| tag.digest == current);
+            if platforms.is_some() && !is_current {
+                return Ok(None);
+            }
+            let mut has_all = |blobs: Vec<Digest>| blobs.iter().all(has);
+            search(view, &mut has_all, (name, tag), platforms)
         })?;
-        let Some((digest, moved)) = seen.value else {
+        let Some((digest, moved)) = seen.value.filter(|(digest, _)| *digest != current) else {
             return Ok(None);
         };
         let revision = LogIndex(moved.index.0.saturating_sub(1));

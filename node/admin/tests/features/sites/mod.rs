@@ -2,6 +2,7 @@
 //! They run in real time, because the upstream is a server on loopback. `SITE_SEEDS=100..400` runs other sequences.
 
 mod gap;
+mod outages;
 mod public;
 mod site;
 mod steps;

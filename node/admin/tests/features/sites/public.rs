@@ -12,9 +12,21 @@ use crate::content::{Content, digest_of};
 /// Bodies by their path.
 type Paths = Arc<Mutex<BTreeMap<String, String>>>;
 
+/// How the registry's address responds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Mode {
+    #[default]
+    Up,
+    /// Every request gets a web page with this status.
+    Page(u16),
+    /// Only the requests that start with the first text and contain the second get a web page with this status.
+    Failing(&'static str, &'static str, u16),
+}
+
 pub(super) struct Public {
     pub(super) url: String,
     paths: Paths,
+    mode: Arc<Mutex<Mode>>,
 }
 
 impl Public {
@@ -22,12 +34,13 @@ impl Public {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let public = Public {
             url: format!("http://{}", listener.local_addr().unwrap()),
-            paths: Paths::default(),
+            paths: Arc::new(Mutex::new([("/v2/".to_owned(), "{}".to_owned())].into())),
+            mode: Arc::default(),
         };
-        let paths = public.paths.clone();
+        let (paths, mode) = (public.paths.clone(), public.mode.clone());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(serve(stream, paths.clone()));
+                tokio::spawn(serve(stream, paths.clone(), mode.clone()));
             }
         });
         public
@@ -45,6 +58,10 @@ impl Public {
         }
     }
 
+    pub(super) fn set_mode(&self, mode: Mode) {
+        *self.mode.lock().unwrap() = mode;
+    }
+
     pub(super) fn withdraw(&self, repository: &str, tag: &Tag) {
         let path = format!("/v2/{repository}/manifests/{tag}");
         self.paths.lock().unwrap().remove(&path);
@@ -57,7 +74,7 @@ impl Public {
     }
 }
 
-async fn serve(stream: TcpStream, paths: Paths) -> std::io::Result<()> {
+async fn serve(stream: TcpStream, paths: Paths, mode: Arc<Mutex<Mode>>) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let mut stream = BufReader::new(stream);
     loop {
@@ -67,14 +84,29 @@ async fn serve(stream: TcpStream, paths: Paths) -> std::io::Result<()> {
                 return Ok(());
             }
         }
-        let path = head.split(' ').nth(1).unwrap();
-        let found = paths.lock().unwrap().get(path).cloned();
-        let status = found.as_ref().map_or("404 Not Found", |_| "200 OK");
-        let body = found.unwrap_or_default();
+        let path = head.split([' ', '?']).nth(1).unwrap();
+        let page = match *mode.lock().unwrap() {
+            Mode::Up => None,
+            Mode::Page(status) => Some(status),
+            Mode::Failing(method, part, status) => {
+                (head.starts_with(method) && path.contains(part)).then_some(status)
+            }
+        };
+        let (status, headers, body) = match (page, paths.lock().unwrap().get(path).cloned()) {
+            (Some(status), _) => (status, "text/html".to_owned(), "<p>Back soon".to_owned()),
+            (None, Some(body)) => {
+                let kind = if body.contains(media_type::OCI_INDEX) {
+                    media_type::OCI_INDEX
+                } else {
+                    media_type::OCI_MANIFEST
+                };
+                let headers = format!("{kind}\r\nDocker-Content-Digest: {}", digest_of(&body));
+                (200, headers, body)
+            }
+            (None, None) => (404, "text/plain".to_owned(), String::new()),
+        };
         let response = format!(
-            "HTTP/1.1 {status}\r\nContent-Type: {}\r\nDocker-Content-Digest: {}\r\nContent-Length: {}\r\n\r\n{}",
-            media_type::OCI_MANIFEST,
-            digest_of(&body),
+            "HTTP/1.1 {status} -\r\nContent-Type: {headers}\r\nContent-Length: {}\r\n\r\n{}",
             body.len(),
             if head.starts_with("HEAD") { "" } else { &body },
         );

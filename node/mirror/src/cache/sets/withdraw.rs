@@ -1,5 +1,6 @@
 //! Deletes cached signatures and referrers of an image set's images once the upstream has deleted them.
 
+use metadata::cached::Cached;
 use metadata::command::{Command, DeleteManifest, DeleteTag, Precondition};
 use metadata::keep::Deleter;
 use metadata::query::{self, Attachments, browse};
@@ -7,7 +8,6 @@ use metadata::resource;
 use oci::{Digest, Platforms, Reference};
 
 use crate::cache::Target;
-use crate::cache::upstreams::Cached;
 use crate::remote::Remote;
 use crate::{Local, MirrorError, Result, Source as _, optional};
 

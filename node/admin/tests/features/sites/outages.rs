@@ -1,0 +1,297 @@
+//! What a cached tag serves while its upstream cannot be used.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::keep::{Reason, Reasons};
+use metadata::view::MetadataView;
+use metadata::{cached, query};
+use mirror::MirrorError;
+use mirror::cache::TagStanding::{self, Current, Incomplete, Stale};
+use mirror::cache::{Cache, Target};
+use oci::{Digest, Reference, RepositoryName, Tag};
+use serde_json::json;
+
+use super::public::{Mode, Public};
+use crate::content::{self, Content};
+use crate::world::{OPERATOR, World, caller, name, request};
+
+const AMD64: usize = 0;
+const ARM64: usize = 1;
+const DOWN: Mode = Mode::Page(502);
+
+/// An index with two platforms.
+struct Build {
+    index: Content,
+    platforms: [Content; 2],
+}
+
+struct Site {
+    public: Public,
+    world: World,
+    cache: Arc<Cache>,
+    target: Target,
+}
+
+fn repository() -> RepositoryName {
+    name("up/app")
+}
+
+fn stable() -> Tag {
+    Tag::parse("stable").unwrap()
+}
+
+impl Site {
+    async fn start(ttl: &str) -> Site {
+        let (public, world) = (Public::start().await, World::start(Default::default()).await);
+        let upstream = json!({ "name": "up", "url": public.url, "ttl": ttl, "max_idle": "10d" });
+        let document = request(&json!({ "upstream": [upstream] }).to_string());
+        world.governance.apply(OPERATOR, &document).await.unwrap();
+        let cache = world.cache.clone();
+        let target = cache.cached_target(&repository()).unwrap().unwrap();
+        Site {
+            public,
+            world,
+            cache,
+            target,
+        }
+    }
+
+    fn publish(&self, version: &str) -> Build {
+        let platforms = ["amd64", "arm64"].map(|one| content::image(&format!("{version}{one}")));
+        let index = content::index(&platforms, vec![AMD64, ARM64]);
+        for platform in &platforms {
+            self.public.publish("app", "platform", platform);
+        }
+        self.public.publish("app", "stable", &index);
+        Build { index, platforms }
+    }
+
+    async fn get(&self, reference: Reference) -> Result<(Digest, TagStanding), MirrorError> {
+        let caller = caller();
+        let found = self
+            .cache
+            .manifest_with_standing(&caller, &self.target, &reference);
+        let (found, standing) = found.await?;
+        Ok((found.value.0.digest, standing))
+    }
+
+    async fn resolve(&self) -> Result<(Digest, TagStanding), MirrorError> {
+        self.get(Reference::Tag(stable())).await
+    }
+
+    async fn wait_for(&self, is_done: impl Fn(&dyn MetadataView) -> bool) {
+        for _ in 0..3000 {
+            if is_done(&self.world.fixture.images.log.snapshot()) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        panic!("the cache has not reached the expected state");
+    }
+
+    /// Resolves the tag, pulls some platforms, and waits until all of that is stored.
+    async fn pull(&self, build: &Build, platforms: &[usize]) {
+        assert_eq!(self.resolve().await.unwrap().0, build.index.digest);
+        self.wait_for(|view| stored_tag(view) == Some(build.index.digest))
+            .await;
+        for digest in platforms.iter().map(|at| build.platforms[*at].digest) {
+            self.get(Reference::Digest(digest)).await.unwrap();
+            self.wait_for(|view| is_stored(view, &digest)).await;
+        }
+    }
+
+    async fn in_outage(&self) -> Digest {
+        self.public.set_mode(DOWN);
+        let (digest, standing) = self.resolve().await.unwrap();
+        assert_eq!(standing, Stale);
+        self.public.set_mode(Mode::Up);
+        digest
+    }
+
+    /// Lets days pass, and waits until eviction has deleted an image that was pulled before them.
+    async fn age(&self, days: u32, still_used: &Build) {
+        let unused = content::image(&format!("unused for {days} days"));
+        self.public.publish("app", "unused", &unused);
+        self.get(Reference::Digest(unused.digest)).await.unwrap();
+        self.wait_for(|view| is_stored(view, &unused.digest)).await;
+        for _ in 0..days {
+            self.world.fixture.age(fixture::DAY);
+            self.note_use(&still_used.index.digest);
+        }
+        self.wait_for(|view| !is_stored(view, &unused.digest)).await;
+    }
+
+    /// Records a pull directly, because the cache records one only every ten minutes of real time.
+    fn note_use(&self, digest: &Digest) {
+        let images = &self.world.fixture.images;
+        let used = proto::resource::CachedManifest {
+            used_unix_ms: self.world.fixture.now_ms(),
+            used_log_time_ms: Some(query::time(&images.log.snapshot()).unwrap().0.0),
+        };
+        let record = format!("{}@{digest}", repository());
+        images.apply(metadata::resource::put::<cached::Cached>(&record, used, None).unwrap());
+    }
+}
+
+fn stored_tag(view: &dyn MetadataView) -> Option<Digest> {
+    let record = query::tag(view, &repository(), &stable()).unwrap();
+    record.map(|record| record.digest)
+}
+
+fn is_stored(view: &dyn MetadataView, digest: &Digest) -> bool {
+    let record = query::manifest(view, &repository(), digest).unwrap();
+    record.is_some()
+}
+
+#[tokio::test]
+async fn the_earlier_image_is_served_until_every_pulled_platform_has_arrived() {
+    let site = Site::start("0s").await;
+    let old = site.publish("1");
+    site.pull(&old, &[AMD64, ARM64]).await;
+    let new = site.publish("2");
+    for platforms in [&[][..], &[AMD64]] {
+        site.pull(&new, platforms).await;
+        assert_eq!(site.resolve().await, Ok((new.index.digest, Incomplete)));
+        assert_eq!(site.in_outage().await, old.index.digest);
+    }
+    let view = site.world.fixture.images.log.snapshot();
+    assert_eq!(stored_tag(&view), Some(new.index.digest));
+    let repository = repository();
+    let reasons = Reasons::of(&view, &repository).unwrap();
+    assert_eq!(
+        reasons.of_manifest(old.index.digest, 9).unwrap(),
+        [Reason::EarlierImage(stable())]
+    );
+
+    site.pull(&new, &[ARM64]).await;
+    assert_eq!(site.resolve().await, Ok((new.index.digest, Current)));
+    assert_eq!(site.in_outage().await, new.index.digest);
+    let view = site.world.fixture.images.log.snapshot();
+    assert!(cached::earlier_images(&view, &repository).unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_platform_that_nobody_has_pulled_is_not_needed() {
+    let site = Site::start("0s").await;
+    site.pull(&site.publish("1"), &[AMD64]).await;
+    let new = site.publish("2");
+    site.pull(&new, &[AMD64]).await;
+    assert_eq!(site.in_outage().await, new.index.digest);
+}
+
+#[tokio::test]
+async fn the_ttl_does_not_hide_an_outage_while_the_image_is_incomplete() {
+    let site = Site::start("1h").await;
+    let old = site.publish("1");
+    site.pull(&old, &[AMD64]).await;
+    let new = site.publish("2");
+    assert_eq!(site.resolve().await, Ok((old.index.digest, Current)));
+    // A change of the upstream's settings ends the TTL.
+    let upstream = json!({ "name": "up", "url": site.public.url, "ttl": "2h" });
+    let document = request(&json!({ "upstream": [upstream] }).to_string());
+    let applied = site.world.governance.apply(OPERATOR, &document);
+    applied.await.unwrap();
+    let target = site.cache.cached_target(&repository()).unwrap().unwrap();
+    let site = Site { target, ..site };
+    site.pull(&new, &[]).await;
+    assert_eq!(site.in_outage().await, old.index.digest);
+}
+
+#[tokio::test]
+async fn an_upstream_that_only_resolves_tags_cannot_be_used() {
+    let modes = [
+        Mode::Failing("GET", "/manifests/", 429),
+        Mode::Failing("", "/blobs/", 503),
+    ];
+    for mode in modes {
+        let site = Site::start("0s").await;
+        let old = site.publish("1");
+        site.pull(&old, &[AMD64]).await;
+        let new = site.publish("2");
+        site.pull(&new, &[]).await;
+        site.public.set_mode(mode);
+        drop(site.get(Reference::Digest(new.platforms[AMD64].digest)).await);
+        let mut tries = 0..3000;
+        while site.resolve().await != Ok((old.index.digest, Stale)) {
+            assert!(tries.next().is_some(), "{mode:?}");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        site.public.set_mode(Mode::Up);
+        assert_eq!(site.resolve().await, Ok((new.index.digest, Incomplete)));
+    }
+}
+
+#[tokio::test]
+async fn a_maintenance_page_is_an_outage_but_a_refusal_is_not() {
+    let site = Site::start("0s").await;
+    let build = site.publish("1");
+    site.pull(&build, &[AMD64]).await;
+    let (cache, digest) = (&site.cache, build.index.digest);
+    for status in [200, 404, 405, 503] {
+        site.public.set_mode(Mode::Page(status));
+        assert_eq!(site.resolve().await, Ok((digest, Stale)), "{status}");
+        assert_eq!(cache.tags(&site.target).await, Ok(None), "{status}");
+    }
+    for status in [200, 404] {
+        site.public.set_mode(Mode::Page(status));
+        assert_eq!(cache.referrers(&site.target, &digest).await, Ok(None));
+        let uncached = site.get(Reference::parse("other").unwrap()).await;
+        assert!(matches!(uncached, Err(MirrorError::Unavailable(_))));
+    }
+    for status in [401, 403] {
+        site.public.set_mode(Mode::Page(status));
+        assert!(matches!(site.resolve().await, Err(MirrorError::Denied(_))));
+    }
+    site.public.set_mode(Mode::Up);
+    let referrers = cache.referrers(&site.target, &digest).await;
+    assert_eq!(referrers, Ok(Some(Vec::new())));
+}
+
+#[tokio::test]
+async fn a_tag_that_was_reported_absent_stays_absent_after_a_restart() {
+    let mut site = Site::start("0s").await;
+    let build = site.publish("1");
+    site.pull(&build, &[AMD64]).await;
+    site.public.withdraw("app", &stable());
+    assert!(matches!(site.resolve().await, Err(MirrorError::NotFound(_))));
+    site.wait_for(|view| stored_tag(view).is_none()).await;
+
+    site.cache = site.world.fixture.cache(&site.world.registry);
+    site.public.set_mode(DOWN);
+    assert!(matches!(site.resolve().await, Err(MirrorError::NotFound(_))));
+    site.get(Reference::Digest(build.index.digest)).await.unwrap();
+
+    site.public.set_mode(Mode::Up);
+    site.pull(&site.publish("1"), &[AMD64]).await;
+    assert_eq!(site.in_outage().await, build.index.digest);
+}
+
+#[tokio::test]
+async fn an_immutable_tag_never_falls_back() {
+    let site = Site::start("0s").await;
+    site.pull(&site.publish("1"), &[AMD64]).await;
+    let new = site.publish("2");
+    site.pull(&new, &[]).await;
+    let rule = request("immutable = [{ repositories = 'up/*', tags = ['stable'] }]");
+    site.world.governance.apply(OPERATOR, &rule).await.unwrap();
+    site.public.set_mode(DOWN);
+    assert_eq!(site.resolve().await, Ok((new.index.digest, Current)));
+}
+
+#[tokio::test]
+async fn eviction_keeps_the_earlier_image_until_its_platform_is_out_of_use() {
+    let site = Site::start("0s").await;
+    let old = site.publish("1");
+    site.pull(&old, &[AMD64, ARM64]).await;
+    let new = site.publish("2");
+    site.pull(&new, &[]).await;
+    site.age(11, &new).await;
+    assert_eq!(site.in_outage().await, old.index.digest);
+
+    site.pull(&new, &[AMD64]).await;
+    site.age(12, &new).await;
+    let arm64 = old.platforms[ARM64].digest;
+    site.wait_for(|view| !is_stored(view, &arm64)).await;
+    assert_eq!(site.in_outage().await, new.index.digest);
+}

@@ -1,0 +1,340 @@
+//! Decides which digest a cached tag has. When the tag's TTL expires, a HEAD request to the upstream revalidates it. If
+//! the upstream cannot be used, the tag's last whole image is served. See decision 72.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use metadata::command::{Command, DeleteTag, Precondition};
+use metadata::imageset::Keepers;
+use metadata::keep::Deleter;
+use metadata::policy::{self, Immutables};
+use metadata::view::{MetadataView, ViewError};
+use metadata::{cached, query};
+use oci::{Digest, Reference, RepositoryName, Tag};
+use proto::mirror::TagStanding;
+use quick_cache::sync::Cache as Lru;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::manifests::{Key, REMEMBERED, RETRY_INTERVAL, key};
+use super::{Cache, LOOKUPS, Target};
+use crate::error::optional;
+use crate::store::{Document, Source as _};
+use crate::{MirrorError, Result};
+
+/// How long a pull waits for the upstream to revalidate a tag before the stale cached tag is served.
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The prefix of the principal that deletes a cached tag after the upstream has reported it absent. The upstream's name
+/// follows it. In a tag's history, it distinguishes such a delete from an eviction.
+const WITHDRAWAL_SUBJECT_PREFIX: &str = "upstream-withdrawal:";
+
+/// The result of checking a tag.
+#[derive(Clone, Copy)]
+pub(super) struct Checked {
+    pub(super) digest: Digest,
+    /// The time at which the tag must be checked again.
+    pub(super) until: Instant,
+    pub(super) standing: TagStanding,
+}
+
+impl Checked {
+    pub(super) fn valid_for(time: Duration, digest: Digest, standing: TagStanding) -> Checked {
+        Checked {
+            digest,
+            until: runtime::now() + time,
+            standing,
+        }
+    }
+}
+
+/// A download that the upstream has failed to serve: a manifest, or one of that manifest's blobs.
+#[derive(Clone, Copy)]
+pub(super) struct FailedFetch {
+    pub(super) manifest: Digest,
+    pub(super) blob: Option<Digest>,
+}
+
+pub(super) struct State {
+    pub(super) checked: Lru<Key, Checked>,
+    /// The tags that the upstream last reported absent.
+    pub(super) absent: Lru<Key, ()>,
+    /// The last stored digest seen for each tag that belongs to an image set, used to detect that the set has updated
+    /// the tag.
+    kept: Lru<Key, Digest>,
+    /// The last failed download of each repository.
+    pub(super) failed: Lru<RepositoryName, FailedFetch>,
+}
+
+impl Default for State {
+    fn default() -> State {
+        State {
+            checked: Lru::new(REMEMBERED),
+            absent: Lru::new(REMEMBERED),
+            kept: Lru::new(REMEMBERED),
+            failed: Lru::new(REMEMBERED),
+        }
+    }
+}
+
+/// Returns true if the cache has deleted the tag because the upstream reported it absent.
+pub(super) fn is_withdrawn(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    tag: &Tag,
+) -> std::result::Result<bool, ViewError> {
+    let last = query::tag_history(view, name, tag, 1)?.pop();
+    Ok(last.is_some_and(|last| last.subject.starts_with(WITHDRAWAL_SUBJECT_PREFIX)))
+}
+
+fn ttl(target: &Target) -> Duration {
+    Duration::from_millis(target.upstream.settings.ttl_ms)
+}
+
+impl Cache {
+    pub(super) fn is_immutable(&self, target: &Target, tag: &Reference) -> Result<bool> {
+        let rules = self
+            .local
+            .look(|view| policy::matching::<Immutables>(view, &target.local))?;
+        Ok(tag
+            .tag()
+            .is_some_and(|tag| policy::immutable_by(&rules, tag).is_some()))
+    }
+
+    /// Invalidates a tag's cached lookup if an image set has stored a different digest for the tag. Every node then
+    /// serves the new image without waiting for the TTL.
+    pub(super) fn follow_sets(&self, target: &Target, tag: &Tag) -> Result<()> {
+        let kept = self
+            .local
+            .look(|view| match Keepers::of(view, &target.local)?.tag(tag)? {
+                Some(_) => query::tag(view, &target.local, tag),
+                None => Ok(None),
+            })?;
+        let Some(record) = kept else { return Ok(()) };
+        let (state, slot) = (&self.tags, key(target, tag));
+        if state.kept.get(&slot) != Some(record.digest) {
+            state
+                .checked
+                .remove_if(&slot, |checked| checked.digest != record.digest);
+            state.kept.insert(slot, record.digest);
+        }
+        Ok(())
+    }
+
+    /// Returns the tag's digest, and checks it at the upstream if its TTL has expired. Concurrent callers share one
+    /// check.
+    pub(super) async fn resolve_tag(
+        self: &Arc<Self>,
+        target: &Target,
+        tag: &Tag,
+    ) -> Result<Checked> {
+        self.follow_sets(target, tag)?;
+        let (checked, slot) = (&self.tags.checked, key(target, tag));
+        let expired = checked.remove_if(&slot, |checked| checked.until <= runtime::now());
+        let check = self.check_tag(target, tag, expired.map(|(_, checked)| checked.digest));
+        checked.get_or_insert_async(&slot, check).await
+    }
+
+    /// Resolves a tag at the upstream even if its TTL has not expired, and fails instead of returning a stale digest.
+    /// An immutable tag that is already stored keeps its digest.
+    pub(super) async fn resolve_now(
+        self: &Arc<Self>,
+        target: &Target,
+        reference: &Reference,
+    ) -> Result<Digest> {
+        let tag = match reference {
+            Reference::Digest(digest) => {
+                return self.document(target, *digest).await.map(|_| *digest);
+            }
+            Reference::Tag(tag) => tag,
+        };
+        if self.is_immutable(target, reference)? {
+            return Ok(self.check_tag(target, tag, None).await?.digest);
+        }
+        let checked = self.ask_upstream(target, tag).await?;
+        self.tags.checked.insert(key(target, tag), checked);
+        Ok(checked.digest)
+    }
+
+    fn whole_digest(&self, target: &Target, tag: &Tag) -> Result<Option<Digest>> {
+        let whole = self
+            .local
+            .look(|view| cached::whole_image(view, &target.local, tag))?;
+        Ok(whole.map(|whole| whole.digest))
+    }
+
+    /// Resolves a tag at the upstream. Also fetches the manifest into memory, unless this node already has it.
+    async fn ask_upstream(&self, target: &Target, tag: &Tag) -> Result<Checked> {
+        let (remote, reference) = (self.remote(&target.upstream)?, Reference::Tag(tag.clone()));
+        let resolved = remote.resolve_with_standing(&target.remote, &reference);
+        let (digest, reported) = self.observe(&target.upstream, resolved.await)?;
+        self.tags.absent.remove(&key(target, tag));
+        // Fetch the manifest before accepting the new digest. Docker Hub rate limits GET but not HEAD, so a tag can
+        // resolve to a manifest that cannot be downloaded now.
+        let document = self.document(target, digest).await?;
+        let whole = self.whole_digest(target, tag)?;
+        if reported == TagStanding::Stale {
+            // The upstream is a cache whose own upstream is down. If this cluster has stored the same image before, its
+            // own whole image is at least as good, and may be newer.
+            let is_known = self.is_stored(target, &digest)?;
+            let digest = whole.filter(|_| is_known).unwrap_or(digest);
+            let time = ttl(target).min(RETRY_INTERVAL);
+            return Ok(Checked::valid_for(time, digest, TagStanding::Stale));
+        }
+        let has_earlier = whole.is_some() || reported == TagStanding::Incomplete;
+        if whole == Some(digest) || !has_earlier {
+            return Ok(Checked::valid_for(
+                ttl(target),
+                digest,
+                TagStanding::Current,
+            ));
+        }
+        self.retry_failed_fetch(target, &document).await?;
+        // Clients can pull this digest only while the upstream works, so the result must not be reused.
+        let standing = TagStanding::Incomplete;
+        Ok(Checked::valid_for(Duration::ZERO, digest, standing))
+    }
+
+    /// Repeats the last failed download of a part of `image`, and fails if the upstream still cannot serve it. An
+    /// upstream that resolves tags may still be unusable, because of a rate limit or because its blob storage is down.
+    async fn retry_failed_fetch(&self, target: &Target, image: &Document) -> Result<()> {
+        let Some(FailedFetch { manifest, blob }) = self.tags.failed.get(&target.local) else {
+            return Ok(());
+        };
+        let is_listed = image.parse()?.manifests().any(|one| one.digest == manifest);
+        if !is_listed && manifest != image.digest {
+            return Ok(());
+        }
+        let retry = async {
+            self.document(target, manifest).await?;
+            match blob {
+                Some(blob) => self.blob_size(target, &blob).await.map(drop),
+                None => Ok(()),
+            }
+        };
+        match retry.await {
+            Err(error) if error.is_retryable() => Err(error),
+            _ => {
+                self.tags.failed.remove(&target.local);
+                Ok(())
+            }
+        }
+    }
+
+    /// Revalidates a tag at the upstream. If the upstream cannot be used, falls back to the tag's whole image, to the
+    /// stored tag, or else to `last`, which is the previous result.
+    async fn check_tag(
+        self: &Arc<Self>,
+        target: &Target,
+        tag: &Tag,
+        last: Option<Digest>,
+    ) -> Result<Checked> {
+        let (reference, name) = (Reference::Tag(tag.clone()), &target.upstream.name);
+        let stored = optional(self.local.resolve(&target.local, &reference).await)?;
+        if let Some(digest) = stored
+            && self.is_immutable(target, &reference)?
+        {
+            return Ok(Checked::valid_for(
+                ttl(target),
+                digest,
+                TagStanding::Current,
+            ));
+        }
+        let is_absent = self.tags.absent.get(&key(target, tag)).is_some()
+            || self
+                .local
+                .look(|view| is_withdrawn(view, &target.local, tag))?;
+        let outcome = if is_absent || stored.or(last).is_some() {
+            self.ask_briefly(target, tag).await
+        } else {
+            self.ask_upstream(target, tag).await
+        };
+        let error = match outcome {
+            Ok(checked) => {
+                LOOKUPS.add([name, "checked"], u64::from(stored.or(last).is_some()));
+                return Ok(checked);
+            }
+            Err(error) => error,
+        };
+        let fallback = self.whole_digest(target, tag)?.or(stored);
+        if let MirrorError::NotFound(_) | MirrorError::Denied(_) = error {
+            // The upstream served this tag before, so a refusal probably means that the credentials have expired.
+            if matches!(error, MirrorError::Denied(_)) && stored.or(last).is_some() {
+                self.warn(&target.upstream, &error);
+            }
+            // If the tag belongs to an image set, keep serving it even though the upstream no longer does.
+            let keeper = self.local.registry.keeper(&target.local, &reference)?;
+            if let Some((digest, _)) = fallback.zip(keeper) {
+                return Ok(Checked::valid_for(
+                    ttl(target),
+                    digest,
+                    TagStanding::Current,
+                ));
+            } else if matches!(error, MirrorError::NotFound(_)) {
+                self.withdraw(target, tag, stored);
+            }
+            return Err(error);
+        } else if is_absent
+            && self
+                .local
+                .registry
+                .keeper(&target.local, &reference)?
+                .is_none()
+        {
+            return Err(MirrorError::NotFound(format!(
+                "{}:{tag}",
+                target.original()
+            )));
+        }
+        let Some(digest) = fallback.or(last) else {
+            return Err(error);
+        };
+        tracing::warn!(repository = %target.local, %tag, %error, "failed to check a tag upstream; serving the cached tag");
+        LOOKUPS.add([name, "stale"], 1);
+        let time = ttl(target).min(RETRY_INTERVAL);
+        Ok(Checked::valid_for(time, digest, TagStanding::Stale))
+    }
+
+    /// Like [`Cache::ask_upstream`], but fails after [`CHECK_TIMEOUT`]. The check then continues in the background.
+    /// With a slow upstream, the tag would otherwise never be refreshed.
+    async fn ask_briefly(self: &Arc<Self>, target: &Target, tag: &Tag) -> Result<Checked> {
+        let (sender, receiver) = oneshot::channel();
+        let (cache, target, tag) = (self.clone(), target.clone(), tag.clone());
+        self.work.background("check a tag", async move {
+            if let Err(Ok(late)) = sender.send(cache.ask_upstream(&target, &tag).await) {
+                let time = ttl(&target).max(CHECK_TIMEOUT);
+                let checked = Checked::valid_for(time, late.digest, late.standing);
+                cache.tags.checked.insert(key(&target, &tag), checked);
+            }
+        });
+        match timeout(CHECK_TIMEOUT, receiver).await {
+            Ok(Ok(outcome)) => outcome,
+            _ => Err(MirrorError::unavailable("timed out")),
+        }
+    }
+
+    /// Records that the upstream has reported a tag absent. A stored tag is deleted, so that it stays absent on every
+    /// node and after a restart. Its image can still be pulled by digest.
+    fn withdraw(self: &Arc<Self>, target: &Target, tag: &Tag, stored: Option<Digest>) {
+        self.tags.absent.insert(key(target, tag), ());
+        let Some(digest) = stored else { return };
+        let local = self.local.acting_as(format!(
+            "{WITHDRAWAL_SUBJECT_PREFIX}{}",
+            target.upstream.name
+        ));
+        let (repository, tag) = (target.local.clone(), tag.clone());
+        self.work.background("withdraw a cached tag", async move {
+            // A tag that an import or a user has set is not the cache's to delete.
+            if local.look(|view| cached::is_cached_tag(view, &repository, &tag)) != Ok(true) {
+                return;
+            }
+            let delete = Command::DeleteTag(DeleteTag {
+                repository: repository.clone(),
+                tag: tag.clone(),
+                precondition: Precondition::Matches(vec![digest]),
+            });
+            if let Err(error) = local.delete(Deleter::Pruning, delete).await {
+                tracing::warn!(%repository, %tag, %error, "failed to delete a cached tag that the upstream no longer has");
+            }
+        });
+    }
+}

@@ -1,0 +1,79 @@
+//! Distinguishes a registry's answers from those of a load balancer or a maintenance page that stands in for it.
+//!
+//! Such a page may have the status 200 or 404. Taking a 404 at its word would delete cached tags and prune synced ones.
+
+use reqwest::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
+use reqwest::{Method, Response, StatusCode};
+
+use super::{Remote, http};
+use crate::{MirrorError, Result};
+
+const BODY_MAX_BYTES: usize = 16 << 10;
+const API_VERSION_HEADER: &str = "docker-distribution-api-version";
+
+pub(super) fn is_web_page(response: &Response) -> bool {
+    http::header(response, CONTENT_TYPE).is_some_and(|kind| kind.starts_with("text/html"))
+}
+
+/// Returns true if the headers of an error response show that a registry has sent it. The version header is not enough,
+/// because proxies are often configured to add it to every response.
+fn has_registry_headers(response: &Response) -> bool {
+    http::header(response, CONTENT_TYPE).is_some_and(|kind| kind.starts_with("application/json"))
+        && response.headers().contains_key(API_VERSION_HEADER)
+}
+
+/// Returns true if `body` is an error in the format of the distribution specification.
+fn is_registry_error(body: &[u8]) -> bool {
+    let parsed: serde_json::Value = input::Limits::SMALL.json(body).unwrap_or_default();
+    parsed["errors"][0]["code"].is_string()
+}
+
+impl Remote {
+    /// Returns true if `/v2/` responds as a registry does.
+    async fn is_registry(&self) -> Result<bool> {
+        let ping = self.small(Method::GET, self.url("")).build()?;
+        let response = self.execute(ping).await?;
+        let status = response.status();
+        if status == StatusCode::UNAUTHORIZED && response.headers().contains_key(WWW_AUTHENTICATE) {
+            return Ok(true);
+        }
+        let Ok(body) = http::read(response, BODY_MAX_BYTES).await else {
+            return Ok(false);
+        };
+        let is_json = || {
+            input::Limits::SMALL
+                .json::<serde_json::Value>(&body)
+                .is_ok()
+        };
+        Ok(if status.is_success() {
+            body.trim_ascii().is_empty() || is_json()
+        } else {
+            status.is_client_error() && is_registry_error(&body)
+        })
+    }
+
+    /// Returns `error` if a registry is answering at this address. Otherwise returns an error that reports an outage.
+    pub(super) async fn unless_outage(&self, error: MirrorError) -> MirrorError {
+        match self.is_registry().await {
+            Ok(true) => error,
+            Ok(false) => MirrorError::Unavailable(format!(
+                "{} does not respond as a registry; it may be down for maintenance",
+                self.base.authority()
+            )),
+            Err(outage) => outage,
+        }
+    }
+
+    /// Like [`http::success`], but reports a 404 as an outage unless a registry has sent it.
+    pub(super) async fn answer(&self, response: Response, what: &str) -> Result<Response> {
+        if response.status() != StatusCode::NOT_FOUND || has_registry_headers(&response) {
+            return http::success(response, what).await;
+        }
+        let absent = MirrorError::NotFound(format!("{what} at {}", response.url().authority()));
+        let body = http::read(response, BODY_MAX_BYTES).await;
+        if body.is_ok_and(|body| is_registry_error(&body)) {
+            return Err(absent);
+        }
+        Err(self.unless_outage(absent).await)
+    }
+}
