@@ -164,7 +164,7 @@ pub(super) fn check(raw: &RawConfig) -> Result<AccessOptions, ConfigError> {
     }
     let has_secret = file(&raw.grpc.authorities_file).is_none();
     let needs_key =
-        !options.sources().is_empty() || !raw.acme.domains.is_empty() || !raw.tls.hosts.is_empty();
+        !options.sources().is_empty() || !raw.acme.domains.is_empty() || raw.tls.uses_cluster_ca();
     match (has_secret, file(&raw.cluster.encryption_key_file)) {
         (true, Some(_)) => invalid(
             "cluster",

@@ -14,8 +14,8 @@ use super::values::{self, file};
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsSection {
-    /// The DNS names and IP addresses for which the cluster's own CA issues a certificate. If the list is empty, that
-    /// CA is not used.
+    /// The DNS names and IP addresses under which clients reach the registry. The cluster's own CA issues a certificate
+    /// for them, unless `certificate_file` is set.
     #[serde(deserialize_with = "values::list")]
     pub hosts: Vec<String>,
     /// A PEM file with the HTTP port's certificate, followed by its chain. If the path is empty, the node uses the
@@ -90,14 +90,13 @@ pub(super) fn check(raw: &RawConfig, advertised: &str) -> Result<Option<TlsOptio
         (None, None, None) if !section.hosts.is_empty() => {
             CertificateSource::Cluster(hosts(&section.hosts, advertised)?)
         }
-        _ if !section.hosts.is_empty() => {
-            return invalid(
-                "tls",
-                "hosts",
-                "cannot be combined with certificate files or ACME",
-            );
+        (_, _, Some(_)) if !section.hosts.is_empty() => {
+            return invalid("tls", "hosts", "cannot be combined with ACME");
         }
-        (Some(certificate), Some(key), None) => CertificateSource::Files { certificate, key },
+        (Some(certificate), Some(key), None) => {
+            hosts(&section.hosts, advertised)?;
+            CertificateSource::Files { certificate, key }
+        }
         (None, None, Some(acme)) => CertificateSource::Acme(acme),
         (_, _, Some(_)) => {
             return invalid(
@@ -139,9 +138,18 @@ pub(super) fn check(raw: &RawConfig, advertised: &str) -> Result<Option<TlsOptio
 }
 
 impl TlsSection {
-    /// Returns `hosts` as a sorted, comma-separated list that can be compared between nodes. Their certificates cannot
-    /// be compared instead, because each also contains its node's own address.
+    /// Returns true if the cluster's own CA issues this node's certificate.
+    pub fn uses_cluster_ca(&self) -> bool {
+        !self.hosts.is_empty() && file(&self.certificate_file).is_none()
+    }
+
+    /// Returns the names for which the cluster's CA issues a certificate, as a sorted, comma-separated list that can be
+    /// compared between nodes. Their certificates cannot be compared instead, because each also contains its node's own
+    /// address.
     pub fn host_list(&self) -> String {
+        if !self.uses_cluster_ca() {
+            return String::new();
+        }
         let hosts = BTreeSet::from_iter(self.hosts.iter().map(|host| normalized(host)));
         Vec::from_iter(hosts).join(",")
     }

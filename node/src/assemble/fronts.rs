@@ -81,6 +81,7 @@ impl Parts<'_> {
             outcomes: self.outcomes.clone(),
             proxies: self.proxies.clone(),
             tls_hosts: self.config.raw.tls.host_list(),
+            name_warning: self.remotes.name_warning.clone(),
             pending: self.remotes.pending.clone(),
         }
     }

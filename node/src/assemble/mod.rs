@@ -5,6 +5,7 @@ pub(crate) mod fenced;
 pub(crate) mod floors;
 pub(crate) mod fronts;
 pub mod host;
+mod names;
 pub mod preflight;
 pub(crate) mod probes;
 pub(crate) mod remotes;

@@ -71,6 +71,8 @@ pub(crate) struct Checks {
     pub(crate) proxies: crate::http::Proxies,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) tls_hosts: String,
+    /// The warning to show if this node cannot tell the registry's name.
+    pub(crate) name_warning: Option<String>,
     pub(crate) pending: Pending,
     /// This node's Raft timeouts as text, to be reported in [`proto::admin::StatusReply`].
     pub(crate) raft_timeouts: String,
@@ -150,10 +152,9 @@ impl Checks {
         findings.problems.extend(self.outcomes.problems(node));
         findings.warnings.extend(self.autopilot.warnings());
         findings.warnings.extend(disks);
-        let refusal = self.proxies.warning();
-        findings
-            .warnings
-            .extend(refusal.map(|text| format!("node {node} {text}")));
+        for text in self.proxies.warning().iter().chain(&self.name_warning) {
+            findings.warnings.push(format!("node {node} {text}"));
+        }
         note_skew(&mut findings, node, self.raft.clock_skew_ms().unwrap_or(0));
         for (stranger, keeps_calling) in self.raft.strangers() {
             note_stranger(&mut findings, &stranger, keeps_calling);

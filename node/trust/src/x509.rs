@@ -1,9 +1,11 @@
 //! The fields of a certificate that webpki validates but does not expose.
 
+use std::net::IpAddr;
+
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::crypto::aws_lc_rs;
 use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter};
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 use x509_parser::time::ASN1Time;
 
 /// The maximum size of a certificate to parse, which is as much as a TLS handshake can carry.
@@ -58,6 +60,26 @@ pub fn root_of(chain: &[CertificateDer<'_>]) -> Option<Vec<u8>> {
         root.extend_from_slice(leaf.public_key().raw);
     }
     Some(root)
+}
+
+/// Returns the DNS names, wildcards and IP addresses that the certificate is for, in the certificate's order.
+pub fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let text = |name: &GeneralName<'_>| match name {
+        GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+        GeneralName::IPAddress(bytes) => <[u8; 4]>::try_from(*bytes)
+            .map(IpAddr::from)
+            .or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from))
+            .map(|address| address.to_string())
+            .ok(),
+        _ => None,
+    };
+    let listed = parse(certificate).and_then(|parsed| {
+        let extension = parsed.subject_alternative_name().ok()??;
+        Some(Vec::from_iter(
+            extension.value.general_names.iter().filter_map(text),
+        ))
+    });
+    listed.unwrap_or_default()
 }
 
 /// Whether the certificate is for this DNS name or IP address.

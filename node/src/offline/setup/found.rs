@@ -77,15 +77,11 @@ async fn secure(
         .enable_by_default()
         .await
         .map_err(failed)?;
-    let authority = if config.raw.tls.hosts.is_empty() {
-        None
+    let authority = if config.raw.tls.uses_cluster_ca() {
+        let authority = tls::Authority(access.vault().clone());
+        Some(authority.create(operator.name()).await.map_err(failed)?)
     } else {
-        Some(
-            tls::Authority(access.vault().clone())
-                .create(operator.name())
-                .await
-                .map_err(failed)?,
-        )
+        None
     };
     Ok((invite(config, raft, credentials).await?, authority))
 }

@@ -113,7 +113,7 @@ impl<'a> Installation<'a> {
             .flatten()
             .map(|entry| entry.path());
         let entry = entries.find(|path| !is_mount(path) && !path.ends_with(LOCK));
-        let has_authority = writes_authority && !raw.tls.hosts.is_empty();
+        let has_authority = writes_authority && raw.tls.uses_cluster_ca();
         let files = self
             .files()
             .into_iter()

@@ -86,10 +86,11 @@ impl Machine {
             ("cluster", "peers_file", self.config.with_extension("peers")),
         ];
         if let Some((certificate, key)) = self.tls_cert.clone().zip(self.tls_key.clone()) {
-            settings.remove("acme");
-            settings
-                .get_mut("tls")
-                .and_then(|tls| tls.as_table_mut()?.remove("hosts"));
+            // The registry keeps its names, although this node's certificate comes from a file.
+            let acme = settings.remove("acme");
+            if let Some(domains) = acme.as_ref().and_then(|acme| acme.get("domains")) {
+                set(settings, "tls", "hosts", domains.clone());
+            }
             paths.extend([
                 ("tls", "certificate_file", certificate),
                 ("tls", "key_file", key),

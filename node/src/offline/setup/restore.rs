@@ -290,7 +290,7 @@ async fn complete(
         ));
     }
     let (ca, mut authority) = (tls::Authority(access.vault().clone()), None);
-    if !config.raw.tls.hosts.is_empty() {
+    if config.raw.tls.uses_cluster_ca() {
         authority = ca.certificate().map_err(failed)?.filter(|_| !wants_new_ca);
         if authority.is_some() {
             notes.push(
