@@ -90,6 +90,11 @@ fn complete(view: &dyn MetadataView, cache: &Cache, puts: &mut Vec<PutResource>)
             )?);
         } else if kind == Upstreams::NAME {
             require_unconfigured(cache, &name)?;
+            if let Some(endpoint) = upstreams.get(&name).and_then(|one| one.endpoint.as_ref())
+                && cache.is_own_url(view, &endpoint.url)?
+            {
+                return Err(own_upstream(&endpoint.url));
+            }
             if let Some(other) = defaults
                 .iter()
                 .find(|other| **other != name && defaults.contains(&name.as_str()))
@@ -103,6 +108,13 @@ fn complete(view: &dyn MetadataView, cache: &Cache, puts: &mut Vec<PutResource>)
     Ok(())
 }
 
+fn own_upstream(url: &str) -> AdminError {
+    AdminError::Precondition(format!(
+        "{url} is this cluster, which cannot be its own upstream; give the address of the other \
+         registry"
+    ))
+}
+
 /// Fails if an imported image set has stored images of a different registry under the upstream's name. The upstream
 /// would serve them as if they came from its own registry.
 fn require_own_imports(view: &dyn MetadataView, name: &str, namespace: &str) -> Result<()> {
@@ -112,7 +124,9 @@ fn require_own_imports(view: &dyn MetadataView, name: &str, namespace: &str) -> 
     }
     let prefix = format!("{name}/");
     let mut found = resource::select::<metadata::imageset::Origins, _>(view, None, 1, |origin| {
-        Some(origin.body).filter(|one| one.repository.starts_with(&prefix) && one.host != namespace)
+        Some(origin.body).filter(|one| {
+            one.repository.starts_with(&prefix) && one.host != oci::canonical_host(namespace)
+        })
     })?;
     found.pop().map_or(Ok(()), |one| {
         Err(AdminError::Precondition(format!(
@@ -306,7 +320,14 @@ impl Remotes {
         };
         let secret = self.secret(&cache::secret_name(&name), endpoint, &login)?;
         // A failed probe is only a warning, because an air-gapped cluster can never reach its upstreams.
-        let failure = self.cache.connector().probe(endpoint, &login).await.err();
+        let (probe, is_own) = tokio::join!(
+            self.cache.connector().probe(endpoint, &login),
+            self.cache.reaches_itself(endpoint, &login)
+        );
+        if is_own {
+            return Err(own_upstream(&endpoint.url));
+        }
+        let failure = probe.err();
         upstream.namespace = if upstream.namespace.is_empty() {
             namespace
         } else {

@@ -18,7 +18,7 @@ const METHODS: [Method; 6] = [
     Method::PATCH,
     Method::DELETE,
 ];
-const EXPOSED: [HeaderName; 17] = [
+const EXPOSED: [HeaderName; 18] = [
     header::CONTENT_RANGE,
     header::ETAG,
     header::LINK,
@@ -33,6 +33,7 @@ const EXPOSED: [HeaderName; 17] = [
     headers::DOCKER_UPLOAD_UUID,
     headers::OCI_CHUNK_MIN_LENGTH,
     headers::OCI_FILTERS_APPLIED,
+    headers::OCI_NAMESPACE,
     headers::OCI_SUBJECT,
     headers::OCI_TAG,
     headers::REQUEST_ID,

@@ -17,6 +17,7 @@ mod lists;
 mod location;
 mod manifests;
 mod measure;
+mod mirrors;
 mod nearest;
 mod outcomes;
 mod peer;
@@ -302,6 +303,7 @@ impl Front {
             )
             .retry_later());
         }
+        self.refuse_own_cache(head)?;
         if head.parts.uri.path() == token::PATH {
             head.caller.seen.note_pull();
             return Box::pin(self.token(head, body)).await;

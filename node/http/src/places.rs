@@ -6,6 +6,8 @@ use std::borrow::Cow;
 use access::Role;
 use axum::body::Body;
 use axum::response::Response;
+use http::HeaderValue;
+use http::header::LINK;
 use mirror::cache::{Place, Target, Wanted};
 use oci::{RepositoryName, Route};
 use registry::Freshness;
@@ -13,12 +15,28 @@ use responses::HttpError;
 
 use super::Front;
 use super::access::Need;
+use super::headers::{self, ARGOSY_CACHE, OCI_NAMESPACE};
 use super::request::Head;
 
 /// Returns the `ns` query parameter, in which containerd tells a mirror the image's original registry.
 fn namespace(head: &Head) -> Option<Cow<'_, str>> {
     let mut query = form_urlencoded::parse(head.parts.uri.query()?.as_bytes());
     query.find(|(key, _)| key == "ns").map(|(_, value)| value)
+}
+
+/// Tells the client that its `ns` parameter was used, and repeats the parameter in a link to the next page of `path`.
+fn confirm_namespace(response: &mut Response, path: &str, namespace: &str) {
+    let link = headers::text(response.headers(), LINK)
+        .and_then(|link| link.strip_prefix(&format!("<{path}?")))
+        .map(|rest| {
+            let encoded = String::from_iter(form_urlencoded::byte_serialize(namespace.as_bytes()));
+            format!("<{path}?ns={encoded}&{rest}")
+        });
+    for (name, text) in [(OCI_NAMESPACE, Some(namespace)), (LINK, link.as_deref())] {
+        if let Some(Ok(value)) = text.map(HeaderValue::from_str) {
+            response.headers_mut().insert(name, value);
+        }
+    }
 }
 
 /// Returns the repository and the content that a request reads, or `None` if it does not read from a repository.
@@ -101,6 +119,16 @@ impl Front {
         let namespace = namespace(head);
         let places = cache.places(&head.caller, freshness, name, namespace.as_deref(), wanted);
         let mut places = places.await?;
+        // The upstream in the configuration file answers for every registry, as Docker's registry does in proxy mode.
+        // Another cluster's cache must not get that, because it would store one registry's image under another's name.
+        if let (Some(namespace), [place]) = (&namespace, &places[..])
+            && place.is_implied
+            && place.upstream.as_ref().is_some_and(Target::is_configured)
+            && head.parts.headers.contains_key(ARGOSY_CACHE)
+            && !cache.honours(place, name, namespace)?
+        {
+            places.clear();
+        }
         // Clients send a blob HEAD before a push and skip the upload if the blob exists. Ignore fallback repositories,
         // so that the first push to a new repository uploads all of its blobs.
         if matches!(route, Route::HeadBlob { .. }) && self.registry.require_writable().is_ok() {
@@ -138,7 +166,31 @@ impl Front {
                     && !(is_probe && place.is_implied && place.upstream.is_none())
             });
         }
-        match (route, &places[..]) {
+        let honoured = match (
+            self.mirror.get(),
+            namespace(head),
+            wanted(&route),
+            places.first(),
+        ) {
+            (Some(cache), Some(namespace), Some((requested, _)), Some(place)) => cache
+                .honours(place, requested, &namespace)?
+                .then(|| namespace.into_owned()),
+            _ => None,
+        };
+        let mut response = self.read_from(head, &places, route).await?;
+        if let Some(namespace) = honoured {
+            confirm_namespace(&mut response, head.parts.uri.path(), &namespace);
+        }
+        Ok(response)
+    }
+
+    async fn read_from(
+        &self,
+        head: &mut Head,
+        places: &[Place],
+        route: Route,
+    ) -> Result<Response, HttpError> {
+        match (route, places) {
             (
                 Route::ListTags { repository, page },
                 [_, _, ..]
@@ -147,7 +199,7 @@ impl Front {
                         upstream: Some(_), ..
                     },
                 ],
-            ) => self.tags_of(head, &places, &repository, &page).await,
+            ) => self.tags_of(head, places, &repository, &page).await,
             (
                 route,
                 [

@@ -1,6 +1,19 @@
 //! The HTTP headers by which caches and sync rules cooperate with another Argosy cluster. Other registries ignore them.
 
-/// In a response for a cached tag, this header has the value [`INCOMPLETE`] if the tag's image is not whole yet.
+use oci::{Algorithm, Digest};
+
+/// A pull-through cache sends its cluster's fingerprint in this header. In a response, the header has the value
+/// [`INCOMPLETE`] or [`OWN`].
 pub const CACHE: &str = "argosy-cache";
-/// Tells a downstream cache not to reuse the response, because an outage would change it.
+/// Says that the tag's image is not whole yet. A downstream cache must not reuse the response, because an outage would
+/// change it.
 pub const INCOMPLETE: &str = "incomplete";
+/// Says that the request was refused because it came from this cluster's own cache.
+pub const OWN: &str = "own";
+
+/// Returns the text that identifies a cluster in these headers. It is a hash, so that other registries do not learn the
+/// cluster's ID.
+pub(crate) fn fingerprint(cluster_id: &str) -> String {
+    let digest = Digest::of(Algorithm::Sha256, cluster_id.as_bytes());
+    format!("{:.16}", digest.hex().to_string())
+}

@@ -56,6 +56,14 @@ impl Local {
         }
     }
 
+    /// Returns the text that identifies this cluster to other registries.
+    pub(crate) fn fingerprint(&self) -> Result<String> {
+        let cluster = self.look(query::cluster)?;
+        let cluster =
+            cluster.ok_or_else(|| MirrorError::unavailable("the cluster is not formed"))?;
+        Ok(crate::headers::fingerprint(&cluster.cluster_id))
+    }
+
     fn caller(&self) -> Caller {
         Caller {
             subject: self.subject.clone(),

@@ -1,12 +1,14 @@
 //! Parses image references as users and Kubernetes write them, with or without a registry host.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use crate::{Digest, Reference, RepositoryName, Tag};
 
 /// The default registry for image names that have no host.
 pub const DOCKER_HUB: &str = "docker.io";
-const HUB_ALIASES: [&str; 3] = [
+/// The other host names under which Docker Hub serves the same images.
+pub const HUB_ALIASES: [&str; 3] = [
     "index.docker.io",
     "registry-1.docker.io",
     "registry.hub.docker.com",
@@ -56,24 +58,28 @@ pub fn is_host(text: &str) -> bool {
             .is_ok_and(|number| number.to_string() == port)
 }
 
+/// Returns the one spelling of a registry's host that Argosy stores: in lower case, without the port 443, and
+/// `docker.io` for any name of Docker Hub.
+pub fn canonical_host(host: &str) -> Cow<'_, str> {
+    let host = host
+        .strip_suffix(":443")
+        .filter(|name| name.contains('.'))
+        .unwrap_or(host);
+    if HUB_ALIASES.iter().any(|hub| hub.eq_ignore_ascii_case(host)) {
+        Cow::Borrowed(DOCKER_HUB)
+    } else if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        Cow::Owned(host.to_ascii_lowercase())
+    } else {
+        Cow::Borrowed(host)
+    }
+}
+
 fn split_host(named: &str) -> (Option<String>, &str) {
     match named.split_once('/') {
         Some((first, path))
             if first.contains(['.', ':']) || first.eq_ignore_ascii_case("localhost") =>
         {
-            let host = first
-                .strip_suffix(":443")
-                .filter(|name| name.contains('.'))
-                .unwrap_or(first)
-                .to_ascii_lowercase();
-            (
-                Some(if HUB_ALIASES.contains(&&*host) {
-                    DOCKER_HUB.to_owned()
-                } else {
-                    host
-                }),
-                path,
-            )
+            (Some(canonical_host(first).into_owned()), path)
         }
         _ => (None, named),
     }

@@ -34,7 +34,9 @@ pub use digest::{Algorithm, Digest, Hasher};
 pub use error::{EXCERPT_CHARS, ParseError};
 pub use error_code::ErrorCode;
 pub use glob::{glob_matches, globs_overlap};
-pub use image_name::{DOCKER_HUB, ImageName, ImageNameError, host_prefix, is_host};
+pub use image_name::{
+    DOCKER_HUB, HUB_ALIASES, ImageName, ImageNameError, canonical_host, host_prefix, is_host,
+};
 pub use manifest::{Manifest, ManifestKind};
 pub use media_type::MediaType;
 pub use page::{Page, link_next};

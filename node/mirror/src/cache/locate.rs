@@ -16,16 +16,6 @@ use super::upstreams::Table;
 use super::{Cache, Target};
 use crate::Result;
 
-/// The URL and host names under which clients reach this cluster.
-#[derive(Clone, Debug, Default)]
-pub struct OwnNames {
-    /// The URL (scheme and host) that clients are advised to use.
-    pub url: String,
-    /// The cluster's host names, each with its port unless that is 443. The nodes' own HTTP addresses are recognized
-    /// without being listed here.
-    pub hosts: Vec<String>,
-}
-
 /// The location of an image in this cluster.
 pub enum Location {
     /// The image belongs to this local repository, by a push or an import.
@@ -163,13 +153,6 @@ impl Cache {
         Ok(Location::Unknown(host.to_owned()))
     }
 
-    pub(super) fn is_own_host(&self, view: &dyn MetadataView, host: &str) -> Result<bool> {
-        Ok(self.own_names.hosts.iter().any(|own| own == host)
-            || query::nodes(view)?
-                .iter()
-                .any(|node| node.http_address == host))
-    }
-
     /// The registries that clients can reach through this cluster.
     pub fn mirrors(&self, view: &dyn MetadataView) -> Result<Mirrors> {
         let mut imported = BTreeMap::<String, BTreeSet<String>>::new();
@@ -203,9 +186,9 @@ impl Cache {
         for entry in table
             .entries
             .iter()
-            .filter(|entry| oci::is_host(&entry.settings.namespace))
+            .filter(|entry| oci::is_host(entry.namespace()))
         {
-            let host = &entry.settings.namespace;
+            let host = &entry.namespace().to_owned();
             let mirror = mirrors.entry(host.clone()).or_insert_with(|| Mirror {
                 host: host.clone(),
                 ..Mirror::default()
@@ -225,6 +208,16 @@ impl Cache {
                 .retain(|pattern| !pattern.starts_with(&prefix));
             mirror.repositories.push(prefix + "*");
             mirror.lacks_default = !table.entries.iter().any(|entry| entry.settings.is_default);
+        }
+        // Clients look for their configuration under the host as it is written in an image's name.
+        if let Some(hub) = mirrors.get(DOCKER_HUB).cloned() {
+            for host in oci::HUB_ALIASES.map(str::to_owned) {
+                let alias = Mirror {
+                    host: host.clone(),
+                    ..hub.clone()
+                };
+                mirrors.insert(host, alias);
+            }
         }
         Ok(Mirrors {
             url: self.own_names.url.clone(),

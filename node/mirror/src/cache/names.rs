@@ -4,7 +4,7 @@ use metadata::cached::Cached;
 use metadata::event::SNAPSHOT_SUBJECT_PREFIX;
 use metadata::view::{MetadataView, ViewError};
 use metadata::{imageset, query, resource};
-use oci::{DOCKER_HUB, Digest, Reference, RepositoryName, Tag};
+use oci::{DOCKER_HUB, Digest, Reference, RepositoryName, Tag, canonical_host};
 use proto::resource::SetOrigin;
 use registry::{Caller, Freshness};
 
@@ -210,7 +210,7 @@ fn meaning(
         ..Meaning::default()
     };
     if let Some(host) = namespace {
-        meaning.imports = Imports::of(view, &original(&host.to_ascii_lowercase(), name))?;
+        meaning.imports = Imports::of(view, &original(&canonical_host(host), name))?;
     }
     if !meaning.imports.0.is_empty() {
         return Ok(meaning);
@@ -219,13 +219,18 @@ fn meaning(
     if let Some(host) = leading_host(name) {
         // The name starts with a registry host, which is how podman addresses a mirror. An existing local repository of
         // that name takes precedence, unless an import created it.
-        let imports = Imports::of(view, name.as_str())?;
+        let path = RepositoryName::parse(&name.as_str()[host.len() + 1..]);
+        let host = canonical_host(host);
+        let imports = match path {
+            Ok(path) => Imports::of(view, &original(&host, &path))?,
+            Err(_) => Imports::default(),
+        };
         if !exists || named.is_some() || imports.repositories().contains(name) {
             meaning.imports = imports;
             if named.is_none() {
                 // Imports show that this host is a separate registry, so do not send the request to the default
                 // upstream.
-                if meaning.target.is_some() && imageset::is_imported_host(view, host)? {
+                if meaning.target.is_some() && imageset::is_imported_host(view, &host)? {
                     meaning.target = None;
                 }
                 meaning.target = table.by_host_prefix(name).or(meaning.target);
@@ -296,8 +301,14 @@ impl Cache {
             if table.is_plain {
                 return Ok(Vec::new());
             }
-            self.local
-                .look(|view| places(view, &table, (name, namespace), wanted))
+            self.local.look(|view| {
+                let found = places(view, &table, (name, namespace), wanted)?;
+                // A request for this cluster's own namespace means the same as a request without one.
+                if found.is_empty() && namespace.is_some_and(|host| self.own_names.has(host)) {
+                    return places(view, &table, (name, None), wanted);
+                }
+                Ok(found)
+            })
         };
         let found = find()?;
         if !found.iter().any(|place| place.is_implied) {
@@ -308,6 +319,29 @@ impl Cache {
         self.local.registry.refresh(caller, freshness).await?;
         self.local.registry.refresh_for_absence(caller).await?;
         find()
+    }
+
+    /// Returns true if `place` has the images that the registry `namespace` serves as `name`. It is false if the
+    /// namespace was ignored, because this cluster neither mirrors that registry nor is that registry.
+    pub fn honours(&self, place: &Place, name: &RepositoryName, namespace: &str) -> Result<bool> {
+        let (table, host) = (self.table()?, canonical_host(namespace));
+        let serves = |target: &Target| {
+            target.upstream.host == host
+                || (host == DOCKER_HUB && target.upstream.settings.is_default)
+        };
+        let is_served = match &place.upstream {
+            Some(target) => serves(target),
+            None => table
+                .by_prefix(&place.repository)
+                .as_ref()
+                .is_some_and(serves),
+        };
+        Ok(is_served
+            || self.own_names.has(namespace)
+            || self.local.look(|view| {
+                let imports = Imports::of(view, &original(&host, name))?;
+                Ok(imports.repositories().contains(&place.repository))
+            })?)
     }
 
     /// Resolves a name like [`Cache::places`], but reads `view` without catching up with the leader.

@@ -148,7 +148,7 @@ impl Cache {
             return Ok(None);
         };
         let entry = &target.upstream;
-        let named = (entry.name.clone(), entry.settings.namespace.clone());
+        let named = (entry.name.clone(), entry.namespace().to_owned());
         Ok(super::names::through(view, target, Wanted::Tags)?.map(|_| named))
     }
 
@@ -164,7 +164,8 @@ impl Cache {
             .by_prefix(repository)
             .map(|target| target.upstream);
         let other = upstream.filter(|entry| {
-            entry.settings.namespace != host && !(entry.settings.is_default && host == DOCKER_HUB)
+            entry.host != oci::canonical_host(host)
+                && !(entry.settings.is_default && host == DOCKER_HUB)
         });
         Ok(other.map(|entry| (entry.name.clone(), entry.settings.namespace.clone())))
     }

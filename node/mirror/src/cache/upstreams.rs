@@ -10,7 +10,7 @@ use metadata::imageset::SetVersions;
 use metadata::query::{self, browse};
 use metadata::resource::{self, Invalid, Kind};
 use metadata::view::{MetadataView, ViewError};
-use oci::RepositoryName;
+use oci::{DOCKER_HUB, RepositoryName, canonical_host};
 use parking_lot::Mutex;
 use proto::resource::Upstream;
 use runtime::Job;
@@ -52,6 +52,8 @@ pub fn secret_name(name: &str) -> String {
 pub(super) struct Entry {
     pub(super) name: String,
     pub(super) settings: Upstream,
+    /// The host of the registry whose images this upstream serves, in its canonical spelling.
+    pub(super) host: String,
     /// The revision of the upstream's stored settings, or `None` if the upstream is defined in the node's configuration
     /// file.
     pub(super) revision: Option<LogIndex>,
@@ -65,11 +67,29 @@ impl Entry {
     pub(super) fn new(name: String, settings: Upstream, revision: Option<LogIndex>) -> Arc<Entry> {
         Arc::new(Entry {
             name,
+            host: canonical_host(&settings.namespace).into_owned(),
             settings,
             revision,
             remote: OnceLock::new(),
             outage: Mutex::default(),
         })
+    }
+
+    /// Returns the host by which clients name this upstream's registry. Unlike `host`, it keeps a port 443.
+    pub(super) fn namespace(&self) -> &str {
+        if self.host == DOCKER_HUB {
+            DOCKER_HUB
+        } else {
+            &self.settings.namespace
+        }
+    }
+
+    /// Returns the `ns` parameter for requests to this upstream, or `None` if the upstream is the registry itself. An
+    /// Argosy cluster that is given a host which it does not know as its own would not use its default upstream.
+    fn namespace_to_send(&self) -> Option<&str> {
+        let url = &self.settings.endpoint.as_ref()?.url;
+        let (_, authority) = url.split_once("://")?;
+        (canonical_host(authority) != self.host).then(|| self.namespace())
     }
 }
 
@@ -95,7 +115,7 @@ pub struct Target {
 
 impl Target {
     pub(super) fn new(upstream: &Arc<Entry>, name: &str, is_default: bool) -> Option<Target> {
-        let is_official = upstream.settings.namespace == "docker.io" && !name.contains('/');
+        let is_official = upstream.host == DOCKER_HUB && !name.contains('/');
         let remote = format!("{}{name}", if is_official { "library/" } else { "" });
         Some(Target {
             local: RepositoryName::parse(&format!("{}/{remote}", upstream.name)).ok()?,
@@ -107,7 +127,7 @@ impl Target {
 
     /// Returns the repository's name at the upstream, as `HOST/REPOSITORY`.
     pub(super) fn original(&self) -> String {
-        format!("{}/{}", self.upstream.settings.namespace, self.remote)
+        format!("{}/{}", self.upstream.host, self.remote)
     }
 
     /// Returns true if the upstream is defined in the node's configuration file, which makes the node a transparent
@@ -180,7 +200,8 @@ impl Table {
         let mut entries = self.entries.iter();
         let named = entries
             .clone()
-            .find(|entry| entry.settings.namespace == host);
+            .find(|entry| entry.settings.namespace == host)
+            .or_else(|| entries.clone().find(|entry| entry.host == host));
         named.or_else(|| entries.find(has_url))
     }
 
@@ -189,7 +210,8 @@ impl Table {
     pub(super) fn by_host_prefix(&self, name: &RepositoryName) -> Option<Target> {
         let (prefix, rest) = name.as_str().split_once('/')?;
         let serves = |entry: &&Arc<Entry>| {
-            entry.revision.is_some() && oci::host_prefix(&entry.settings.namespace) == prefix
+            entry.revision.is_some()
+                && oci::host_prefix(entry.namespace()) == canonical_host(prefix)
         };
         Target::new(self.entries.iter().find(serves)?, rest, true)
     }
@@ -199,24 +221,25 @@ impl Table {
         let Some(namespace) = namespace else {
             return prefixed.or_else(|| self.by_default(name));
         };
-        let serves = |entry: &Arc<Entry>| entry.settings.namespace.eq_ignore_ascii_case(namespace);
+        let host = canonical_host(namespace);
+        let serves = |entry: &Arc<Entry>| entry.host == host;
         let stands_in = self
             .entries
             .first()
             .is_some_and(|entry| entry.revision.is_none());
-        match self
+        // If several upstreams serve spellings of one host, the one with the client's spelling is chosen.
+        let serving = self
             .entries
             .iter()
-            .find(|entry| entry.revision.is_some() && serves(entry))
-        {
+            .filter(|entry| entry.revision.is_some() && serves(entry))
+            .min_by_key(|entry| !entry.settings.namespace.eq_ignore_ascii_case(namespace));
+        match serving {
             // With an upstream in the configuration file, ignore the namespace, as Docker's registry does in proxy
             // mode.
             None if stands_in => prefixed.or_else(|| self.by_default(name)),
             // Docker's containerd image store sends `ns=docker.io` to its `registry-mirrors`. Treat that like a request
             // without a namespace.
-            None if namespace.eq_ignore_ascii_case("docker.io") => {
-                prefixed.or_else(|| self.by_default(name))
-            }
+            None if host == DOCKER_HUB => prefixed.or_else(|| self.by_default(name)),
             Some(entry)
                 if !prefixed
                     .as_ref()
@@ -332,6 +355,7 @@ impl Cache {
                 .connect_stored(&endpoint, &secret_name(&entry.name))?,
             None => self.connector.connect(&endpoint, &self.configured_secret)?,
         };
+        let remote = remote.for_cache(&self.local.fingerprint()?, entry.namespace_to_send());
         Ok(entry.remote.get_or_init(|| Arc::new(remote)).clone())
     }
 }
@@ -356,6 +380,29 @@ mod tests {
         let chosen = table.choose(&name, Some("docker.io")).unwrap();
         assert_eq!(chosen.local.as_str(), "corp/library/nginx");
         assert!(table.choose(&name, Some("quay.io")).is_none());
+    }
+
+    #[test]
+    fn the_namespace_is_sent_only_to_another_host() {
+        for (url, namespace, sent) in [
+            ("https://registry-1.docker.io", "docker.io", None),
+            ("https://main.example", "main.example", None),
+            ("https://main.example", "main.example:443", None),
+            ("http://main:5000", "main:5000", None),
+            ("https://main.example", "ghcr.io", Some("ghcr.io")),
+            ("https://main.example", "index.docker.io", Some("docker.io")),
+        ] {
+            let settings = Upstream {
+                endpoint: Some(proto::resource::RemoteEndpoint {
+                    url: url.to_owned(),
+                    ..Default::default()
+                }),
+                namespace: namespace.to_owned(),
+                ..Upstream::default()
+            };
+            let entry = Entry::new("up".to_owned(), settings, None);
+            assert_eq!(entry.namespace_to_send(), sent, "{url} {namespace}");
+        }
     }
 
     #[test]
@@ -387,6 +434,12 @@ mod tests {
                 Some("docker.io"),
                 Some("hub/library/nginx"),
             ),
+            (
+                "nginx",
+                Some("Registry-1.docker.io"),
+                Some("hub/library/nginx"),
+            ),
+            ("a/b", Some("index.docker.io:443"), Some("hub/a/b")),
             ("gh/tool", None, Some("gh/tool")),
             ("hub/tool", Some("GHCR.io"), Some("gh/hub/tool")),
             ("gh/tool", Some("registry.example"), Some("gh/tool")),

@@ -1,5 +1,6 @@
 //! A client of the distribution API.
 
+mod argosy;
 mod auth;
 mod blobs;
 mod connect;
@@ -23,7 +24,7 @@ use input::Limits;
 use oci::{Descriptor, Digest, Manifest, MediaType, Reference, RepositoryName, Tag, media_type};
 use proto::mirror::TagStanding;
 use quick_cache::sync::Cache;
-use reqwest::header::{ACCEPT, CONTENT_TYPE, WARNING};
+use reqwest::header::{ACCEPT, CONTENT_TYPE, HeaderMap, WARNING};
 use reqwest::{Client, Method, RequestBuilder, Response, Url};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
@@ -78,6 +79,10 @@ const DIGEST_HEADER: &str = "docker-content-digest";
 pub(crate) struct Remote {
     client: Client,
     base: Url,
+    /// The `ns` parameter, which tells a mirror the registry whose images are wanted.
+    namespace: Option<String>,
+    /// The headers that are added to every request.
+    headers: HeaderMap,
     authenticator: Arc<Authenticator>,
     /// The authenticators for other registries that this registry redirects to, keyed by origin.
     others: Arc<Cache<String, Arc<Authenticator>>>,
@@ -133,6 +138,8 @@ impl Remote {
         Remote {
             authenticator: Arc::new(Authenticator::new(login, base.clone())),
             others: Arc::new(Cache::new(OTHER_ORIGINS_MAX)),
+            namespace: None,
+            headers: HeaderMap::new(),
             is_pinged: Arc::default(),
             is_background: false,
             is_linearizable: false,
@@ -198,6 +205,19 @@ impl Remote {
     fn url(&self, path: &str) -> Url {
         let mut url = self.base.clone();
         url.set_path(&format!("/v2/{path}"));
+        if path.is_empty() {
+            url
+        } else {
+            self.with_namespace(url)
+        }
+    }
+
+    fn with_namespace(&self, mut url: Url) -> Url {
+        if let Some(namespace) = &self.namespace
+            && url.query_pairs().all(|(name, _)| name != "ns")
+        {
+            url.query_pairs_mut().append_pair("ns", namespace);
+        }
         url
     }
 
@@ -277,7 +297,8 @@ impl Remote {
     ) -> Result<()> {
         for number in 0..PAGES_MAX {
             let _turn = self.reads.acquire().await;
-            let response = self.send(self.small(Method::GET, url), scopes).await?;
+            let request = self.small(Method::GET, url.clone());
+            let response = self.send(request, scopes).await?;
             let response = http::success(response, what)
                 .await
                 .map_err(|error| match error {
@@ -290,7 +311,12 @@ impl Remote {
             let next = http::next_page(&response)?;
             take(http::read(response, PAGE_MAX_BYTES).await?)?;
             let Some(next) = next else { return Ok(()) };
-            url = next;
+            // Version 0.5.0 leaves the namespace out of its links, so the next page would be another registry's.
+            url = if next.path() == url.path() {
+                self.with_namespace(next)
+            } else {
+                next
+            };
         }
         Err(MirrorError::Invalid(format!(
             "{what} has more than {PAGES_MAX} pages"

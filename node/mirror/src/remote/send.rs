@@ -156,7 +156,8 @@ impl Remote {
     }
 
     /// Sends a request once and records it in the metrics. A 429 response is returned as an error.
-    pub(super) async fn execute(&self, request: Request) -> Result<Response> {
+    pub(super) async fn execute(&self, mut request: Request) -> Result<Response> {
+        request.headers_mut().extend(self.headers.clone());
         let (method, limit) = (
             request.method().clone(),
             request.timeout().map_or(IDLE_TIMEOUT, |_| Duration::MAX),

@@ -43,7 +43,10 @@ fn stable() -> Tag {
 
 impl Site {
     async fn start(ttl: &str) -> Site {
-        let (public, world) = (Public::start().await, World::start(Default::default()).await);
+        let (public, world) = (
+            Public::start().await,
+            World::start(Default::default()).await,
+        );
         let upstream = json!({ "name": "up", "url": public.url, "ttl": ttl, "max_idle": "10d" });
         let document = request(&json!({ "upstream": [upstream] }).to_string());
         world.governance.apply(OPERATOR, &document).await.unwrap();
@@ -168,7 +171,11 @@ async fn the_earlier_image_is_served_until_every_pulled_platform_has_arrived() {
     assert_eq!(site.resolve().await, Ok((new.index.digest, Current)));
     assert_eq!(site.in_outage().await, new.index.digest);
     let view = site.world.fixture.images.log.snapshot();
-    assert!(cached::earlier_images(&view, &repository).unwrap().is_empty());
+    assert!(
+        cached::earlier_images(&view, &repository)
+            .unwrap()
+            .is_empty()
+    );
 }
 
 #[tokio::test]
@@ -211,7 +218,10 @@ async fn an_upstream_that_only_resolves_tags_cannot_be_used() {
         let new = site.publish("2");
         site.pull(&new, &[]).await;
         site.public.set_mode(mode);
-        drop(site.get(Reference::Digest(new.platforms[AMD64].digest)).await);
+        drop(
+            site.get(Reference::Digest(new.platforms[AMD64].digest))
+                .await,
+        );
         let mut tries = 0..3000;
         while site.resolve().await != Ok((old.index.digest, Stale)) {
             assert!(tries.next().is_some(), "{mode:?}");
@@ -254,13 +264,21 @@ async fn a_tag_that_was_reported_absent_stays_absent_after_a_restart() {
     let build = site.publish("1");
     site.pull(&build, &[AMD64]).await;
     site.public.withdraw("app", &stable());
-    assert!(matches!(site.resolve().await, Err(MirrorError::NotFound(_))));
+    assert!(matches!(
+        site.resolve().await,
+        Err(MirrorError::NotFound(_))
+    ));
     site.wait_for(|view| stored_tag(view).is_none()).await;
 
     site.cache = site.world.fixture.cache(&site.world.registry);
     site.public.set_mode(DOWN);
-    assert!(matches!(site.resolve().await, Err(MirrorError::NotFound(_))));
-    site.get(Reference::Digest(build.index.digest)).await.unwrap();
+    assert!(matches!(
+        site.resolve().await,
+        Err(MirrorError::NotFound(_))
+    ));
+    site.get(Reference::Digest(build.index.digest))
+        .await
+        .unwrap();
 
     site.public.set_mode(Mode::Up);
     site.pull(&site.publish("1"), &[AMD64]).await;
