@@ -33,6 +33,8 @@ pub(super) const ARGOSY_READ: HeaderName = HeaderName::from_static("argosy-read"
 pub(super) const ARGOSY_LAG: HeaderName = HeaderName::from_static("argosy-lag");
 /// See [`mirror::headers::CACHE`].
 pub(super) const ARGOSY_CACHE: HeaderName = HeaderName::from_static(mirror::headers::CACHE);
+/// See [`mirror::headers::STORED`].
+pub(super) const ARGOSY_STORED: HeaderName = HeaderName::from_static(mirror::headers::STORED);
 /// Names a request in the log of the node.
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static(runtime::REQUEST_ID_HEADER);
 

@@ -1,12 +1,21 @@
 //! Handles the headers that the caches and sync rules of Argosy clusters send. See [`mirror::headers`].
 
-use http::StatusCode;
-use oci::ErrorCode;
+use axum::body::Body;
+use axum::response::Response;
+use http::{Method, StatusCode};
+use mirror::cache::{Place, Stored, Target};
+use oci::{ErrorCode, Reference, Route, RouteError};
+use registry::{Freshness, Seen};
 use responses::HttpError;
 
 use super::Front;
-use super::headers::{self, ARGOSY_CACHE};
+use super::headers::{self, ARGOSY_CACHE, ARGOSY_STORED};
+use super::places::moved_to;
 use super::request::Head;
+
+pub(super) fn wants_only_stored(head: &Head) -> bool {
+    headers::text(&head.parts.headers, ARGOSY_STORED) == Some(mirror::headers::ONLY)
+}
 
 impl Front {
     /// Refuses a request from this cluster's own cache, which could otherwise wait for itself.
@@ -22,5 +31,73 @@ impl Front {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Serves a read of a cached repository without fetching anything from its upstream.
+    pub(super) async fn read_stored(
+        &self,
+        head: &mut Head,
+        places: &[Place],
+        route: Route,
+    ) -> Result<Response, HttpError> {
+        let (cache, place) = self
+            .mirror
+            .get()
+            .zip(places.first())
+            .ok_or(RouteError::NotFound)?;
+        match (route, &place.upstream) {
+            (Route::ListTags { repository, page }, _) => {
+                self.registry
+                    .refresh(&head.caller, Freshness::Configured)
+                    .await?;
+                let names = places.iter().map(|place| place.repository.clone());
+                let tags = cache.stored_tags(names.collect()).await?;
+                self.tag_page(&repository, &tags, &page)
+            }
+            (
+                Route::GetManifest { reference, .. } | Route::HeadManifest { reference, .. },
+                Some(target),
+            ) => self.stored_manifest(head, target, &reference).await,
+            (route, _) => {
+                let route = moved_to(route, place.repository.clone());
+                self.dispatch(head, route, &mut Body::empty()).await
+            }
+        }
+    }
+
+    async fn stored_manifest(
+        &self,
+        head: &Head,
+        target: &Target,
+        reference: &Reference,
+    ) -> Result<Response, HttpError> {
+        let cache = self.mirror.get().ok_or(RouteError::NotFound)?;
+        self.registry
+            .refresh(&head.caller, Freshness::Configured)
+            .await?;
+        let absent = |why: &str| {
+            let message = format!("the manifest {reference} {why}");
+            HttpError::new(StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown, message)
+        };
+        let uncached = || absent("is not cached").header(ARGOSY_STORED, mirror::headers::UNCACHED);
+        let digest = match cache.stored(target, reference)? {
+            Stored::Manifest(digest) => Reference::Digest(digest),
+            Stored::Uncached => return Err(uncached()),
+            Stored::Withdrawn => return Err(absent("was deleted at the upstream")),
+        };
+        let found = self.registry.manifest(&head.caller, &target.local, &digest);
+        let found = found.await.map_err(|error| match HttpError::from(error) {
+            // The manifest was evicted after the lookup above.
+            error if error.status() == StatusCode::NOT_FOUND => uncached(),
+            error => error,
+        })?;
+        let (info, body) = found.value;
+        let info = Seen {
+            revision: found.revision,
+            value: info,
+        };
+        let body = Some(body).filter(|_| head.parts.method != Method::HEAD);
+        self.send_manifest(head, (&target.local, reference), Some(target), info, body)
+            .await
     }
 }

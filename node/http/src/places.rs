@@ -61,7 +61,7 @@ fn wanted(route: &Route) -> Option<(&RepositoryName, Wanted<'_>)> {
     })
 }
 
-fn moved_to(mut route: Route, name: RepositoryName) -> Route {
+pub(super) fn moved_to(mut route: Route, name: RepositoryName) -> Route {
     if let Route::GetBlob { repository, .. }
     | Route::HeadBlob { repository, .. }
     | Route::GetManifest { repository, .. }
@@ -190,6 +190,11 @@ impl Front {
         places: &[Place],
         route: Route,
     ) -> Result<Response, HttpError> {
+        if super::mirrors::wants_only_stored(head)
+            && places.iter().any(|place| place.upstream.is_some())
+        {
+            return self.read_stored(head, places, route).await;
+        }
         match (route, places) {
             (
                 Route::ListTags { repository, page },

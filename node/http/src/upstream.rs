@@ -217,7 +217,7 @@ impl Front {
         ))
     }
 
-    fn tag_page(
+    pub(super) fn tag_page(
         &self,
         repository: &RepositoryName,
         tags: &[Tag],

@@ -2,6 +2,7 @@
 //! the destination lacks.
 
 mod blob;
+mod tag;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use oci::closure::{Completeness, DEPTH_MAX, Links, Step, Walk};
-use oci::{Digest, Manifest, MediaType, Platforms, Reference, RepositoryName, Tag};
+use oci::{Digest, Manifest, Platforms, Reference, RepositoryName, Tag};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use runtime::{Pacer, Turns};
@@ -28,6 +29,8 @@ pub(crate) type Sibling<'a> =
 
 pub(crate) struct Copier<'a> {
     pub(crate) source: &'a dyn Source,
+    /// The source for a [`Pair`] with `is_named`, if it differs from `source`.
+    pub(crate) named_source: Option<Box<dyn Source>>,
     pub(crate) destination: &'a dyn Destination,
     /// If true, the copier writes nothing and returns an error at the first difference between source and destination.
     pub(crate) only_compares: bool,
@@ -49,13 +52,28 @@ pub(crate) struct Copier<'a> {
 }
 
 /// A source repository and the destination repository that it is copied to.
+#[derive(Clone)]
 pub(crate) struct Pair {
     pub(crate) from: RepositoryName,
     pub(crate) to: RepositoryName,
     /// The source's signature and attestation tags, keyed by the digest of the image they belong to. If this is empty,
     /// such tags are probed for each manifest, because some registries serve them without listing them.
-    pub(crate) attached: HashMap<Digest, Vec<Tag>>,
+    pub(crate) attached: Arc<HashMap<Digest, Vec<Tag>>>,
     pub(crate) overwrites: bool,
+    /// True while copying a tag that a sync rule names in full. A cache at the source fetches such a tag if it has to.
+    pub(crate) is_named: bool,
+}
+
+impl Pair {
+    pub(crate) fn new(from: RepositoryName, to: RepositoryName, overwrites: bool) -> Pair {
+        Pair {
+            from,
+            to,
+            attached: Arc::default(),
+            overwrites,
+            is_named: false,
+        }
+    }
 }
 
 /// The result of copying a tag.
@@ -66,6 +84,8 @@ pub(crate) enum Copied {
     /// The tag is an OCI referrers fallback tag. The referrers were copied, but the tag was not, because the
     /// destination keeps its own list.
     Fallback,
+    /// The source is a pull-through cache that has not stored enough of the image.
+    Uncached,
 }
 
 /// A manifest whose children are being copied.
@@ -83,6 +103,7 @@ impl<'a> Copier<'a> {
     pub(crate) fn new(source: &'a dyn Source, destination: &'a dyn Destination) -> Copier<'a> {
         Copier {
             source,
+            named_source: None,
             destination,
             only_compares: false,
             placed: Cache::new(REMEMBERED_BLOBS),
@@ -93,6 +114,13 @@ impl<'a> Copier<'a> {
             pacer: Arc::new(Pacer::new(0)),
             platforms: Platforms::default(),
             warnings: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn source_of(&self, pair: &Pair) -> &dyn Source {
+        match &self.named_source {
+            Some(source) if pair.is_named => &**source,
+            _ => self.source,
         }
     }
 
@@ -118,170 +146,12 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Copies a tag and its image. The tag is written last, so that a client never sees the image without its
-    /// signatures.
-    pub(crate) async fn tag(&self, pair: &Pair, tag: &Tag) -> Result<Copied> {
-        let digest = self
-            .source
-            .resolve(&pair.from, &Reference::Tag(tag.clone()))
-            .await?;
-        if let Some(referrers) = self.fallback_list(pair, tag, digest).await? {
-            return self
-                .closure(pair, referrers)
-                .await
-                .map(|_| Copied::Fallback);
-        }
-        let Some(current) = self.replaceable(pair, tag, digest).await? else {
-            return Ok(Copied::Unchanged);
-        };
-        if self.only_compares && current != Some(digest) {
-            return self.set_tag(pair, tag, digest, current).await;
-        }
-        self.untagged(pair, digest).await?;
-        self.set_tag(pair, tag, digest, current).await
-    }
-
     pub(crate) async fn untagged(&self, pair: &Pair, digest: Digest) -> Result<()> {
         let stored = self.closure(pair, vec![digest]).await?;
         stored
             .contains(&digest)
             .then_some(())
             .ok_or_else(|| MirrorError::NotFound(format!("the manifest {digest}")))
-    }
-
-    /// Returns the referrers that `tag` lists if it is an OCI referrers fallback tag. The content must be inspected,
-    /// because oc-mirror gives tags of the same form to ordinary images.
-    pub(crate) async fn fallback_list(
-        &self,
-        pair: &Pair,
-        tag: &Tag,
-        digest: Digest,
-    ) -> Result<Option<Vec<Digest>>> {
-        let Some((subject, "")) = tag.attachment().filter(|(subject, _)| *subject != digest) else {
-            return Ok(None);
-        };
-        let read = async |digest| {
-            self.source
-                .manifest(&pair.from, &Reference::Digest(digest))
-                .await?
-                .parse()
-        };
-        let index = read(digest).await?;
-        let listed = Vec::from_iter(index.manifests().map(|child| child.digest));
-        if *index.media_type() != MediaType::oci_index() || index.blobs().next().is_some() {
-            return Ok(None);
-        }
-        for child in &listed {
-            if let Some(child) = optional(read(*child).await)? {
-                return Ok(child
-                    .subject()
-                    .is_some_and(|own| own.digest == subject)
-                    .then_some(listed));
-            }
-        }
-        Ok(Some(listed))
-    }
-
-    /// Returns `None` if the destination's tag must not be overwritten. Otherwise returns `Some` with the tag's current
-    /// digest, if it has one.
-    async fn replaceable(
-        &self,
-        pair: &Pair,
-        tag: &Tag,
-        digest: Digest,
-    ) -> Result<Option<Option<Digest>>> {
-        let current = self
-            .destination
-            .current(&pair.to, &Reference::Tag(tag.clone()))
-            .await?;
-        if let Some(current) = current.filter(|current| *current != digest && pair.overwrites)
-            && self.has_own_signatures(pair, tag, digest, current).await?
-        {
-            return Ok(None);
-        }
-        if pair.overwrites || self.only_compares || current.is_none_or(|current| current == digest)
-        {
-            return Ok(Some(current));
-        }
-        self.warn(
-            format!("{}:{tag}", pair.from),
-            "it differs at the destination, and is not overwritten",
-        );
-        Ok(None)
-    }
-
-    /// Returns true if the destination's tag holds the source's signatures plus others that were added at the
-    /// destination. Cosign keeps all of an image's signatures under one tag, so overwriting the tag would lose the
-    /// added signatures. Fails if the source has new signatures as well.
-    async fn has_own_signatures(
-        &self,
-        pair: &Pair,
-        tag: &Tag,
-        digest: Digest,
-        current: Digest,
-    ) -> Result<bool> {
-        if !matches!(tag.attachment(), Some((_, "sig" | "att"))) {
-            return Ok(false);
-        }
-        let new = self
-            .source
-            .manifest(&pair.from, &Reference::Digest(digest))
-            .await?
-            .parse()?;
-        let old = self
-            .destination
-            .manifest(&pair.to, &Reference::Digest(current))
-            .await?
-            .parse()?;
-        let covers = |all: &Manifest, some: &Manifest| {
-            some.layers()
-                .iter()
-                .all(|layer| all.layers().contains(layer))
-        };
-        // If the source still has the old manifest, then the source made the change, for example by withdrawing a
-        // signature, and overwriting is safe.
-        if covers(&new, &old)
-            || optional(
-                self.source
-                    .resolve(&pair.from, &Reference::Digest(current))
-                    .await,
-            )?
-            .is_some()
-            || self.destination.has_copied(&pair.to, tag)?
-        {
-            return Ok(false);
-        }
-        covers(&old, &new).then_some(true).ok_or_else(|| MirrorError::Invalid(format!(
-        "each side has signatures in {tag} that the other lacks; delete that tag at the destination, and sign again after the next run"
-    )))
-    }
-
-    async fn set_tag(
-        &self,
-        pair: &Pair,
-        tag: &Tag,
-        digest: Digest,
-        current: Option<Digest>,
-    ) -> Result<Copied> {
-        match current {
-            Some(current) if current == digest => Ok(Copied::Unchanged),
-            Some(current) if self.only_compares => Err(MirrorError::Invalid(format!(
-                "the tag {tag} is {digest} at the source and {current} at the destination"
-            ))),
-            None if self.only_compares => Err(lacking(format_args!("the tag {tag}"))),
-            _ => {
-                let document = self.read(pair, digest, true).await?;
-                self.destination
-                    .put_tag(
-                        &pair.to,
-                        &document,
-                        tag,
-                        self.source.tag_time(&pair.from, tag)?,
-                    )
-                    .await
-                    .map(|()| Copied::Moved)
-            }
-        }
     }
 
     /// Reads a manifest from the destination if it was already copied and reads there are not rate limited. Otherwise
@@ -291,7 +161,7 @@ impl<'a> Copier<'a> {
         if is_copied && !self.destination.is_metered() {
             self.destination.manifest(&pair.to, &reference).await
         } else {
-            self.source.manifest(&pair.from, &reference).await
+            self.source_of(pair).manifest(&pair.from, &reference).await
         }
     }
 
@@ -360,10 +230,13 @@ impl<'a> Copier<'a> {
     }
 
     async fn links(&self, pair: &Pair, digest: &Digest, manifest: &Manifest) -> Result<Links> {
-        let (mut tags, referrers) = (Vec::new(), self.source.referrers(&pair.from, digest).await);
+        let (mut tags, referrers) = (
+            Vec::new(),
+            self.source_of(pair).referrers(&pair.from, digest).await,
+        );
         let referrers = self.probed(pair, referrers)?;
         if pair.attached.is_empty() {
-            for found in self.source.attached_tags(&pair.from, digest).await {
+            for found in self.source_of(pair).attached_tags(&pair.from, digest).await {
                 let found = found.map_err(|error| match error {
                     MirrorError::Invalid(reason) => MirrorError::Denied(reason),
                     error => error,
@@ -373,7 +246,7 @@ impl<'a> Copier<'a> {
         }
         for tag in pair.attached.get(digest).into_iter().flatten() {
             let target = self
-                .source
+                .source_of(pair)
                 .resolve(&pair.from, &Reference::Tag(tag.clone()))
                 .await;
             tags.extend(optional(target)?.map(|target| (tag.clone(), target)));
@@ -393,29 +266,7 @@ impl<'a> Copier<'a> {
             manifest,
             is_new,
         } = open;
-        let left_out = self.platforms.left_out(manifest);
-        if let Some(platform) = self
-            .platforms
-            .missing(manifest, |child| stored.contains(child))
-        {
-            return Err(MirrorError::NotFound(format!("the image for {platform}")));
-        }
-        match manifest.completeness(|child| stored.contains(child)) {
-            Completeness::Whole => {}
-            Completeness::Sparse(_)
-                if manifest.manifests().all(|child| {
-                    stored.contains(&child.digest) || left_out.contains(&child.digest)
-                }) => {}
-            Completeness::Sparse(absent) => self.warn(
-                format!("{}@{}", pair.from, document.digest),
-                format_args!("the source lacks {absent} of its manifests"),
-            ),
-            Completeness::Hollow(child) => {
-                return Err(MirrorError::NotFound(format!(
-                    "the listed manifest {child}"
-                )));
-            }
-        }
+        let is_partly_cached = self.check_children(pair, open, stored).await?;
         let is_missing = *is_new || !self.is_listed(pair, open).await?;
         if is_missing && self.only_compares {
             return Err(lacking(format_args!(
@@ -437,11 +288,59 @@ impl<'a> Copier<'a> {
             if let Some((cache, target)) = self.cache {
                 cache.record_use(target, &document.digest).await?;
             }
-            self.destination
-                .put_filtered(&pair.to, document, Vec::from_iter(left_out))
-                .await?;
+            let left_out = Vec::from_iter(self.platforms.left_out(manifest));
+            match self
+                .destination
+                .put_filtered(&pair.to, document, left_out)
+                .await
+            {
+                Err(MirrorError::Invalid(reason)) if is_partly_cached => {
+                    let topic = format!("{} has images that are only partly cached", pair.from);
+                    self.warn(
+                        topic,
+                        format_args!("the destination refuses them: {reason}"),
+                    );
+                    return Err(MirrorError::NotFound("a platform".to_owned()));
+                }
+                outcome => outcome?,
+            }
         }
         Ok(())
+    }
+
+    /// Fails if an index cannot be copied because too many of its manifests are missing at the source. Returns true if
+    /// some are missing only because the source is a cache.
+    async fn check_children(
+        &self,
+        pair: &Pair,
+        open: &Open,
+        stored: &HashSet<Digest>,
+    ) -> Result<bool> {
+        let (manifest, is_stored) = (&open.manifest, |child: &Digest| stored.contains(child));
+        if let Some(platform) = self.platforms.missing(manifest, is_stored) {
+            return Err(MirrorError::NotFound(format!("the image for {platform}")));
+        }
+        let absent = match manifest.completeness(is_stored) {
+            Completeness::Whole => return Ok(false),
+            Completeness::Sparse(absent) => absent,
+            Completeness::Hollow(child) => {
+                return Err(MirrorError::NotFound(format!(
+                    "the listed manifest {child}"
+                )));
+            }
+        };
+        let left_out = self.platforms.left_out(manifest);
+        let mut children = manifest.manifests().map(|child| child.digest);
+        if children.all(|child| is_stored(&child) || left_out.contains(&child)) {
+            return Ok(false);
+        } else if self.source_of(pair).is_cache(&pair.from).await? {
+            return Ok(true);
+        }
+        self.warn(
+            format!("{}@{}", pair.from, open.document.digest),
+            format_args!("the source lacks {absent} of its manifests"),
+        );
+        Ok(false)
     }
 
     /// Returns false if the manifest is a referrer that the destination does not list. On a registry without the

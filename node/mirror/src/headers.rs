@@ -11,6 +11,14 @@ pub const INCOMPLETE: &str = "incomplete";
 /// Says that the request was refused because it came from this cluster's own cache.
 pub const OWN: &str = "own";
 
+/// A sync rule sends this header with the value [`ONLY`]. A cache then serves only what it has stored, and marks a 404
+/// for anything else with the value [`UNCACHED`].
+pub const STORED: &str = "argosy-stored";
+/// Asks a cache not to fetch anything from its upstream.
+pub const ONLY: &str = "only";
+/// Says that the cache does not have the content, although its upstream may have it.
+pub const UNCACHED: &str = "uncached";
+
 /// Returns the text that identifies a cluster in these headers. It is a hash, so that other registries do not learn the
 /// cluster's ID.
 pub(crate) fn fingerprint(cluster_id: &str) -> String {

@@ -1,6 +1,6 @@
 //! Imports the existing storage of Docker's registry (Distribution) once, when Argosy replaces that registry.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -195,12 +195,7 @@ impl Import {
                     .collect(),
             ));
         };
-        let pair = Pair {
-            from: valid.clone(),
-            to: valid,
-            attached: HashMap::new(),
-            overwrites: false,
-        };
+        let pair = Pair::new(valid.clone(), valid, false);
         // Import tags before untagged revisions, so that a broken image is reported only once, under its tag.
         roots.sort_by_key(|root| matches!(root.target, Ok((None, _))));
         let (mut tags, mut skipped, mut tagged) = (Vec::new(), Vec::new(), HashSet::new());

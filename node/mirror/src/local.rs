@@ -180,6 +180,10 @@ impl Source for Local {
         self.look(|view| crate::age::unix_ms(view, repository, tag))
     }
 
+    async fn is_cache(&self, repository: &RepositoryName) -> Result<bool> {
+        self.look(|view| metadata::cached::is_cached(view, repository))
+    }
+
     async fn repositories(&self) -> Result<Vec<RepositoryName>> {
         self.barrier().await?;
         self.scan(|view| query::repositories(view, None, usize::MAX))

@@ -13,6 +13,11 @@ pub(crate) fn wants_tag(rule: &SyncRule, tag: &str) -> bool {
     rule.tags.is_empty() || rule.tags.iter().any(|pattern| glob_matches(pattern, tag))
 }
 
+/// Returns true if the rule names the tag in full, and not through a pattern.
+pub(crate) fn names_tag(rule: &SyncRule, tag: &str) -> bool {
+    rule.tags.iter().any(|named| named == tag)
+}
+
 /// Returns the destination name for the source repository `from`. The result is not validated.
 pub(crate) fn destination(rule: &SyncRule, from: &RepositoryName) -> String {
     let stripped = from

@@ -113,6 +113,14 @@ pub trait Source: Send + Sync {
                 .collect(),
         })
     }
+    /// Returns true if `repository` is a pull-through cache, of which only the stored tags and platforms are read.
+    async fn is_cache(&self, _repository: &RepositoryName) -> Result<bool> {
+        Ok(false)
+    }
+    /// Returns true if the manifest does not exist. A manifest that a cache has merely evicted does not count.
+    async fn is_deleted(&self, repository: &RepositoryName, reference: &Reference) -> Result<bool> {
+        Ok(optional(self.manifest(repository, reference).await)?.is_none())
+    }
     /// Returns when a tag was set, in Unix milliseconds, or 0 if that is unknown.
     fn tag_time(&self, _repository: &RepositoryName, _tag: &Tag) -> Result<u64> {
         Ok(0)

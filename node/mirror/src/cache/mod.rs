@@ -16,6 +16,7 @@ mod owners;
 mod reach;
 mod sets;
 mod spool;
+mod stored;
 mod tags;
 mod upstreams;
 mod view;
@@ -43,6 +44,7 @@ pub use names::{Place, Wanted};
 pub use own::OwnNames;
 pub use proto::mirror::TagStanding;
 pub use reach::Reach;
+pub use stored::Stored;
 pub use upstreams::{Target, Upstreams, secret_name};
 
 use self::upstreams::{Entry, Table};

@@ -64,7 +64,7 @@ impl Copier<'_> {
         {
             return Ok(());
         }
-        let bytes = match self.source.blob(&pair.from, &blob.digest).await {
+        let bytes = match self.source_of(pair).blob(&pair.from, &blob.digest).await {
             Err(MirrorError::NotFound(_)) if !is_required => return Ok(()),
             Ok(_) if self.only_compares => {
                 return Err(lacking(format_args!("the blob {}", blob.digest)));

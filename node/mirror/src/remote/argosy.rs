@@ -2,13 +2,18 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
 use reqwest::header::HeaderValue;
+use reqwest::{Method, Response};
 
 use super::{Remote, http};
 use crate::headers;
 
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns true if a cache reports that it lacks the content, and was told not to fetch it.
+pub(super) fn is_uncached(response: &Response) -> bool {
+    http::header(response, headers::STORED) == Some(headers::UNCACHED)
+}
 
 impl Remote {
     fn with_header(mut self, name: &'static str, text: &str) -> Remote {
@@ -25,6 +30,17 @@ impl Remote {
             namespace: namespace.map(str::to_owned),
             ..self.with_header(headers::CACHE, fingerprint)
         }
+    }
+
+    /// Returns a client that asks a cache for only the content that the cache has stored.
+    pub(crate) fn only_stored(self) -> Remote {
+        self.with_header(headers::STORED, headers::ONLY)
+    }
+
+    /// Reverses [`Remote::only_stored`].
+    pub(crate) fn through_caches(mut self) -> Remote {
+        self.headers.remove(headers::STORED);
+        self
     }
 
     /// Returns true if the registry recognises the fingerprint of [`Remote::for_cache`] as its own.

@@ -128,6 +128,33 @@ impl Worker {
         self.follow_push(copier, pair, event).await
     }
 
+    /// Returns the tags to copy again after the source has stored an untagged manifest. A cache stores a platform after
+    /// its index, so no later event names the tag whose image the platform completes.
+    async fn tags_completed_by(
+        &self,
+        copier: &Copier<'_>,
+        pair: &Pair,
+        manifest: Digest,
+    ) -> Result<Vec<Tag>> {
+        if !copier.source.is_cache(&pair.from).await? {
+            return Ok(Vec::new());
+        }
+        // An earlier event of the same pull has usually caused the copy already.
+        let copied = copier
+            .destination
+            .current(&pair.to, &Reference::Digest(manifest))
+            .await;
+        if let Ok(Some(_)) = copied {
+            return Ok(Vec::new());
+        }
+        let mut tags = match copier.source.tags(&pair.from).await {
+            Err(error) if !error.is_retryable() => Vec::new(),
+            listed => listed?,
+        };
+        tags.retain(|tag| tag.attachment().is_none() && self.wants_tag(tag.as_str()));
+        Ok(tags)
+    }
+
     async fn follow_push(
         &self,
         copier: &Copier<'_>,
@@ -165,6 +192,10 @@ impl Worker {
                     .and_then(|manifest| Some(manifest.subject()?.digest)),
             };
             references.extend(subject.map(|subject| (Reference::Digest(digest), Some(subject))));
+            if subject.is_none() && event.tags.is_empty() {
+                let tags = self.tags_completed_by(copier, &pair, digest).await?;
+                references.extend(tags.into_iter().map(|tag| (Reference::Tag(tag), None)));
+            }
         }
         let mut failures = Vec::new();
         for (reference, subject) in references {

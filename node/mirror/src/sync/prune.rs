@@ -28,7 +28,10 @@ impl Worker {
         for name in self.local.repositories().await? {
             let unlisted = self.unlisted_tags(copier, &name).await;
             for tag in tolerate(run, name.as_str(), unlisted)?.unwrap_or_default() {
-                if run.copied_tags + run.unchanged_tags == 0 && !copier.only_compares {
+                if run.copied_tags + run.unchanged_tags == 0
+                    && !copier.only_compares
+                    && !self.has_cache_as_source(copier, &name).await?
+                {
                     let reason = "the source has no tag of this rule, as if it had lost its data; delete the tags here if that is intended";
                     fail(
                         run,
@@ -48,6 +51,20 @@ impl Worker {
             }
         }
         Ok(())
+    }
+
+    /// Returns true if `name` is copied from a cache, where a lack of tags is no sign of lost data.
+    async fn has_cache_as_source(
+        &self,
+        copier: &Copier<'_>,
+        name: &RepositoryName,
+    ) -> Result<bool> {
+        for from in self.sources_of(name) {
+            if copier.source.is_cache(&from).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     pub(super) async fn follow_delete(
@@ -171,7 +188,7 @@ impl Worker {
             tokio::task::coop::consume_budget().await;
         }
         for from in sources.iter().filter(|_| !owned.is_empty()) {
-            listed.extend(optional(copier.source.names(Some(from)).await)?.unwrap_or_default());
+            listed.extend(optional(self.source_tags(copier, from).await)?.unwrap_or_default());
         }
         owned.retain(|tag| !listed.contains(tag.as_str()));
         // Sort signature tags last, so that an image is deleted before its signatures.
@@ -187,8 +204,14 @@ impl Worker {
         name: &RepositoryName,
         reference: Reference,
     ) -> Result<bool> {
+        let named = copier.named_source.as_deref();
+        let source = named.filter(|_| self.is_named(&reference));
         for from in self.sources_of(name) {
-            if optional(copier.source.manifest(&from, &reference).await)?.is_some() {
+            if !source
+                .unwrap_or(copier.source)
+                .is_deleted(&from, &reference)
+                .await?
+            {
                 return Ok(false);
             }
         }

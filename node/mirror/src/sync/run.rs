@@ -11,7 +11,7 @@ use runtime::Age as _;
 use super::FAILURES_LISTED;
 use super::worker::{Worker, failure};
 use crate::copy::{Copied, Copier, WARNINGS_MAX};
-use crate::{MirrorError, Result};
+use crate::{MirrorError, Result, rule_scope};
 
 /// How often a run saves its progress. After a failover, the new leader repeats only the work done since the last save.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -147,6 +147,26 @@ impl Worker {
         Ok(())
     }
 
+    /// Lists the tags of a repository at the source. If the source is a cache, the list has the stored tags, and those
+    /// of the upstream's tags that the rule names in full.
+    pub(super) async fn source_tags(
+        &self,
+        copier: &Copier<'_>,
+        name: &RepositoryName,
+    ) -> Result<Vec<String>> {
+        let mut tags = copier.source.names(Some(name)).await?;
+        let is_named = |tag: &String| rule_scope::names_tag(&self.rule, tag);
+        if let Some(through_cache) = &copier.named_source
+            && self.rule.tags.iter().any(|tag| !tag.contains('*'))
+            && copier.source.is_cache(name).await?
+        {
+            tags.retain(|tag| !is_named(tag));
+            let all = through_cache.names(Some(name)).await?;
+            tags.extend(all.into_iter().filter(is_named));
+        }
+        Ok(tags)
+    }
+
     /// Returns the tags in copy order, each with its timestamp. A push rule sends the oldest tags first, because the
     /// remote registry dates each tag by its arrival.
     async fn in_order(
@@ -189,7 +209,7 @@ impl Worker {
         saved: &mut Option<Instant>,
         unmatched: &mut Vec<&String>,
     ) -> Result<()> {
-        let listed = match copier.source.names(Some(name)).await {
+        let listed = match self.source_tags(copier, name).await {
             // Docker's registry returns 404 for the tag list of a repository that never had a tag.
             Err(MirrorError::NotFound(_))
                 if !self.rule.repositories.contains(&name.to_string()) =>
@@ -201,7 +221,7 @@ impl Worker {
         let Some((mut pair, mut tags)) = tolerate(run, name.as_str(), listed)? else {
             return Ok(());
         };
-        pair.attached = attached(&tags);
+        pair.attached = attached(&tags).into();
         tags.retain(|tag| self.wants_tag(tag));
         unmatched.retain(|pattern| !tags.iter().any(|tag| glob_matches(pattern, tag)));
         if tags.is_empty() && self.rule.repositories.contains(&name.to_string()) {
@@ -226,7 +246,7 @@ impl Worker {
             match copied {
                 Ok(Copied::Moved) => run.copied_tags += 1,
                 Ok(Copied::Unchanged) => run.unchanged_tags += 1,
-                Ok(Copied::Fallback) => {}
+                Ok(Copied::Fallback | Copied::Uncached) => {}
                 Err(error) => fail(run, &format!("{name}:{text}"), &error),
             }
             (run.tag_unix_ms, run.tag) = (unix_ms, text);

@@ -1,6 +1,5 @@
 //! The background task of one sync rule, which schedules its runs and records their progress.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -214,14 +213,21 @@ impl Worker {
             .connector()
             .connect_stored(&endpoint, &secret_name(&self.name))?;
         remote.is_linearizable = follows_source(&self.rule) || self.rule.prune;
-        Ok(remote.in_background())
+        let remote = remote.in_background();
+        Ok(if self.rule.is_push {
+            remote
+        } else {
+            remote.only_stored()
+        })
     }
 
     pub(super) fn copier<'a>(&'a self, remote: &'a Remote) -> Copier<'a> {
         let mut copier = if self.rule.is_push {
             Copier::new(&self.local, remote)
         } else {
-            Copier::new(remote, &self.local)
+            let mut copier = Copier::new(remote, &self.local);
+            copier.named_source = Some(Box::new(remote.clone().through_caches()));
+            copier
         };
         copier.pacer = self.pacer.clone();
         copier.turns = self.blobs.clone();
@@ -279,12 +285,12 @@ impl Worker {
                 "the source is this cluster, and the rule would copy {to} again without end"
             )));
         }
-        Ok(Pair {
-            from: from.clone(),
-            to,
-            attached: HashMap::new(),
-            overwrites: !self.rule.no_overwrite,
-        })
+        Ok(Pair::new(from.clone(), to, !self.rule.no_overwrite))
+    }
+
+    pub(super) fn is_named(&self, reference: &Reference) -> bool {
+        let tag = reference.tag();
+        tag.is_some_and(|tag| rule_scope::names_tag(&self.rule, tag.as_str()))
     }
 
     /// Copies one tag or manifest. An outer error means an outage, which interrupts the whole sync. An inner error
@@ -295,6 +301,13 @@ impl Worker {
         pair: &Pair,
         reference: &Reference,
     ) -> Result<Result<Copied>> {
+        let mut pair = pair.clone();
+        pair.is_named = self.is_named(reference);
+        // A cache lists only the signatures that it has stored, so those of a named tag are looked up one by one.
+        if pair.is_named && !pair.attached.is_empty() && copier.source.is_cache(&pair.from).await? {
+            pair.attached = Arc::default();
+        }
+        let pair = &pair;
         let copy = || async {
             let _turn = self.repositories.take(pair.to.clone()).await;
             match reference {
@@ -310,9 +323,15 @@ impl Worker {
                 }
             }
         };
-        self.attempt(copier, pair, copy)
-            .await
-            .inspect(|_| self.job.succeeded())
+        let copied = self.attempt(copier, pair, copy).await?;
+        self.job.succeeded();
+        // A cache lacks the platforms that nobody has pulled, and may evict an image during the copy.
+        if matches!(copied, Err(MirrorError::NotFound(_)))
+            && copier.source_of(pair).is_cache(&pair.from).await?
+        {
+            return Ok(Ok(Copied::Uncached));
+        }
+        Ok(copied)
     }
 
     /// Runs `step`, retrying temporary failures a few times. An outer error means an outage; an inner error affects

@@ -385,12 +385,7 @@ impl Pass<'_> {
             Some((&**cache, target)),
         );
         copier.sibling = Some(Box::new(|_, blob| self.sibling(target, blob)));
-        let pair = Pair {
-            from: target.remote.clone(),
-            to: target.local.clone(),
-            attached: HashMap::new(),
-            overwrites: true,
-        };
+        let pair = Pair::new(target.remote.clone(), target.local.clone(), true);
         copier.untagged(&pair, digest).await?;
         self.require_whole(&target.local, digest)
     }

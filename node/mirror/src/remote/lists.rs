@@ -1,0 +1,170 @@
+//! Reads the paginated lists of a remote registry: its catalog, tags and referrers.
+
+use bytes::Bytes;
+use input::Limits;
+use oci::{Descriptor, Digest, Manifest, MediaType, Reference, RepositoryName, Tag};
+use reqwest::{Method, Url};
+use serde::Deserialize;
+
+use super::{Remote, http, pull_scope};
+use crate::error::optional;
+use crate::store::Source as _;
+use crate::{MirrorError, Result};
+
+const PAGE_MAX_BYTES: usize = 16 << 20;
+const PAGES_MAX: usize = 10_000;
+const NAMES_MAX: usize = 1_000_000;
+const REFERRERS_MAX: usize = 1000;
+/// The JSON limits for one page of tags or repositories. Many objects are allowed, because Google Artifact Registry
+/// adds one per manifest to its tag lists.
+const NAMES_PAGE: Limits = Limits {
+    bytes: PAGE_MAX_BYTES,
+    values: NAMES_MAX,
+    tables: NAMES_MAX,
+    ..Limits::SMALL
+};
+const REFERRERS_PAGE: Limits = Limits {
+    bytes: PAGE_MAX_BYTES,
+    values: 100 * REFERRERS_MAX,
+    ..Limits::SMALL
+};
+
+/// A page of tags or of the catalog.
+#[derive(Deserialize)]
+struct Names {
+    /// The tags or repository names. `null` is accepted as an empty list, but a missing key is a parse error.
+    #[serde(alias = "repositories", deserialize_with = "Option::deserialize")]
+    tags: Option<Vec<String>>,
+}
+
+impl Remote {
+    async fn pages(
+        &self,
+        mut url: Url,
+        scopes: &str,
+        what: &str,
+        mut take: impl FnMut(Bytes) -> Result<()>,
+    ) -> Result<()> {
+        for number in 0..PAGES_MAX {
+            let _turn = self.reads.acquire().await;
+            let request = self.small(Method::GET, url.clone());
+            let response = self.send(request, scopes).await?;
+            let response = http::success(response, what)
+                .await
+                .map_err(|error| match error {
+                    // A 404 on a later page must not be mistaken for the whole list not existing.
+                    MirrorError::NotFound(what) if number > 0 => {
+                        MirrorError::Invalid(format!("a further page of {what} does not exist"))
+                    }
+                    error => error,
+                })?;
+            let next = http::next_page(&response)?;
+            take(http::read(response, PAGE_MAX_BYTES).await?)?;
+            let Some(next) = next else { return Ok(()) };
+            // Version 0.5.0 leaves the namespace out of its links, so the next page would be another registry's.
+            url = if next.path() == url.path() {
+                self.with_namespace(next)
+            } else {
+                next
+            };
+        }
+        Err(MirrorError::Invalid(format!(
+            "{what} has more than {PAGES_MAX} pages"
+        )))
+    }
+
+    pub(super) async fn list(&self, path: &str, scopes: &str, what: &str) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        let listed = self.pages(self.url(path), scopes, what, |page| {
+            let page: Names = NAMES_PAGE.json(&page).map_err(|error| {
+                MirrorError::Invalid(format!("{what} is malformed: {:.200}", error.to_string()))
+            })?;
+            // Truncate overlong names to bound memory use, but keep one extra character so that they still fail
+            // validation.
+            names.extend(
+                page.tags
+                    .into_iter()
+                    .flatten()
+                    .map(|name| format!("{name:.0$}", RepositoryName::MAX_BYTES + 1)),
+            );
+            if names.len() > NAMES_MAX {
+                return Err(MirrorError::Invalid(format!(
+                    "{what} has more than {NAMES_MAX} entries"
+                )));
+            }
+            Ok(())
+        });
+        match listed.await {
+            Err(error @ (MirrorError::NotFound(_) | MirrorError::Invalid(_))) => {
+                Err(self.unless_outage(error).await)
+            }
+            outcome => outcome.map(|()| names),
+        }
+    }
+
+    /// Lists referrers through the referrers API, or else through the fallback tag. Returns `Denied` if the API refuses
+    /// the request and there is no fallback tag, because referrers may still exist.
+    pub(crate) async fn referrer_descriptors(
+        &self,
+        repository: &RepositoryName,
+        subject: &Digest,
+    ) -> Result<Vec<Descriptor>> {
+        let (url, mut listed) = (
+            self.url(&format!("{repository}/referrers/{subject}")),
+            Referrers::default(),
+        );
+        let asked = self
+            .pages(url, &pull_scope(repository), "the referrers", |page| {
+                listed.add(&page)
+            })
+            .await;
+        let refusal = match asked {
+            // Registries without the referrers API respond with 404, 400, 405 or 406. Old versions of Harbor respond
+            // with 401.
+            Err(MirrorError::NotFound(_) | MirrorError::Invalid(_)) if !listed.has_api => None,
+            Err(error @ MirrorError::Denied(_)) if !listed.has_api => Some(error),
+            outcome => return outcome.map(|()| listed.found),
+        };
+        let tagged = optional(
+            self.manifest(repository, &Reference::Tag(Tag::fallback(subject)))
+                .await,
+        )?;
+        // Ignore the fallback tag if it points to the subject itself: some images are tagged with their own digest.
+        match tagged
+            .filter(|index| index.media_type == MediaType::oci_index() && index.digest != *subject)
+        {
+            Some(index) => listed.add(&index.body).map(|()| listed.found),
+            None => refusal.map_or(Ok(Vec::new()), Err),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Referrers {
+    found: Vec<Descriptor>,
+    /// True once a valid or oversized page has been received. The registry then supports the referrers API, so later
+    /// errors must not trigger the fallback.
+    has_api: bool,
+}
+
+impl Referrers {
+    fn add(&mut self, index: &[u8]) -> Result<()> {
+        let checked = REFERRERS_PAGE.check_json(index);
+        self.has_api |= checked.is_err();
+        checked.map_err(|error| {
+            MirrorError::Invalid(format!("the list of referrers is refused: {error}"))
+        })?;
+        self.found.extend(
+            Manifest::parse(Some(&MediaType::oci_index()), index)?
+                .manifests()
+                .cloned(),
+        );
+        self.has_api = true;
+        if self.found.len() > REFERRERS_MAX {
+            return Err(MirrorError::Invalid(format!(
+                "a manifest has more than {REFERRERS_MAX} referrers"
+            )));
+        }
+        Ok(())
+    }
+}
