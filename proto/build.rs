@@ -103,6 +103,7 @@ const JSON: &[&str] = &[
     "resource.v1.Rewind",
     "resource.v1.SnapshotRecord",
     "resource.v1.SkippedImage",
+    "resource.v1.SyncConflict",
     "resource.v1.SyncProgress",
     "resource.v1.SyncRule",
     "resource.v1.SyncRun",

@@ -155,6 +155,7 @@ pub(crate) async fn run(
                         .event_failures
                         .iter()
                         .for_each(|failure| println!("failed: {}", output::printable(failure)));
+                    warn_of_conflicts(&progress.conflicts);
                 }
             }
         }
@@ -254,6 +255,7 @@ async fn wait(
                 let progress = progress
                     .ok_or_else(|| CommandError::Refused(format!("the sync {name} was removed, or paused because its source was restored or replaced; see `sync status`")))?;
                 if progress.finished >= run {
+                    warn_of_conflicts(&progress.conflicts);
                     break progress.last.unwrap_or_default();
                 } else if !progress.error.is_empty() && progress.error != reported {
                     eprintln!(
@@ -296,6 +298,17 @@ fn counts(run: &SyncRun) -> String {
         run.unchanged_tags,
         run.failed_tags
     )
+}
+
+fn warn_of_conflicts(conflicts: &[proto::resource::SyncConflict]) {
+    for conflict in conflicts.iter().filter(|conflict| !conflict.is_settled) {
+        let warning = format!(
+            "{}:{} is not copied, because both clusters have moved the tag: it is {} at the source \
+             and {} at the destination. Push the right image under that tag to either cluster",
+            conflict.repository, conflict.tag, conflict.source_digest, conflict.destination_digest
+        );
+        output::remark("warning", &warning);
+    }
 }
 
 fn print_failures(label: &str, run: &SyncRun) {

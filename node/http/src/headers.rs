@@ -35,6 +35,8 @@ pub(super) const ARGOSY_LAG: HeaderName = HeaderName::from_static("argosy-lag");
 pub(super) const ARGOSY_CACHE: HeaderName = HeaderName::from_static(mirror::headers::CACHE);
 /// See [`mirror::headers::STORED`].
 pub(super) const ARGOSY_STORED: HeaderName = HeaderName::from_static(mirror::headers::STORED);
+/// See [`mirror::headers::SYNC`].
+pub(super) const ARGOSY_SYNC: HeaderName = HeaderName::from_static(mirror::headers::SYNC);
 /// Names a request in the log of the node.
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static(runtime::REQUEST_ID_HEADER);
 

@@ -286,6 +286,7 @@ async fn distribution(State(front): State<Arc<Front>>, request: Request<Body>) -
             answered.append(http::header::VARY, location::SOURCES);
         }
     }
+    front.reply_to_sync(&exchange.head, None, answered);
     let version = HeaderValue::from_static("registry/2.0");
     answered.insert(headers::DOCKER_API_VERSION, version);
     exchange.respond(response)

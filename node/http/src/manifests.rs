@@ -203,8 +203,12 @@ impl Front {
             .registry
             .manifest_info(&head.caller, repository, reference)
             .await?;
-        self.send_manifest(head, (repository, reference), None, found, None)
-            .await
+        let mut response = self
+            .send_manifest(head, (repository, reference), None, found, None)
+            .await?;
+        let image = reference.tag().map(|tag| (repository, tag));
+        self.reply_to_sync(head, image, response.headers_mut());
+        Ok(response)
     }
 
     pub(super) async fn put_manifest(

@@ -2,14 +2,14 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use http::{Method, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use mirror::cache::{Place, Stored, Target};
-use oci::{ErrorCode, Reference, Route, RouteError};
+use oci::{ErrorCode, Reference, RepositoryName, Route, RouteError, Tag};
 use registry::{Freshness, Seen};
 use responses::HttpError;
 
 use super::Front;
-use super::headers::{self, ARGOSY_CACHE, ARGOSY_STORED};
+use super::headers::{self, ARGOSY_CACHE, ARGOSY_STORED, ARGOSY_SYNC};
 use super::places::moved_to;
 use super::request::Head;
 
@@ -30,6 +30,24 @@ impl Front {
                     .header(ARGOSY_CACHE, mirror::headers::OWN))
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Adds the reply to another cluster's sync rule, unless the response has one. `image` is the requested tag, if the
+    /// caller may pull it.
+    pub(super) fn reply_to_sync(
+        &self,
+        head: &Head,
+        image: Option<(&RepositoryName, &Tag)>,
+        response: &mut HeaderMap,
+    ) {
+        if let Some(request) = headers::text(&head.parts.headers, ARGOSY_SYNC)
+            && let Some(cache) = self.mirror.get()
+            && !response.contains_key(ARGOSY_SYNC)
+            && let Ok(reply) = mirror::sync::reply_to_peer(cache, request, image)
+            && let Ok(value) = HeaderValue::from_str(&reply)
+        {
+            response.insert(ARGOSY_SYNC, value);
         }
     }
 

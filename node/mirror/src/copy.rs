@@ -27,6 +27,13 @@ pub(crate) const WARNINGS_MAX: usize = 20;
 pub(crate) type Sibling<'a> =
     Box<dyn Fn(&Pair, &Digest) -> Result<Option<RepositoryName>> + Send + Sync + 'a>;
 
+/// Is asked before a copy moves a tag, and can veto the move.
+#[async_trait::async_trait]
+pub(crate) trait MoveGuard: Send + Sync {
+    /// Returns true if the tag at the destination may be set to `digest`.
+    async fn allows(&self, pair: &Pair, tag: &Tag, digest: Digest) -> Result<bool>;
+}
+
 pub(crate) struct Copier<'a> {
     pub(crate) source: &'a dyn Source,
     /// The source for a [`Pair`] with `is_named`, if it differs from `source`.
@@ -40,6 +47,7 @@ pub(crate) struct Copier<'a> {
     /// A function that finds a destination repository from which a blob can be mounted, for blobs that an earlier
     /// copier stored.
     pub(crate) sibling: Option<Sibling<'a>>,
+    pub(crate) guard: Option<Box<dyn MoveGuard + 'a>>,
     /// Per-blob locks shared by concurrent copiers, so that each blob is transferred only once.
     pub(crate) turns: Turns<Digest>,
     /// The pull-through cache that is being filled, if any. Each manifest is recorded as cached before it is stored.
@@ -81,6 +89,8 @@ impl Pair {
 pub(crate) enum Copied {
     Moved,
     Unchanged,
+    /// The tag differs at the destination, and the [`MoveGuard`] has vetoed the move.
+    Vetoed,
     /// The tag is an OCI referrers fallback tag. The referrers were copied, but the tag was not, because the
     /// destination keeps its own list.
     Fallback,
@@ -108,6 +118,7 @@ impl<'a> Copier<'a> {
             only_compares: false,
             placed: Cache::new(REMEMBERED_BLOBS),
             sibling: None,
+            guard: None,
             cache: None,
             turns: Turns::default(),
             bytes: AtomicU64::new(0),

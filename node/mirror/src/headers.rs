@@ -19,6 +19,11 @@ pub const ONLY: &str = "only";
 /// Says that the cache does not have the content, although its upstream may have it.
 pub const UNCACHED: &str = "uncached";
 
+/// A sync rule sends this header to learn whether the other cluster syncs in the opposite direction. The request's value
+/// is the sender's fingerprint, which may be followed by `pull` or `push` and by the repository's name at the sender.
+/// The response's value is a JSON object.
+pub const SYNC: &str = "argosy-sync";
+
 /// Returns the text that identifies a cluster in these headers. It is a hash, so that other registries do not learn the
 /// cluster's ID.
 pub(crate) fn fingerprint(cluster_id: &str) -> String {

@@ -62,6 +62,9 @@ impl Admin {
                 )
             }));
             backups::note_overdue(&mut findings, &admin.look(backups::status)?, admin.now_ms());
+            findings
+                .cluster_warnings
+                .extend(admin.look(|view| Ok(mirror::sync::conflict_warnings(view)?))?);
             for source in admin.look(skipped::list)? {
                 note_skipped(&mut findings, &source);
             }

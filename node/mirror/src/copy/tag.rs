@@ -27,6 +27,13 @@ impl Copier<'_> {
             return self.set_tag(pair, tag, digest, current).await;
         }
         self.untagged(pair, digest).await?;
+        // The guard is asked last, because the tag may have moved at the destination during a long copy.
+        if let Some(guard) = &self.guard
+            && current != Some(digest)
+            && !guard.allows(pair, tag, digest).await?
+        {
+            return Ok(Copied::Vetoed);
+        }
         self.set_tag(pair, tag, digest, current).await
     }
 

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use oci::{Reference, RepositoryName};
 use reqwest::header::HeaderValue;
 use reqwest::{Method, Response};
 
 use super::{Remote, http};
-use crate::headers;
+use crate::{Result, headers};
 
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -41,6 +42,30 @@ impl Remote {
     pub(crate) fn through_caches(mut self) -> Remote {
         self.headers.remove(headers::STORED);
         self
+    }
+
+    /// Sends `value` in the header [`headers::SYNC`], with a HEAD of `image` or else with a GET of `/v2/`. Returns that
+    /// header of the response, which only an Argosy cluster sets.
+    pub(crate) async fn ask_sync_peer(
+        &self,
+        value: &str,
+        image: Option<(&RepositoryName, &Reference)>,
+    ) -> Result<Option<String>> {
+        let remote = self.clone().with_header(headers::SYNC, value);
+        let response = match image {
+            Some((repository, reference)) => {
+                let head = remote.request_manifest(Method::HEAD, repository, reference);
+                head.await?
+            }
+            None => {
+                let ping = remote.small(Method::GET, remote.url("")).build()?;
+                remote.execute(ping).await?
+            }
+        };
+        if response.status().is_server_error() {
+            return http::success(response, "/v2/").await.map(|_| None);
+        }
+        Ok(http::header(&response, headers::SYNC).map(str::to_owned))
     }
 
     /// Returns true if the registry recognises the fingerprint of [`Remote::for_cache`] as its own.

@@ -42,6 +42,8 @@ struct Change {
     target: String,
     digest: String,
     tags: Vec<String>,
+    #[serde(default)]
+    revision: u64,
 }
 
 impl Feed {
@@ -66,11 +68,13 @@ impl Feed {
                          target,
                          digest,
                          tags,
+                         revision,
                      }| Event {
             action,
             target,
             digest,
             tags,
+            revision,
             ..Event::default()
         };
         self.events.drain(..).map(event).collect()

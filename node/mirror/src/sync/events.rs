@@ -9,6 +9,7 @@ use super::FAILURES_LISTED;
 use super::prune::DELETES;
 use super::worker::{Worker, failure};
 use crate::copy::{Copier, Pair};
+use crate::remote::Remote;
 use crate::{MirrorError, Result, optional};
 
 pub(super) const BATCH_EVENTS: usize = 50;
@@ -28,11 +29,7 @@ pub(super) enum Followed {
 }
 
 impl Worker {
-    pub(super) async fn follow<'a>(
-        &self,
-        copier: impl Fn() -> Copier<'a>,
-        cursor: u64,
-    ) -> Result<Followed> {
+    pub(super) async fn follow(&self, remote: &Remote, cursor: u64) -> Result<Followed> {
         let is_wanted = |event: &Event| self.concerns(event, &ACTIONS);
         let (chain, batch) = self.local.look(|view| {
             Ok((
@@ -51,8 +48,7 @@ impl Worker {
                 .await
                 .map(|()| Followed::Gap);
         } else if batch.cursor != cursor {
-            self.handle_all(&copier(), &batch.events, batch.cursor)
-                .await?;
+            self.handle_all(remote, &batch.events, batch.cursor).await?;
         }
         Ok(Followed::Events)
     }
@@ -66,11 +62,14 @@ impl Worker {
     /// image's current state is read from the source.
     pub(super) async fn handle_all(
         &self,
-        copier: &Copier<'_>,
+        remote: &Remote,
         events: &[Event],
         cursor: u64,
     ) -> Result<()> {
-        let mut failures = Vec::new();
+        let (copier, mut failures) = (&self.copier(remote), Vec::new());
+        if !events.is_empty() {
+            self.identify_peer(remote, false).await?;
+        }
         for event in events {
             if self.concerns(event, &ACTIONS) || (self.rule.prune && self.concerns(event, &DELETES))
             {
@@ -125,6 +124,7 @@ impl Worker {
                 deleted.err().map(|error| failure(name.as_str(), &error)),
             ));
         }
+        self.note_push(&name, event).await?;
         self.follow_push(copier, pair, event).await
     }
 

@@ -47,7 +47,7 @@ impl Worker {
             }
             Some(feed) if feed.next == progress.event_cursor && progress.error.is_empty() => {}
             Some(mut feed) => {
-                self.handle_all(&self.copier(remote), &feed.take_events(), feed.next)
+                self.handle_all(remote, &feed.take_events(), feed.next)
                     .await?
             }
         }

@@ -2,9 +2,11 @@
 
 mod events;
 mod follow;
+mod moves;
 mod prune;
 mod run;
 mod sharing;
+mod two_way;
 mod worker;
 
 use std::sync::Arc;
@@ -19,6 +21,7 @@ use proto::resource::{SyncProgress, SyncRule, SyncRun};
 use registry::Registry;
 use runtime::Shutdown;
 
+pub use self::two_way::{conflict_warnings, reply_to_peer};
 pub use crate::age::SYNC_SUBJECT_PREFIX as SUBJECT_PREFIX;
 use crate::cache::Cache;
 use crate::local::Local;

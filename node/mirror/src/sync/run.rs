@@ -144,6 +144,9 @@ impl Worker {
         if self.rule.prune {
             self.prune(copier, run).await?;
         }
+        if !copier.only_compares {
+            self.recheck_conflicts(copier).await?;
+        }
         Ok(())
     }
 
@@ -245,7 +248,7 @@ impl Worker {
             };
             match copied {
                 Ok(Copied::Moved) => run.copied_tags += 1,
-                Ok(Copied::Unchanged) => run.unchanged_tags += 1,
+                Ok(Copied::Unchanged | Copied::Vetoed) => run.unchanged_tags += 1,
                 Ok(Copied::Fallback | Copied::Uncached) => {}
                 Err(error) => fail(run, &format!("{name}:{text}"), &error),
             }

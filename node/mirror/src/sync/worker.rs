@@ -1,7 +1,8 @@
 //! The background task of one sync rule, which schedules its runs and records their progress.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use metadata::ids::LogIndex;
@@ -12,6 +13,7 @@ use proto::resource::{SyncProgress, SyncRule};
 use runtime::{Job, JobProgress, Pacer, Shutdown, Turns};
 
 use super::events::Followed;
+use super::two_way::TwoWayGuard;
 use super::{Progress, Rules, SUBJECT_PREFIX, follows_source, secret_name};
 use crate::cache::Cache;
 use crate::copy::{Copied, Copier, Pair};
@@ -41,6 +43,9 @@ pub(super) struct Worker {
     /// Per-repository locks that serialize the copies of a full sync and of events. Without them, the slower copy could
     /// reset a tag to an older digest.
     repositories: Turns<RepositoryName>,
+    pub(super) is_peer_identified: AtomicBool,
+    /// The time at which the conflicts of a two-way sync were last checked.
+    pub(super) rechecked_at: parking_lot::Mutex<Option<Instant>>,
 }
 
 /// Formats a failure as `NAME: reason` for the rule's progress record, truncating it if necessary.
@@ -77,6 +82,8 @@ impl Worker {
             job: JobProgress::default(),
             blobs: Turns::default(),
             repositories: Turns::default(),
+            is_peer_identified: AtomicBool::new(false),
+            rechecked_at: parking_lot::Mutex::default(),
         }
     }
 
@@ -135,6 +142,7 @@ impl Worker {
             {
                 return Ok(());
             }
+            self.identify_peer(remote, true).await?;
             let (running, ended) = tokio::sync::watch::channel(());
             let run = async {
                 let _running = running;
@@ -147,12 +155,14 @@ impl Worker {
             .0
         } else if is_due(&self.rule, &progress, self.cache.now_ms()) {
             self.update(|progress| progress.requested += 1).await
+        } else if self.rule.on_events && !progress.conflicts.is_empty() && self.is_recheck_due() {
+            self.recheck_conflicts(&copier()).await
         } else if follows_source(&self.rule) {
             self.follow_source(remote, &progress, self.until_run_is_wanted())
                 .await
                 .map(drop)
         } else if self.rule.on_events {
-            self.follow(copier, progress.event_cursor).await.map(drop)
+            self.follow(remote, progress.event_cursor).await.map(drop)
         } else {
             Ok(())
         }
@@ -170,8 +180,7 @@ impl Worker {
             && let Ok(Some(Stored { body: progress, .. })) = self.progress()
         {
             let followed = if self.rule.is_push {
-                self.follow(|| self.copier(remote), progress.event_cursor)
-                    .await
+                self.follow(remote, progress.event_cursor).await
             } else {
                 self.follow_source(remote, &progress, ended.changed().map(|_| Ok(())))
                     .await
@@ -229,6 +238,10 @@ impl Worker {
             copier.named_source = Some(Box::new(remote.clone().through_caches()));
             copier
         };
+        copier.guard = Some(Box::new(TwoWayGuard {
+            worker: self,
+            remote,
+        }));
         copier.pacer = self.pacer.clone();
         copier.turns = self.blobs.clone();
         copier.sibling = Some(Box::new(|pair, digest| self.sibling(pair, digest)));
@@ -315,6 +328,10 @@ impl Worker {
                     let copied = copier.tag(pair, tag).await?;
                     if copied == Copied::Unchanged && !self.rule.is_push && !copier.only_compares {
                         self.note_selected(&pair.to, tag).await?;
+                    }
+                    if matches!(copied, Copied::Moved | Copied::Unchanged) && !copier.only_compares
+                    {
+                        self.set_conflict(&pair.from, tag, None).await?;
                     }
                     Ok(copied)
                 }
