@@ -21,19 +21,13 @@ use tokio::sync::mpsc;
 use super::cut::{self, Cut};
 use super::kinds::{self, Exports, StateChunks};
 use super::state::{self, State};
-use super::{RECORDS_MAX, Snapshots, bases, records, set_export};
+use super::{RECORDS_MAX, Snapshots, bases, expiry, records, set_export};
 use crate::accounts::deletions;
 use crate::change::Proposal;
 use crate::{AdminError, Change, Principal, Result, blocking, deadline};
 
 const PART_BYTES: usize = 1 << 20;
 const PART_LAYERS: usize = 1000;
-/// The maximum number of recent exports that remain usable as the base of a delta. `BASES_MAX_BYTES` limits the total
-/// size of their stored state. The export that has just finished is always kept.
-const BASES_MAX: usize = 50;
-const BASES_MAX_BYTES: u64 = 256 << 20;
-/// The maximum number of unfinished exports to keep. Older unfinished exports are considered abandoned.
-const UNFINISHED_MAX: usize = 10;
 
 /// The options of a snapshot export.
 pub struct ExportOptions {
@@ -176,17 +170,19 @@ impl Snapshots {
         saved_bytes: u64,
     ) -> Result<Change> {
         let planned = self.admin.change(principal, |view| {
-            let (mut plan, mut budget) = (Proposal::default(), Budget::default());
-            for (age, stored) in records::<Exports>(view)?.into_iter().rev().enumerate() {
+            let (mut plan, stored) = (Proposal::default(), records::<Exports>(view)?);
+            let kept = expiry::kept(stored.iter().rev().map(|stored| &stored.body), id);
+            for (age, stored) in stored.into_iter().rev().enumerate() {
                 let mut record = stored.body;
                 if record.id == id {
                     if !record.finished {
                         record.content_bytes = record.content_bytes.saturating_sub(saved_bytes);
                     }
                     record.finished = true;
-                    budget.admits(&record);
                     plan.last = Some(resource::put::<Exports>(id, record, Some(stored.revision))?);
-                } else if !budget.admits(&record) || age >= RECORDS_MAX {
+                } else if !kept.contains(&record.id)
+                    && (record.state_bytes.is_some() || age >= RECORDS_MAX)
+                {
                     plan.commands.extend(deletions::<StateChunks>(
                         view,
                         &state::chunk_prefix(&record.id),
@@ -201,30 +197,6 @@ impl Snapshots {
             }
         });
         planned.await
-    }
-}
-
-/// Decides which exports keep the stored state that a delta needs. Exports must be passed to it newest first.
-#[derive(Default)]
-struct Budget {
-    unfinished: usize,
-    bases: usize,
-    bytes: u64,
-}
-
-impl Budget {
-    fn admits(&mut self, record: &SnapshotRecord) -> bool {
-        match record.state_bytes {
-            None => true,
-            Some(_) if !record.finished => {
-                self.unfinished += 1;
-                self.unfinished <= UNFINISHED_MAX
-            }
-            Some(bytes) => {
-                (self.bases, self.bytes) = (self.bases + 1, self.bytes + bytes);
-                self.bases <= BASES_MAX && self.bytes <= BASES_MAX_BYTES
-            }
-        }
     }
 }
 

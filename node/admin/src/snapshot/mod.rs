@@ -5,6 +5,7 @@ mod bases;
 mod commit;
 mod content;
 mod cut;
+mod expiry;
 mod export;
 mod import;
 mod kinds;

@@ -72,9 +72,11 @@ impl State {
                 && chain.contains(&record.base)
                 && selection_of(&record) == *selection
             {
-                if record.state_bytes.is_some() {
-                    state.allow_for(State::load(view, &record.id)?);
-                }
+                // If the delta's state has expired, it may have dropped anything.
+                state.allow_for(match record.state_bytes {
+                    Some(_) => State::load(view, &record.id)?,
+                    None => State::default(),
+                });
                 chain.insert(record.id);
             }
         }
@@ -102,6 +104,9 @@ impl State {
     }
 
     fn allow_for(&mut self, mut later: State) {
+        // The destination may have pruned and collected the blobs that the later export dropped. They are sent again if
+        // they are needed, and are not used as patch bases.
+        self.blobs.retain(|blob| later.blobs.contains(blob));
         for name in later.repositories.keys() {
             self.repositories.entry(name.clone()).or_default();
         }
