@@ -202,6 +202,13 @@ impl Finder<'_> {
         {
             match key {
                 "image" => self.certain(value)?,
+                "volumes" => {
+                    let volumes = value.items().iter();
+                    let images = volumes.filter(|one| text_of(one, "type") == Some("image"));
+                    for source in images.filter_map(|volume| volume.get("source")) {
+                        self.certain(source)?;
+                    }
+                }
                 "environment" | "command" | "entrypoint" => {
                     value
                         .entries()

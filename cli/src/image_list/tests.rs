@@ -107,6 +107,8 @@ fn images_are_found_in_charts_and_compose_files() {
     let compose = "x-base: &base\n  image: base:1\nx-unused: &unused\n  image: no/no:1\nservices:\n  data:\n    <<: *unused\n    image: postgres\n    environment: {image: may/be:2}\n    ports: !reset []\n  web:\n    <<: [*base]\n";
     assert_eq!(images(compose), ["base:1", "postgres:latest"]);
     assert_eq!(likely(compose), ["may/be:2"]);
+    let volumes = "services:\n  web:\n    image: web:1\n    volumes:\n    - data:/data\n    - {type: volume, source: data}\n    - {type: image, source: 'models:2', target: /m}\n";
+    assert_eq!(images(volumes), ["models:2", "web:1"]);
     for group in ["data", "status", "metadata", "build", "environment"] {
         let resource =
             format!("kind: Search\nspec:\n  {group}:\n    containers:\n    - image: a:1\n");
