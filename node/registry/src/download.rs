@@ -9,8 +9,8 @@ use runtime::metrics::Counter;
 use crate::{Caller, OpenBlob, Registry, Result, Seen};
 
 /// The `User-Agent` substrings of clients that refuse redirects to private IP addresses. This covers the programs built
-/// on go-containerregistry, such as crane, cosign, kaniko and Trivy.
-const REFUSES_PRIVATE_ADDRESSES: [&str; 1] = ["go-containerregistry"];
+/// on go-containerregistry, such as crane, cosign, kaniko and Trivy. Trivy sends its own name since version 0.64.
+const REFUSES_PRIVATE_ADDRESSES: [&str; 2] = ["go-containerregistry", "trivy/"];
 /// The `User-Agent` substrings of clients that forward the `Authorization` header on a redirect within the same domain,
 /// even to another port. This is the default behaviour of Go's HTTP client.
 const KEEPS_LOGIN: [&str; 9] = [
@@ -188,6 +188,7 @@ mod tests {
             ("https://edge.example.com", false),
         ] {
             assert_eq!(crane.refuses(url), is_refused, "{url}");
+            assert_eq!(client("trivy/0.71.0").refuses(url), is_refused, "{url}");
             assert!(!client("curl/8").refuses(url));
         }
         let on_same_host = Client {
