@@ -1,9 +1,13 @@
 //! Implements `clusterctl mirror-config`, which writes the configuration files that make a client use this cluster as a
 //! mirror of other registries.
 
-mod blocks;
+mod existing;
 mod files;
+mod hosts;
 mod merge;
+mod podman;
+#[cfg(test)]
+mod tests;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -12,11 +16,10 @@ use clap::Args;
 use oci::DOCKER_HUB;
 use proto::admin::enrollment_client::EnrollmentClient;
 use proto::admin::sites_client::SitesClient;
-use proto::admin::{AuthorityRequest, ListMirrorsRequest, Mirrors};
+use proto::admin::{AuthorityRequest, ListMirrorsRequest, Mirror, Mirrors};
 use serde_json::json;
 
-use self::blocks::Blocks;
-use self::files::{Client, File, Target};
+use self::files::{Client, File, Generated, Target};
 use super::access::read_text;
 use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format, remark};
@@ -25,7 +28,8 @@ use crate::output::{self, Format, remark};
 pub(crate) struct Arguments {
     /// The client to configure.
     client: Client,
-    /// The directory to write the files to. This may be the client's configuration directory.
+    /// The directory to write the files to. If this is the client's configuration directory, or a copy of it, the
+    /// generated files keep the settings that are there.
     #[arg(long, value_name = "DIR", default_value = "mirror-config")]
     to: PathBuf,
     /// The URL at which clients reach this cluster. The default is http.external_url, or else the cluster's name.
@@ -34,6 +38,19 @@ pub(crate) struct Arguments {
     /// The CA certificate that clients must trust. The default is the cluster's own CA, if it has one.
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
+}
+
+fn generate(
+    client: Client,
+    directory: &Path,
+    target: &Target,
+    mirrors: &[Mirror],
+) -> Result<Generated, String> {
+    match client {
+        Client::Containerd | Client::Docker => hosts::generate(client, directory, target, mirrors),
+        Client::Podman => podman::generate(directory, target, mirrors),
+        Client::K3s => Ok(files::k3s(target, mirrors)),
+    }
 }
 
 /// Writes `files` into `directory`, merging them with existing files, and returns their paths. Writes nothing if any
@@ -69,6 +86,13 @@ fn explain_docker(listed: &Mirrors) {
         "restart Docker to apply these files. With the classic image store, Docker pulls only \
          Docker Hub images through the cluster, and only while it is not logged in to Docker Hub",
     );
+    remark(
+        "note",
+        "only Docker 28 or later with the containerd image store reads hosts.toml for pulls. Any \
+         other Docker pulls directly from every registry except docker.io, and that includes \
+         registry-1.docker.io; to use the cluster there, put the cluster's name in front of the \
+         image's name",
+    );
     let Some(hub) = listed
         .mirrors
         .iter()
@@ -77,8 +101,8 @@ fn explain_docker(listed: &Mirrors) {
         return remark(
             "warning",
             "the cluster has no images from Docker Hub, the only registry for which Docker's \
-             classic image store uses a mirror; only the containerd image store will use these \
-             files",
+             classic image store uses a mirror; only the containerd image store of Docker 28 or \
+             later will use these files",
         );
     };
     if hub.lacks_default {
@@ -102,15 +126,7 @@ fn explain_docker(listed: &Mirrors) {
 
 /// Tells the operator whether the client can bypass the cluster. When a mirror refuses a pull, clients treat that as a
 /// failure of the mirror and fall back to the original registry.
-fn explain_fallback(client: Client, listed: &Mirrors, blocks: &Blocks) {
-    if matches!(blocks, Blocks::Unknown) {
-        return remark(
-            "note",
-            "the generated file blocks direct access to the mirrored registries. Otherwise it \
-             could override a block in a machine's own configuration. To let podman fall back or \
-             push to a registry, set `blocked = false` in that registry's entry",
-        );
-    }
+fn explain_fallback(client: Client, listed: &Mirrors, can_fall_back: bool) {
     let (name, remedy) = match client {
         Client::Containerd => (
             "containerd",
@@ -120,12 +136,7 @@ fn explain_fallback(client: Client, listed: &Mirrors, blocks: &Blocks) {
         Client::Podman => ("podman", "add `blocked = true` to each registry"),
         Client::K3s => ("k3s", "start k3s with --disable-default-registry-endpoint"),
     };
-    if client == Client::Docker
-        || !listed
-            .mirrors
-            .iter()
-            .all(|mirror| blocks.covers(&mirror.host))
-    {
+    if client == Client::Docker || can_fall_back {
         remark(
             if listed.has_pull_rules {
                 "warning"
@@ -181,12 +192,10 @@ pub(crate) async fn run(
             "--url: expected a URL without a path, such as https://registry.example.com".to_owned(),
         )
     })?;
-    let (client, blocks) = (
-        arguments.client,
-        Blocks::read(arguments.client, &arguments.to),
-    );
-    let files = client.files(&target, &listed.mirrors, &|host| blocks.covers(host));
-    let paths = write(&arguments.to, &files, &target)?;
+    let client = arguments.client;
+    let generated =
+        generate(client, &arguments.to, &target, &listed.mirrors).map_err(CommandError::Refused)?;
+    let paths = write(&arguments.to, &generated.files, &target)?;
     let (paths, directory) = (
         Vec::from_iter(paths.iter().map(|path| path.display().to_string())),
         arguments.client.directory(),
@@ -205,7 +214,12 @@ pub(crate) async fn run(
             target.url()
         );
     }
-    explain_fallback(client, &listed, &blocks);
+    generated
+        .warnings
+        .iter()
+        .for_each(|text| remark("warning", text));
+    generated.notes.iter().for_each(|text| remark("note", text));
+    explain_fallback(client, &listed, generated.can_fall_back);
     if client == Client::Docker {
         explain_docker(&listed);
     } else if listed.requires_login {

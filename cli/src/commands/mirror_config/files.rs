@@ -1,11 +1,10 @@
-//! Generates the mirror configuration files for each kind of client. Hosts and repository prefixes are inserted as they
-//! are, because they contain no characters that need escaping.
+//! The clients that can be configured, and the description of a generated file. Hosts and repository prefixes are
+//! inserted into the files as they are, because they contain no characters that need escaping.
 
 use clap::ValueEnum;
-use oci::DOCKER_HUB;
 use proto::admin::Mirror;
 
-const CA_FILE: &str = "argosy-ca.crt";
+pub(super) const CA_FILE: &str = "argosy-ca.crt";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Client {
@@ -44,11 +43,11 @@ impl Target {
         )
     }
 
-    fn has_ca(&self) -> bool {
+    pub(super) fn has_ca(&self) -> bool {
         self.is_https && !self.ca_pem.is_empty()
     }
 
-    fn ca(&self, path: String) -> Option<File> {
+    pub(super) fn ca(&self, path: String) -> Option<File> {
         let content = Content::Certificate(self.ca_pem.clone());
         self.has_ca().then_some(File { path, content })
     }
@@ -93,65 +92,19 @@ impl Client {
             Client::K3s => "/etc/rancher/k3s",
         }
     }
-
-    /// Returns the configuration files for this client. `is_blocked` returns true for a registry host that the machine
-    /// must not contact directly.
-    pub(super) fn files(
-        self,
-        target: &Target,
-        mirrors: &[Mirror],
-        is_blocked: &dyn Fn(&str) -> bool,
-    ) -> Vec<File> {
-        let own = &target.host;
-        match self {
-            Client::Containerd => hosts_files("", target, mirrors, is_blocked),
-            Client::Docker => {
-                let mut files = hosts_files("certs.d/", target, mirrors, is_blocked);
-                let has_hub = mirrors.iter().any(|mirror| mirror.host == DOCKER_HUB);
-                files.extend(has_hub.then(|| File {
-                    path: "daemon.json".to_owned(),
-                    content: Content::Daemon,
-                }));
-                files
-            }
-            Client::Podman => {
-                let entries = mirrors
-                    .iter()
-                    .map(|mirror| registry(target, mirror, is_blocked(&mirror.host)));
-                let file = File {
-                    path: PODMAN_FILE.to_owned(),
-                    content: Content::Entries(entries.collect()),
-                };
-                Vec::from_iter(
-                    [file]
-                        .into_iter()
-                        .chain(target.ca(format!("certs.d/{own}/{CA_FILE}"))),
-                )
-            }
-            Client::K3s => k3s_files(target, mirrors),
-        }
-    }
 }
 
-pub(super) const PODMAN_FILE: &str = "registries.conf.d/argosy.conf";
-
-fn registry(target: &Target, mirror: &Mirror, is_blocked: bool) -> Entry {
-    let place = |prefix| Entry {
-        before: "[[registry.mirror]]\n",
-        key: format!("location = \"{}/{prefix}\"", target.host),
-        settings: Vec::from_iter((!target.is_https).then(|| "insecure = true".to_owned())),
-        ..Entry::default()
-    };
-    Entry {
-        before: "\n[[registry]]\n",
-        key: format!("location = \"{}\"", mirror.host),
-        settings: Vec::from_iter(is_blocked.then(|| "blocked = true".to_owned())),
-        children: mirror.prefixes.iter().map(place).collect(),
-        ..Entry::default()
-    }
+/// The files for one client, with what the operator must know about them.
+#[derive(Default)]
+pub(super) struct Generated {
+    pub(super) files: Vec<File>,
+    pub(super) warnings: Vec<String>,
+    pub(super) notes: Vec<String>,
+    /// True if the client can still reach a mirrored registry directly.
+    pub(super) can_fall_back: bool,
 }
 
-fn k3s_files(target: &Target, mirrors: &[Mirror]) -> Vec<File> {
+pub(super) fn k3s(target: &Target, mirrors: &[Mirror]) -> Generated {
     let mut entries = Vec::from_iter(mirrors.iter().map(|mirror| Entry {
         section: "mirrors:",
         key: format!("  \"{}\":", mirror.host),
@@ -171,51 +124,9 @@ fn k3s_files(target: &Target, mirrors: &[Mirror]) -> Vec<File> {
         path: "registries.yaml".to_owned(),
         content: Content::Entries(entries),
     };
-    Vec::from_iter([file].into_iter().chain(target.ca(CA_FILE.to_owned())))
-}
-
-/// Returns containerd's `hosts.toml` and CA file for each registry. Docker also reads these files, for builds and with
-/// its containerd image store.
-fn hosts_files(
-    folder: &str,
-    target: &Target,
-    mirrors: &[Mirror],
-    is_blocked: &dyn Fn(&str) -> bool,
-) -> Vec<File> {
-    let (url, own) = (target.url(), &target.host);
-    let ca = target.has_ca().then(|| format!("ca = \"{CA_FILE}\""));
-    let others = mirrors
-        .iter()
-        .map(|mirror| &mirror.host)
-        .filter(|host| *host != own);
-    let mut files = Vec::new();
-    for host in others.chain([own]) {
-        // Set `server` to the cluster for a blocked registry. Otherwise containerd would fall back to the original
-        // registry.
-        let server = (host == own || is_blocked(host)).then(|| Entry {
-            settings: [format!("server = \"{url}\"")]
-                .into_iter()
-                .chain(ca.clone())
-                .collect(),
-            ..Entry::default()
-        });
-        let capabilities =
-            (host != own).then(|| "capabilities = [\"pull\", \"resolve\"]".to_owned());
-        let mirror = Entry {
-            before: "\n",
-            key: format!("[host.\"{url}\"]"),
-            settings: capabilities
-                .iter()
-                .chain(&ca)
-                .map(|line| format!("  {line}"))
-                .collect(),
-            ..Entry::default()
-        };
-        files.push(File {
-            path: format!("{folder}{host}/hosts.toml"),
-            content: Content::Entries(server.into_iter().chain([mirror]).collect()),
-        });
-        files.extend(target.ca(format!("{folder}{host}/{CA_FILE}")));
+    Generated {
+        files: Vec::from_iter([file].into_iter().chain(target.ca(CA_FILE.to_owned()))),
+        can_fall_back: true,
+        ..Generated::default()
     }
-    files
 }

@@ -90,27 +90,25 @@ impl Entry {
         self.add_children(lines, start);
     }
 
-    /// Adds the nested mirror tables that the entry lacks. They are inserted before the existing mirrors, because one
-    /// of those may be an outdated location of this cluster.
+    /// Adds the nested mirror tables that the entry lacks, in their order. The first is inserted before the existing
+    /// mirrors, because one of those may be an outdated location of this cluster.
     fn add_children(&self, lines: &mut Vec<String>, start: usize) {
-        for child in self.children.iter().rev() {
+        let mut previous = start;
+        for child in &self.children {
             let own = lines[start..].iter().map(|line| bare(line));
-            let own =
-                Vec::from_iter(own.take_while(|line| {
-                    !line.starts_with('[') || *line == bare(child.before).trim()
-                }));
-            if !own.contains(&bare(&child.key)) {
-                let settings = own
-                    .split(|line| line.starts_with('['))
-                    .next()
-                    .unwrap_or_default();
-                let at = start
-                    + settings
-                        .iter()
-                        .rposition(|line| !line.is_empty())
-                        .map_or(0, |last| last + 1);
-                lines.splice(at..at, child.lines());
+            let found = own
+                .take_while(|line| !line.starts_with('[') || *line == bare(child.before).trim())
+                .position(|line| line == bare(&child.key));
+            if let Some(offset) = found {
+                previous = start + offset;
+                continue;
             }
+            let settings = lines[previous..].iter().map(|line| bare(line));
+            let settings = Vec::from_iter(settings.take_while(|line| !line.starts_with('[')));
+            let last = settings.iter().rposition(|line| !line.is_empty());
+            let at = previous + last.map_or(0, |last| last + 1);
+            lines.splice(at..at, child.lines());
+            previous = at + child.lines().len();
         }
     }
 }
@@ -130,24 +128,34 @@ fn first_host(body: &str) -> Option<&str> {
     rest.split(['"', '/']).next()
 }
 
-fn merge(existing: &str, entries: &[Entry], target: &Target) -> String {
-    let fresh = with_entries("", entries);
+/// Splits a generated file into the cluster's URL, the hash of the generated content, and the text after the stamp.
+fn unstamped(existing: &str) -> (&str, &str, &str) {
     let rest = existing.split_once('\n').map_or("", |(_, rest)| rest);
     let (stamp, body) = rest
         .strip_prefix(STAMP)
         .and_then(|rest| rest.split_once('\n'))
         .unwrap_or(("", rest));
     let (url, hash) = stamp.split_once(' ').unwrap_or_default();
-    if !hash.is_empty()
-        && Digest::of(Algorithm::Sha256, body.as_bytes())
-            .hex()
-            .to_string()
-            .starts_with(hash)
-    {
+    (url, hash, body)
+}
+
+/// Returns true unless the file is exactly as this command generated it.
+pub(super) fn is_edited(existing: &str) -> bool {
+    let existing = existing.replace("\r\n", "\n");
+    let (_, hash, body) = unstamped(&existing);
+    let actual = Digest::of(Algorithm::Sha256, body.as_bytes());
+    hash.is_empty() || !actual.hex().to_string().starts_with(hash)
+}
+
+fn merge(existing: &str, entries: &[Entry], target: &Target) -> String {
+    let fresh = with_entries("", entries);
+    if !is_edited(existing) {
         return stamped(target, &fresh, &fresh);
     }
+    let (url, _, body) = unstamped(existing);
+    let old = url.split("://").nth(1).or_else(|| first_host(body));
     let mut body = body.to_owned();
-    if let Some(old) = url.split("://").nth(1).or_else(|| first_host(rest)) {
+    if let Some(old) = old {
         for scheme in ["http", "https"] {
             body = body.replace(
                 &format!("\"{scheme}://{old}\""),
@@ -230,7 +238,8 @@ pub(super) fn text(
 mod tests {
     use proto::admin::Mirror;
 
-    use super::super::files::Client;
+    use super::super::files::{self, Client};
+    use super::super::generate;
     use super::*;
 
     fn written(
@@ -246,7 +255,29 @@ mod tests {
             ..Mirror::default()
         }));
         let target = Target::parse(url, "PEM".to_owned()).unwrap();
-        let files = client.files(&target, &mirrors, &|_| is_blocked);
+        let directory = tempfile::tempdir().unwrap();
+        // Podman's registries count as blocked if the machine has no registries.conf.
+        if is_blocked {
+            let default = directory.path().join("_default");
+            std::fs::create_dir(&default).unwrap();
+            std::fs::write(
+                default.join("hosts.toml"),
+                format!("server = '{}'", target.url()),
+            )
+            .unwrap();
+        } else {
+            let own_ports = hosts.iter().flat_map(|host| {
+                [443, 5000].map(|port| format!("[[registry]]\nlocation = '{host}:{port}'\n"))
+            });
+            std::fs::write(
+                directory.path().join("registries.conf"),
+                String::from_iter(own_ports),
+            )
+            .unwrap();
+        }
+        let files = generate(client, directory.path(), &target, &mirrors)
+            .unwrap()
+            .files;
         text(existing, &files[0].content, &target).unwrap()
     }
 
@@ -357,7 +388,7 @@ mod tests {
     #[test]
     fn yaml_in_braces_is_left_alone() {
         let target = Target::parse("own", "PEM".to_owned()).unwrap();
-        let files = Client::K3s.files(&target, &[], &|_| false);
+        let files = files::k3s(&target, &[]).files;
         for body in [
             "mirrors: {a.io: {}}",
             "{mirrors: {}}",
