@@ -59,8 +59,8 @@ class Containerd:
 
     def pull(self, image: str) -> str | None:
         """Returns text that has the digest of the pulled index or platform, or None if the pull fails."""
-        flags = ["--skip-metadata"] if self.machine.engine.suite else []
-        done = self.ctr("pull", "--snapshotter=native", "--hosts-dir", self.directory, *flags, image)
+        flags = ["--skip-metadata"] if self.machine.engine.suite else ["--snapshotter=native"]
+        done = self.ctr("pull", "--hosts-dir", self.directory, *flags, image)
         print(done.stderr[-400:])
         return None if done.returncode else str(self.ctr("ls", f"name=={image}").stdout)
 
@@ -124,6 +124,7 @@ class Skopeo(Containerd):
     def __init__(self, machine: Machine) -> None:
         super().__init__(machine)
         self.home = machine.directory / "home"
+        write(machine.directory / "auth.json", "{}")
         self.directory = self.home / ".config/containers"
         self.certificates = self.directory / "certs.d"
 

@@ -38,17 +38,18 @@ OTHER = "origin.test"
 NAMES = (*HUB, OTHER, f"{OTHER}:PORT")
 STATES = ("up", "unreachable", "maintenance")
 FILES = ("none", "ca", "block", "drop-in")
-ROWS = [
-    (one, name, STATES[(row + column) % 3], FILES[(row + 3 * column) % 4])
-    for row, one in enumerate(CLIENTS)
-    for column, name in enumerate(NAMES)
-]
+
+
+def row(user, name):
+    """Chooses the origin's state and the machine's files for a client and a name."""
+    first, second = list(CLIENTS).index(user), NAMES.index(name)
+    return user, name, STATES[(first + second) % 3], FILES[(first + 3 * second) % 4]
 
 
 def test_the_rows_cover_every_pair():
-    columns = (CLIENTS, NAMES, STATES, FILES)
+    columns, rows = (CLIENTS, NAMES, STATES, FILES), list(itertools.starmap(row, itertools.product(CLIENTS, NAMES)))
     for first, second in itertools.combinations(range(4), 2):
-        pairs = {(row[first], row[second]) for row in ROWS}
+        pairs = {(one[first], one[second]) for one in rows}
         assert pairs == set(itertools.product(columns[first], columns[second]))
 
 
@@ -83,7 +84,8 @@ class Origin:
         is_hidden = path.startswith("/v2/other/") != is_mirror or (path.startswith("/v2/direct/") and not is_client)
         if is_hidden and path != "/v2/":
             return 404, {"Content-Type": "application/json"}, b'{"errors": [{"code": "NAME_UNKNOWN"}]}'
-        headers = {name: value for name, value in request.headers.items() if name != "Transfer-Encoding"}
+        headers = {name: ", ".join(request.headers.get_all(name)) for name in request.headers}
+        headers.pop("Transfer-Encoding", None)
         with contextlib.closing(http.client.HTTPConnection(*self.registry.client.endpoints[0])) as server:
             server.request(request.command, path, body, headers)
             response = server.getresponse()
@@ -122,7 +124,7 @@ class Origin:
         stack.callback(server.shutdown)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="module", params=CLIENTS)
 def world(request, tmp_path_factory):
     kind, engine = CLIENTS[request.param]
     with contextlib.ExitStack() as stack:
@@ -139,7 +141,7 @@ def world(request, tmp_path_factory):
             default = ["--default"] * (name == "hub")
             node.admin("upstream", "add", name, origin.url, "--namespace", namespace, "--ttl", "0", *default)
         node.admin("grant", "add", "anonymous", "pull", "*")
-        yield kind(machine), origin, fleet, node
+        yield request.param, kind(machine), origin, fleet, node
 
 
 def direct_access(user, origin, name):
@@ -175,9 +177,11 @@ def cache_then_move(fleet, node, origin, upstream):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(("world", "name", "state", "files"), ROWS, indirect=["world"], scope="module")
-def test_what_worked_still_works_and_the_cluster_serves(world, name, state, files):
-    user, origin, fleet, node = world
+@pytest.mark.parametrize("name", NAMES)
+def test_what_worked_still_works_and_the_cluster_serves(world, name):
+    label, user, origin, fleet, node = world
+    _, _, state, files = row(label, name)
+    print(f"the origin is {state}, and the machine has {files}")
     upstream = "hub" if name in HUB else "other" if name == OTHER else "ported"
     name = name.replace("PORT", str(origin.port))
     # Every client but ctr rewrites this spelling.
@@ -199,6 +203,10 @@ def test_what_worked_still_works_and_the_cluster_serves(world, name, state, file
     configured = node.attempt("mirror-config", user.kind, "--to", user.directory)
     assert configured.returncode == 0, configured.stderr
     user.reload()
+    if label == "containerd1.6" and files in ("block", "drop-in"):
+        # This version ignores `_default`, but the command cannot tell the machine's version.
+        assert "containerd before 1.7" in configured.stderr
+        before = {"pull": files != "block", "mirror": files == "drop-in", "push": files != "block"}
     assert direct_access(user, origin, name) == before
 
     repository, old, new = cache_then_move(fleet, node, origin, upstream)

@@ -186,7 +186,7 @@ impl Machine {
         })
     }
 
-    /// Returns the settings with which the client has connected to the server `host` when it pulled from it directly.
+    /// Returns the TLS settings that the client uses for direct connections to `host`.
     fn trust_in(&self, host: &str) -> Table {
         let mut settings = certificates(&self.root.join(host), &format!("../{host}/"));
         if self.is_insecure(host) {
@@ -205,8 +205,8 @@ impl Machine {
         let server = previous
             .as_ref()
             .and_then(|file| file.get("server")?.as_str());
-        // A directory with certificates has hidden `_default` all along. But a certificate that was added after an
-        // earlier run must not lift a block.
+        // The client ignores `_default` for a registry whose directory has certificates. If an earlier run blocked the
+        // registry, it stays blocked even if a certificate was added since.
         let was_blocked = server.is_some_and(|url| host_of(url) != host);
         let mut route = if own.is_empty() || (was_blocked && self.default.origin.is_none()) {
             self.default.clone()
@@ -281,7 +281,7 @@ impl Machine {
         }
         let mut limited = self.cluster(target);
         set_capabilities(&mut limited, &["pull", "resolve"]);
-        let mut first = vec![(target.url(), limited)];
+        hosts.insert(0, (target.url(), limited));
         let mut top = match origin {
             // Without `server`, the client would fall back to the registry that `_default` has replaced.
             None => merged(
@@ -292,7 +292,7 @@ impl Machine {
                 generated.can_fall_back = true;
                 if self.is_docker {
                     match self.hosts_for_referrers(host, target, &origin, &hosts) {
-                        Some(replacement) => first = replacement,
+                        Some(more) => hosts.extend(more),
                         None => generated.warnings.push(self.referrers_warning(host)),
                     }
                 }
@@ -310,15 +310,15 @@ impl Machine {
             settings: existing::lines(&top, ""),
             ..Entry::default()
         };
-        let tables = first.iter().chain(&hosts).map(entry);
-        [top].into_iter().chain(tables).collect()
+        [top].into_iter().chain(hosts.iter().map(entry)).collect()
     }
 
-    /// Returns the first `[host]` tables of a file with which Docker 29 asks the cluster for referrers. Returns `None`
-    /// if that would send pushes to another server than before.
+    /// Returns the last `[host]` tables of a file with which Docker 29 asks the cluster for referrers. Returns `None` if
+    /// they would lift a block, or send pushes to the cluster.
     ///
     /// Only a table without `capabilities` serves referrers, because older versions discard a file that names that
-    /// capability. Such a table also takes pushes, so the registry is listed before it, for pushes only.
+    /// capability. Such a table also takes pushes, so it must follow a table for the registry itself. That table cannot
+    /// come first in the file, because containerd downloads from every table in order, whatever its capabilities.
     fn hosts_for_referrers(
         &self,
         host: &str,
@@ -326,33 +326,47 @@ impl Machine {
         origin: &Table,
         others: &[Host],
     ) -> Option<Vec<Host>> {
-        let cluster = (target.url(), self.cluster(target));
-        // Tables cannot be reordered in a file that somebody has edited.
+        let mut cluster = self.cluster(target);
+        let (url, mut settings) = self.origin(host, origin.clone());
         if let Some(text) = self.own_file(host).filter(|text| merge::is_edited(text)) {
-            let file = existing::parse(&text)?;
-            let server = file.get("server").and_then(Value::as_str);
-            if server.is_some_and(|url| host_of(url) == target.host) {
-                return Some(Vec::new());
+            let mut file = existing::parse(&text)?;
+            let mut hosts = hosts_of(&text, &file).into_iter();
+            let edited = hosts.find(|(url, _)| *url == target.url());
+            cluster = merged(edited.map(|(_, one)| one).unwrap_or_default(), cluster);
+            cluster.remove(CAPABILITIES);
+            file.remove("host");
+            match file.remove("server").as_ref().and_then(Value::as_str) {
+                Some(server) if host_of(server) == target.host => return Some(Vec::new()),
+                Some(server) if server != url => return None,
+                _ => settings = merged(file, settings),
             }
-            let hosts = hosts_of(&text, &file);
-            let pushed_to = hosts.iter().find(|(_, one)| has_capability(one, "push"))?;
-            return (!has_capability(&pushed_to.1, "pull")).then(|| vec![cluster]);
         }
-        let mut pushes = self.origin(host, origin.clone());
-        let takes_pushes =
-            |(url, settings): &Host| has_capability(settings, "push") || *url == pushes.0;
-        if !has_capability(origin, "push") || others.iter().any(takes_pushes) {
+        if !["pull", "resolve", "push"]
+            .iter()
+            .all(|one| has_capability(&settings, one))
+        {
             return None;
         }
-        set_capabilities(&mut pushes.1, &["push"]);
-        Some(vec![pushes, cluster])
+        set_capabilities(&mut settings, &["pull", "resolve", "push"]);
+        let listed = others.iter().find(|(other, _)| *other == url);
+        if listed.is_some_and(|(_, listed)| !has_capability(listed, "push")) {
+            return None;
+        }
+        // The path makes the second table's key differ from that of the cluster's first table.
+        let tables = listed.is_none().then_some((url, settings)).into_iter();
+        Some(
+            tables
+                .chain([(format!("{}/v2", target.url()), cluster)])
+                .collect(),
+        )
     }
 
     fn referrers_warning(&self, host: &str) -> String {
         format!(
-            "Docker 29.1 and later ask {host} itself for referrers, so their pulls fail if it is \
-             unreachable. The cause is an edit of {}, or a setting for pushes in {DEFAULT_DIRECTORY}; \
-             undo that and run this command again, or set `server` in that file to the cluster's URL",
+            "Docker 29.1 and later do not ask the cluster for the referrers of {host}, so their pulls \
+             fail if no other server responds. Either {} was edited, or {DEFAULT_DIRECTORY} limits \
+             access to the registry. Revert that change and run this command again, or set `server` \
+             in that file to the cluster's URL",
             self.root.join(host).join(HOSTS_FILE).display()
         )
     }
@@ -411,6 +425,13 @@ pub(super) fn generate(
             content: Content::Daemon,
         });
     }
+    if !machine.is_docker && machine.root.join(DEFAULT_DIRECTORY).exists() {
+        generated.notes.push(format!(
+            "the generated files repeat the settings in {DEFAULT_DIRECTORY}. containerd before 1.7 \
+             has ignored that directory, and now applies its mirrors and its block to the mirrored \
+             registries"
+        ));
+    }
     if !machine.root.exists() && directory != Path::new(client.directory()) {
         let hidden = if machine.is_docker {
             "CA files, `insecure-registries`, other mirrors and `_default`"
@@ -418,8 +439,8 @@ pub(super) fn generate(
             "CA files and `_default`"
         };
         generated.notes.push(format!(
-            "on a machine, these files hide its {hidden} for the mirrored registries. To keep those \
-             settings, run this command with --to set to {0}, or to a copy of {0}",
+            "once installed, these files make the client ignore its existing {hidden} for the \
+             mirrored registries. To keep those settings, run this command with --to set to {0}, or to a copy of {0}",
             client.directory()
         ));
     }

@@ -157,10 +157,12 @@ fn merge(existing: &str, entries: &[Entry], target: &Target) -> String {
     let mut body = body.to_owned();
     if let Some(old) = old {
         for scheme in ["http", "https"] {
-            body = body.replace(
-                &format!("\"{scheme}://{old}\""),
-                &format!("\"{}\"", target.url()),
-            );
+            for end in ["\"", "/v2\""] {
+                body = body.replace(
+                    &format!("\"{scheme}://{old}{end}"),
+                    &format!("\"{}{end}", target.url()),
+                );
+            }
         }
         for end in ['"', '/'] {
             body = body.replace(&format!("\"{old}{end}"), &format!("\"{}{end}", target.host));

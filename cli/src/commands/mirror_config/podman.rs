@@ -64,7 +64,7 @@ fn registries_in(settings: &Table) -> BTreeMap<String, Registry> {
         let location = text_of(&table, "location").unwrap_or_default();
         let prefix = text_of(&table, "prefix").unwrap_or_else(|| location.clone());
         let mut mirrors = tables(&table, "mirror");
-        // The registry's setting would also limit the cluster to digests, so it is moved to each earlier mirror.
+        // `mirror-by-digest-only` would also apply to the cluster, so each existing mirror gets that limit instead.
         for mirror in mirrors
             .iter_mut()
             .filter(|_| is_set(&table, "mirror-by-digest-only"))
@@ -239,8 +239,8 @@ fn with_cluster(mut registry: Registry, target: &Target, mirror: &Mirror) -> Reg
     registry
 }
 
-/// Adds tables without the cluster for the other ports of `host`. Podman applies a table to every port of its host, and
-/// a mirror under a path then makes the image's name invalid.
+/// Adds tables for the other ports of `host` that do not use the cluster as a mirror. Podman would otherwise apply the
+/// table of `host`, and append the port to the mirror's path, which gives an invalid reference.
 fn add_other_ports(
     tables: &mut Vec<(String, Registry)>,
     machine: Option<&Machine>,

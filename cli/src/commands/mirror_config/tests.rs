@@ -6,6 +6,7 @@ use toml::{Table, Value};
 use super::*;
 
 const CLUSTER: &str = "https://cluster.example:5000";
+const CLUSTER_AGAIN: &str = "https://cluster.example:5000/v2";
 
 struct Machine(TempDir);
 
@@ -82,45 +83,39 @@ fn docker_29_asks_the_cluster_for_referrers_and_still_reaches_the_origin() {
     let machine = Machine::with(&[]);
     assert_eq!(machine.configure(Client::Docker, &["docker.io"]), "");
     let file = "certs.d/docker.io/hosts.toml";
-    for capability in ["resolve", "pull", "referrers"] {
-        assert_eq!(machine.servers(file, capability), [CLUSTER, ""]);
+    let origin = "https://registry-1.docker.io";
+    for capability in ["resolve", "pull"] {
+        assert_eq!(machine.servers(file, capability)[..2], [CLUSTER, origin]);
     }
-    assert_eq!(
-        machine.servers(file, "push")[0],
-        "https://registry-1.docker.io"
-    );
+    assert_eq!(machine.servers(file, "referrers"), [CLUSTER_AGAIN, ""]);
+    assert_eq!(machine.servers(file, "push")[0], origin);
     assert!(
         !machine.text(file).contains("referrers"),
         "Docker 28 would discard the file"
     );
-
-    let edited = machine.text(file) + "  dial_timeout = \"1s\"\n";
-    machine.put(file, &edited);
-    assert_eq!(machine.configure(Client::Docker, &["docker.io"]), "");
-    assert_eq!(machine.servers(file, "referrers"), [CLUSTER, ""]);
 }
 
 #[test]
-fn an_edited_file_of_an_earlier_version_never_sends_pushes_to_the_cluster() {
+fn an_edited_file_of_an_earlier_version_keeps_its_settings_and_its_block() {
     let file = "certs.d/a.io/hosts.toml";
-    let text = format!(
-        "# Written by clusterctl mirror-config.\n# For {CLUSTER} 0\n\n[host.\"{CLUSTER}\"]\n  \
-         capabilities = [\"pull\", \"resolve\"]\n"
-    );
-    let machine = Machine::with(&[(file, &text)]);
-    assert!(
-        machine
-            .configure(Client::Docker, &["a.io"])
-            .contains("Docker 29.1")
-    );
-    assert_eq!(machine.servers(file, "push"), [""]);
-
-    machine.put(
-        file,
-        &text.replacen("\n\n", &format!("\nserver = \"{CLUSTER}\"\n"), 1),
-    );
+    let edited = |top: &str| {
+        format!(
+            "# Written by clusterctl mirror-config.\n# For {CLUSTER} 0\n{top}\n[host.\"{CLUSTER}\"]\n  \
+             capabilities = [\"pull\", \"resolve\"]\n  client = \"me.pem\"\n"
+        )
+    };
+    let machine = Machine::with(&[(file, &edited(""))]);
     assert_eq!(machine.configure(Client::Docker, &["a.io"]), "");
-    assert_eq!(machine.servers(file, "push"), [CLUSTER]);
+    assert_eq!(machine.servers(file, "referrers"), [CLUSTER_AGAIN, ""]);
+    assert_eq!(machine.servers(file, "push")[0], "https://a.io");
+    assert_eq!(machine.text(file).matches("me.pem").count(), 2);
+
+    for (server, warns) in [(CLUSTER, false), ("https://proxy", true)] {
+        machine.put(file, &edited(&format!("server = \"{server}\"\n")));
+        let warnings = machine.configure(Client::Docker, &["a.io"]);
+        assert_eq!(warnings.contains("Docker 29.1"), warns);
+        assert_eq!(machine.servers(file, "pull"), [CLUSTER, server]);
+    }
 }
 
 #[test]
@@ -151,7 +146,10 @@ fn certificates_and_dockers_settings_are_repeated() {
         assert_eq!(file["host"][&url]["skip_verify"], true.into());
     }
     let hub = machine.servers("certs.d/docker.io/hosts.toml", "pull");
-    assert_eq!(hub, [CLUSTER, "https://other", ""]);
+    assert_eq!(
+        hub[..3],
+        [CLUSTER, "https://other", "https://registry-1.docker.io"]
+    );
 
     machine.put("daemon.json", "{}");
     machine.configure(Client::Docker, &hosts[..1]);
