@@ -33,8 +33,8 @@ impl Front {
         }
     }
 
-    /// Adds the reply to another cluster's sync rule, unless the response has one. `image` is the requested tag, if the
-    /// caller may pull it.
+    /// Adds the response header `Argosy-Sync` if the request has that header and the response does not have it yet.
+    /// `image` is the requested tag, if the caller may pull it.
     pub(super) fn reply_to_sync(
         &self,
         head: &Head,

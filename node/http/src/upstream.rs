@@ -7,7 +7,9 @@ use axum::response::Response;
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE, RANGE, WARNING};
 use http::{HeaderValue, Method, StatusCode};
 use mirror::MirrorError;
-use mirror::cache::{BlobRequest, Cache, Content, Place, Presence, PullError, TagStanding, Target};
+use mirror::cache::{
+    BlobRequest, Cache, Content, Place, Presence, PullError, TagFreshness, Target,
+};
 use oci::{Digest, ErrorCode, Page, Reference, RepositoryName, Route, Tag, media_type};
 use registry::{Freshness, Seen};
 use responses::HttpError;
@@ -135,25 +137,27 @@ impl Front {
         (requested, reference): (&RepositoryName, &Reference),
     ) -> Result<Response, HttpError> {
         let is_head = head.parts.method == Method::HEAD;
-        let found = cache.manifest_with_standing(&head.caller, target, reference);
+        let found = cache.manifest_with_freshness(&head.caller, target, reference);
+        // Another cluster's cache would take a 404 for a deleted tag, so it gets the real error.
+        let hides_errors = target.is_default && !head.parts.headers.contains_key(ARGOSY_CACHE);
         let found = match found.await {
             // Docker Hub responds with "denied" for unknown repositories. Report "not found" instead, because clients
             // check for the manifest before their first push.
-            Err(MirrorError::Denied(_)) if target.is_default => {
+            Err(MirrorError::Denied(_)) if hides_errors => {
                 Err(MirrorError::NotFound(format!("the manifest {reference}")))
             }
             // Helm, ORAS and crane send a manifest HEAD before a first push. Answer it locally, so that pushes work
             // while the default upstream is failing.
             Err(
                 MirrorError::Unavailable(_) | MirrorError::RateLimited(_) | MirrorError::Invalid(_),
-            ) if is_head && target.is_default && self.may_create(head, requested) => {
+            ) if is_head && hides_errors && self.may_create(head, requested) => {
                 return self
                     .head_manifest(head.renewed(self), requested, reference)
                     .await;
             }
             found => found,
         };
-        let (found, standing) =
+        let (found, freshness) =
             found.map_err(|error| HttpError::of_upstream(error, ErrorCode::ManifestUnknown))?;
         let (info, body) = found.value;
         let found = Seen {
@@ -164,10 +168,10 @@ impl Front {
         let mut response = self
             .send_manifest(head, (&target.local, reference), Some(target), found, body)
             .await?;
-        let mark = match standing {
-            TagStanding::Current => None,
-            TagStanding::Incomplete => Some((ARGOSY_CACHE, mirror::headers::INCOMPLETE)),
-            TagStanding::Stale => Some((WARNING, STALE_WARNING)),
+        let mark = match freshness {
+            TagFreshness::Current => None,
+            TagFreshness::Incomplete => Some((ARGOSY_CACHE, mirror::headers::INCOMPLETE)),
+            TagFreshness::Stale => Some((WARNING, STALE_WARNING)),
         };
         if let Some((name, text)) = mark {
             let value = HeaderValue::from_static(text);

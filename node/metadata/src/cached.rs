@@ -10,6 +10,7 @@ use oci::{Digest, RepositoryName, Tag};
 use proto::resource::CachedManifest;
 
 use crate::event::CACHE_SUBJECT_PREFIX;
+use crate::policy::{self, Immutables};
 use crate::query::{self, Attachments, Unneeded};
 use crate::record::TagChange;
 use crate::resource::{self, Kind};
@@ -106,7 +107,13 @@ pub fn whole_image_with(
     tag: &Tag,
 ) -> Read<Option<WholeImage>> {
     let (mut pulled, mut found) = (BTreeSet::new(), None::<WholeImage>);
-    for (digest, change) in query::tag_moves(view, name, tag)?.into_iter().rev() {
+    let mut moves = query::tag_moves(view, name, tag)?;
+    // An immutable tag always names the same image.
+    let rules = policy::matching::<Immutables>(view, name)?;
+    if policy::immutable_by(&rules, tag).is_some() {
+        moves.truncate(1);
+    }
+    for (digest, change) in moves.into_iter().rev() {
         let Coverage { listed, stored } = coverage(view, has_all, name, digest)?;
         // A platform that the upstream has dropped from the image can never arrive, so it is not required.
         let has_pulled = pulled.intersection(&listed).all(|one| stored.contains(one));

@@ -58,8 +58,8 @@ pub fn is_host(text: &str) -> bool {
             .is_ok_and(|number| number.to_string() == port)
 }
 
-/// Returns the one spelling of a registry's host that Argosy stores: in lower case, without the port 443, and
-/// `docker.io` for any name of Docker Hub.
+/// Returns the spelling of a registry's host that Argosy stores. The host is lowercased, `:443` is removed if the name
+/// contains a dot, and Docker Hub's aliases become `docker.io`.
 pub fn canonical_host(host: &str) -> Cow<'_, str> {
     let host = host
         .strip_suffix(":443")

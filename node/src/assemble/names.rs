@@ -48,8 +48,8 @@ fn from_certified(config: &Config, certified: &[String]) -> (OwnNames, Option<St
         Vec::from_iter(configured.map(|name| name.trim().trim_end_matches('.').to_lowercase()));
     let exact = certified.iter().filter(|name| !name.starts_with('*'));
     let names = Vec::from_iter(configured.iter().chain(exact));
-    // Recommend a name that all nodes share, because it keeps working after this node is gone. Next come an address
-    // that the operator has given, and any name of a certificate that is not valid for this node's address.
+    // Recommend a name that all nodes share, because it keeps working after this node is gone. Otherwise use the first
+    // entry of `tls.hosts`, or the certificate's first name if the certificate does not cover this node's address.
     let has_own = names.iter().any(|name| with_brackets(name) == own_host);
     let preferred = names
         .iter()
@@ -73,7 +73,7 @@ fn from_certified(config: &Config, certified: &[String]) -> (OwnNames, Option<St
     let warning = wildcard.filter(|_| is_nameless).map(|wildcard| {
         format!(
             "does not know the registry's name, because its certificate has only the wildcard {}. \
-             Image sets therefore do not protect the images that are listed under that name; set \
+             Image sets therefore do not protect the images that they list under this registry's host name; set \
              http.external_url to the URL that clients use",
             wildcard.escape_debug()
         )

@@ -11,24 +11,24 @@ use super::RECORDS_MAX;
 
 /// The number of the newest exports that are kept whatever chain they belong to.
 const NEWEST_OVERALL: usize = 50;
-/// The number of exports that are kept at each end of a chain.
+/// The number of newest exports that are kept on each branch of a chain.
 const NEWEST_OF_CHAIN: usize = 5;
 const BYTES_MAX: u64 = 256 << 20;
 /// The maximum number of unfinished exports to keep. Older unfinished exports are considered abandoned.
 const UNFINISHED_MAX: usize = 10;
 
-/// The exports that share one turn when the size limit is divided.
+/// A group of exports. The size limit is allocated to the groups round-robin.
 #[derive(PartialEq, Eq, Hash)]
 enum Group<'a> {
     /// A chain with deltas, named by the ID of its oldest known export.
     Chain(&'a str),
-    /// The full exports of one selection that no delta follows. They share a turn, so that a job which exports in full
+    /// The full exports of one selection that no delta follows. They form one group, so that a job which exports in full
     /// every hour cannot crowd out the chains.
     Full(&'a [String], &'a [String], &'a str),
 }
 
-/// Returns each export's group, and the number of deltas between the export and the nearest end of its chain. `exports`
-/// must be ordered newest first.
+/// Returns each export's group, and the number of deltas from the export to the nearest export that no delta is based on.
+/// `exports` must be ordered newest first.
 fn positions<'a>(exports: &[&'a SnapshotRecord]) -> Vec<(Group<'a>, usize)> {
     let mut roots = HashMap::<&str, &str>::new();
     for export in exports.iter().rev() {

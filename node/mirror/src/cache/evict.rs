@@ -61,8 +61,8 @@ fn keep_earlier_images(
         };
         let idle_ms = used.idle_ms;
         for item in items.iter_mut().filter(|item| item.digest != current) {
-            // If clients have moved on to a later image, a platform that only the whole image has expires like any
-            // unused image. Otherwise a single pull of a rare platform would hold back the tag for ever.
+            // Once clients pull part of a newer image, the whole image expires after `max_idle_ms` without a pull.
+            // Otherwise a single pull of a rare platform would hold back the tag for ever.
             let has_expired = whole.partial.is_some() && (1..item.idle_ms).contains(&max_idle_ms);
             let is_needed =
                 whole.partial == Some(item.digest) || (whole.digest == item.digest && !has_expired);

@@ -54,6 +54,21 @@ fn imported(
     Ok(found.pop().map(Location::Local))
 }
 
+/// Repeats Docker Hub's entry under its other names, because clients look for their configuration under the host as it
+/// is written in an image's name.
+fn add_hub_aliases(mirrors: &mut BTreeMap<String, Mirror>) {
+    let Some(hub) = mirrors.get(DOCKER_HUB).cloned() else {
+        return;
+    };
+    for host in oci::HUB_ALIASES.map(str::to_owned) {
+        let alias = Mirror {
+            host: host.clone(),
+            ..hub.clone()
+        };
+        mirrors.insert(host, alias);
+    }
+}
+
 impl Cache {
     /// Returns an image's location in this cluster and its original `HOST/REPOSITORY` name, if known. A name without a
     /// host refers to the local repository if that exists, and to Docker Hub otherwise.
@@ -209,16 +224,7 @@ impl Cache {
             mirror.repositories.push(prefix + "*");
             mirror.lacks_default = !table.entries.iter().any(|entry| entry.settings.is_default);
         }
-        // Clients look for their configuration under the host as it is written in an image's name.
-        if let Some(hub) = mirrors.get(DOCKER_HUB).cloned() {
-            for host in oci::HUB_ALIASES.map(str::to_owned) {
-                let alias = Mirror {
-                    host: host.clone(),
-                    ..hub.clone()
-                };
-                mirrors.insert(host, alias);
-            }
-        }
+        add_hub_aliases(&mut mirrors);
         Ok(Mirrors {
             url: self.own_names.url.clone(),
             requires_login: resource::is_login_required(view)?,

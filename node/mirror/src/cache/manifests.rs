@@ -8,7 +8,7 @@ use metadata::cached::Cached;
 use metadata::ids::LogIndex;
 use metadata::{query, resource};
 use oci::{Digest, MediaType, Reference, RepositoryName};
-use proto::mirror::{FetchRequest, FetchedManifest, TagStanding};
+use proto::mirror::{FetchRequest, FetchedManifest, TagFreshness};
 use proto::resource::CachedManifest;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache as Lru;
@@ -89,28 +89,28 @@ impl Cache {
         target: &Target,
         reference: &Reference,
     ) -> Result<Seen<(ManifestInfo, bytes::Bytes)>> {
-        let found = self.manifest_with_standing(caller, target, reference);
+        let found = self.manifest_with_freshness(caller, target, reference);
         Ok(found.await?.0)
     }
 
     /// Like [`Cache::manifest`], and also says whether the upstream has confirmed the tag's digest.
-    pub async fn manifest_with_standing(
+    pub async fn manifest_with_freshness(
         self: &Arc<Self>,
         caller: &Caller,
         target: &Target,
         reference: &Reference,
-    ) -> Result<(Seen<(ManifestInfo, bytes::Bytes)>, TagStanding)> {
+    ) -> Result<(Seen<(ManifestInfo, bytes::Bytes)>, TagFreshness)> {
         let known = match reference {
-            Reference::Digest(digest) => Some((*digest, TagStanding::Current)),
+            Reference::Digest(digest) => Some((*digest, TagFreshness::Current)),
             Reference::Tag(tag) => {
                 self.follow_sets(target, tag)?;
                 let checked = self.tags.checked.get(&key(target, tag));
                 checked
                     .filter(|checked| runtime::now() < checked.until)
-                    .map(|checked| (checked.digest, checked.standing))
+                    .map(|checked| (checked.digest, checked.freshness))
             }
         };
-        if let Some((digest, standing)) = known {
+        if let Some((digest, freshness)) = known {
             let stored = self
                 .local
                 .registry
@@ -119,7 +119,7 @@ impl Cache {
             if let Some(stored) = optional(stored.map_err(MirrorError::from))? {
                 LOOKUPS.add([&target.upstream.name, "hit"], 1);
                 self.note_use(target, &digest);
-                return Ok((stored, standing));
+                return Ok((stored, freshness));
             }
         }
         let (document, checked) = Box::pin(self.ask_owner(target, reference)).await?;
@@ -132,7 +132,7 @@ impl Cache {
             revision: self.local.look(|view| Ok(view.applied()))?,
             value: (info, self.local.registry.memory().hold(document.body)?),
         };
-        Ok((found, checked.standing))
+        Ok((found, checked.freshness))
     }
 
     fn stored_tag(&self, target: &Target, reference: &Reference) -> Result<Option<Digest>> {
@@ -187,13 +187,13 @@ impl Cache {
         let slot = reference.tag().map(|tag| key(target, tag));
         if let Some(error) = reply.failure.take().map(MirrorError::from) {
             if let (Some(slot), MirrorError::NotFound(_)) = (slot, &error) {
-                self.tags.absent.insert(slot, ());
+                self.note_absent(slot)?;
             }
             return Err(error);
         }
         let digest = Digest::parse(&reply.digest)?;
         let time = Duration::from_millis(reply.fresh_ms);
-        let checked = Checked::valid_for(time, digest, reply.standing());
+        let checked = Checked::valid_for(time, digest, reply.freshness());
         if let Some(slot) = slot {
             self.tags.absent.remove(&slot);
             self.tags.checked.insert(slot, checked);
@@ -225,7 +225,7 @@ impl Cache {
                     body: document.body,
                     fresh_ms: u64::try_from(fresh.as_millis()).unwrap_or(0),
                     failure: None,
-                    standing: checked.standing.into(),
+                    freshness: checked.freshness.into(),
                 }
             }
             Err(error) => FetchedManifest {
@@ -244,14 +244,14 @@ impl Cache {
         let checked = match reference {
             Reference::Tag(tag) => self.resolve_tag(target, tag).await?,
             Reference::Digest(digest) => {
-                Checked::valid_for(Duration::ZERO, *digest, TagStanding::Current)
+                Checked::valid_for(Duration::ZERO, *digest, TagFreshness::Current)
             }
         };
         let digest = checked.digest;
         let document = self.document(target, digest).await?;
         let stored = optional(self.local.resolve(&target.local, reference).await)?;
         let is_earlier =
-            checked.standing == TagStanding::Stale && self.is_stored(target, &digest)?;
+            checked.freshness == TagFreshness::Stale && self.is_stored(target, &digest)?;
         match stored {
             // Serving an earlier image must not move the tag back. The tag's current image counts as used too, because
             // its eviction would delete the tag.

@@ -42,7 +42,7 @@ pub use locate::Location;
 pub use metadata::cached::is_cached;
 pub use names::{Place, Wanted};
 pub use own::OwnNames;
-pub use proto::mirror::TagStanding;
+pub use proto::mirror::TagFreshness;
 pub use reach::Reach;
 pub use stored::Stored;
 pub use upstreams::{Target, Upstreams, secret_name};

@@ -321,8 +321,8 @@ impl Cache {
         find()
     }
 
-    /// Returns true if `place` has the images that the registry `namespace` serves as `name`. It is false if the
-    /// namespace was ignored, because this cluster neither mirrors that registry nor is that registry.
+    /// Returns true if `place` holds the content of `NAMESPACE/NAME`. Returns false if the namespace was ignored, because
+    /// this cluster neither mirrors that registry nor is that registry.
     pub fn honours(&self, place: &Place, name: &RepositoryName, namespace: &str) -> Result<bool> {
         let (table, host) = (self.table()?, canonical_host(namespace));
         let serves = |target: &Target| {

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metadata::command::{Command, DeleteTag, Precondition};
+use metadata::ids::LogIndex;
 use metadata::imageset::Keepers;
 use metadata::keep::Deleter;
 use metadata::policy::{self, Immutables};
 use metadata::view::{MetadataView, ViewError};
 use metadata::{cached, query};
 use oci::{Digest, Reference, RepositoryName, Tag};
-use proto::mirror::TagStanding;
+use proto::mirror::TagFreshness;
 use quick_cache::sync::Cache as Lru;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -34,15 +35,15 @@ pub(super) struct Checked {
     pub(super) digest: Digest,
     /// The time at which the tag must be checked again.
     pub(super) until: Instant,
-    pub(super) standing: TagStanding,
+    pub(super) freshness: TagFreshness,
 }
 
 impl Checked {
-    pub(super) fn valid_for(time: Duration, digest: Digest, standing: TagStanding) -> Checked {
+    pub(super) fn valid_for(time: Duration, digest: Digest, freshness: TagFreshness) -> Checked {
         Checked {
             digest,
             until: runtime::now() + time,
-            standing,
+            freshness,
         }
     }
 }
@@ -56,8 +57,8 @@ pub(super) struct FailedFetch {
 
 pub(super) struct State {
     pub(super) checked: Lru<Key, Checked>,
-    /// The tags that the upstream last reported absent.
-    pub(super) absent: Lru<Key, ()>,
+    /// The tags that the upstream last reported absent, each with this node's log index at that time.
+    pub(super) absent: Lru<Key, LogIndex>,
     /// The last stored digest seen for each tag that belongs to an image set, used to detect that the set has updated
     /// the tag.
     kept: Lru<Key, Digest>,
@@ -88,6 +89,11 @@ pub(super) fn is_withdrawn(
 
 fn ttl(target: &Target) -> Duration {
     Duration::from_millis(target.upstream.settings.ttl_ms)
+}
+
+/// Returns the result for a digest that is served without another check until the upstream's TTL expires.
+fn current(target: &Target, digest: Digest) -> Checked {
+    Checked::valid_for(ttl(target), digest, TagFreshness::Current)
 }
 
 impl Cache {
@@ -165,33 +171,29 @@ impl Cache {
     /// Resolves a tag at the upstream. Also fetches the manifest into memory, unless this node already has it.
     async fn ask_upstream(&self, target: &Target, tag: &Tag) -> Result<Checked> {
         let (remote, reference) = (self.remote(&target.upstream)?, Reference::Tag(tag.clone()));
-        let resolved = remote.resolve_with_standing(&target.remote, &reference);
+        let resolved = remote.resolve_with_freshness(&target.remote, &reference);
         let (digest, reported) = self.observe(&target.upstream, resolved.await)?;
         self.tags.absent.remove(&key(target, tag));
         // Fetch the manifest before accepting the new digest. Docker Hub rate limits GET but not HEAD, so a tag can
         // resolve to a manifest that cannot be downloaded now.
         let document = self.document(target, digest).await?;
         let whole = self.whole_digest(target, tag)?;
-        if reported == TagStanding::Stale {
+        if reported == TagFreshness::Stale {
             // The upstream is a cache whose own upstream is down. If this cluster has stored the same image before, its
             // own whole image is at least as good, and may be newer.
             let is_known = self.is_stored(target, &digest)?;
             let digest = whole.filter(|_| is_known).unwrap_or(digest);
             let time = ttl(target).min(RETRY_INTERVAL);
-            return Ok(Checked::valid_for(time, digest, TagStanding::Stale));
+            return Ok(Checked::valid_for(time, digest, TagFreshness::Stale));
         }
-        let has_earlier = whole.is_some() || reported == TagStanding::Incomplete;
+        let has_earlier = whole.is_some() || reported == TagFreshness::Incomplete;
         if whole == Some(digest) || !has_earlier {
-            return Ok(Checked::valid_for(
-                ttl(target),
-                digest,
-                TagStanding::Current,
-            ));
+            return Ok(current(target, digest));
         }
         self.retry_failed_fetch(target, &document).await?;
         // Clients can pull this digest only while the upstream works, so the result must not be reused.
-        let standing = TagStanding::Incomplete;
-        Ok(Checked::valid_for(Duration::ZERO, digest, standing))
+        let freshness = TagFreshness::Incomplete;
+        Ok(Checked::valid_for(Duration::ZERO, digest, freshness))
     }
 
     /// Repeats the last failed download of a part of `image`, and fails if the upstream still cannot serve it. An
@@ -233,16 +235,9 @@ impl Cache {
         if let Some(digest) = stored
             && self.is_immutable(target, &reference)?
         {
-            return Ok(Checked::valid_for(
-                ttl(target),
-                digest,
-                TagStanding::Current,
-            ));
+            return Ok(current(target, digest));
         }
-        let is_absent = self.tags.absent.get(&key(target, tag)).is_some()
-            || self
-                .local
-                .look(|view| is_withdrawn(view, &target.local, tag))?;
+        let is_absent = self.is_absent(target, tag)?;
         let outcome = if is_absent || stored.or(last).is_some() {
             self.ask_briefly(target, tag).await
         } else {
@@ -256,34 +251,23 @@ impl Cache {
             Err(error) => error,
         };
         let fallback = self.whole_digest(target, tag)?.or(stored);
+        let keeper = self.local.registry.keeper(&target.local, &reference)?;
         if let MirrorError::NotFound(_) | MirrorError::Denied(_) = error {
             // The upstream served this tag before, so a refusal probably means that the credentials have expired.
             if matches!(error, MirrorError::Denied(_)) && stored.or(last).is_some() {
                 self.warn(&target.upstream, &error);
             }
             // If the tag belongs to an image set, keep serving it even though the upstream no longer does.
-            let keeper = self.local.registry.keeper(&target.local, &reference)?;
             if let Some((digest, _)) = fallback.zip(keeper) {
-                return Ok(Checked::valid_for(
-                    ttl(target),
-                    digest,
-                    TagStanding::Current,
-                ));
+                return Ok(current(target, digest));
             } else if matches!(error, MirrorError::NotFound(_)) {
+                self.note_absent(key(target, tag))?;
                 self.withdraw(target, tag, stored);
             }
             return Err(error);
-        } else if is_absent
-            && self
-                .local
-                .registry
-                .keeper(&target.local, &reference)?
-                .is_none()
-        {
-            return Err(MirrorError::NotFound(format!(
-                "{}:{tag}",
-                target.original()
-            )));
+        } else if is_absent && keeper.is_none() {
+            let name = format!("{}:{tag}", target.original());
+            return Err(MirrorError::NotFound(name));
         }
         let Some(digest) = fallback.or(last) else {
             return Err(error);
@@ -291,7 +275,7 @@ impl Cache {
         tracing::warn!(repository = %target.local, %tag, %error, "failed to check a tag upstream; serving the cached tag");
         LOOKUPS.add([name, "stale"], 1);
         let time = ttl(target).min(RETRY_INTERVAL);
-        Ok(Checked::valid_for(time, digest, TagStanding::Stale))
+        Ok(Checked::valid_for(time, digest, TagFreshness::Stale))
     }
 
     /// Like [`Cache::ask_upstream`], but fails after [`CHECK_TIMEOUT`]. The check then continues in the background.
@@ -301,8 +285,12 @@ impl Cache {
         let (cache, target, tag) = (self.clone(), target.clone(), tag.clone());
         self.work.background("check a tag", async move {
             if let Err(Ok(late)) = sender.send(cache.ask_upstream(&target, &tag).await) {
-                let time = ttl(&target).max(CHECK_TIMEOUT);
-                let checked = Checked::valid_for(time, late.digest, late.standing);
+                let time = match late.freshness {
+                    TagFreshness::Current => ttl(&target),
+                    _ => ttl(&target).min(RETRY_INTERVAL),
+                };
+                let time = time.max(CHECK_TIMEOUT);
+                let checked = Checked::valid_for(time, late.digest, late.freshness);
                 cache.tags.checked.insert(key(&target, &tag), checked);
             }
         });
@@ -312,10 +300,26 @@ impl Cache {
         }
     }
 
-    /// Records that the upstream has reported a tag absent. A stored tag is deleted, so that it stays absent on every
-    /// node and after a restart. Its image can still be pulled by digest.
+    pub(super) fn note_absent(&self, slot: Key) -> Result<()> {
+        let applied = self.local.look(|view| Ok(view.applied()))?;
+        self.tags.absent.insert(slot, applied);
+        Ok(())
+    }
+
+    /// Returns true if the upstream has reported the tag absent, and no node has stored the tag since.
+    fn is_absent(&self, target: &Target, tag: &Tag) -> Result<bool> {
+        let reported_at = self.tags.absent.get(&key(target, tag));
+        self.local.look(|view| {
+            Ok(match query::tag(view, &target.local, tag)? {
+                Some(record) => reported_at.is_some_and(|at| record.index <= at),
+                None => reported_at.is_some() || is_withdrawn(view, &target.local, tag)?,
+            })
+        })
+    }
+
+    /// Deletes a stored tag that the upstream has reported absent, so that the tag stays absent on every node and after
+    /// a restart. Its image can still be pulled by digest.
     fn withdraw(self: &Arc<Self>, target: &Target, tag: &Tag, stored: Option<Digest>) {
-        self.tags.absent.insert(key(target, tag), ());
         let Some(digest) = stored else { return };
         let local = self.local.acting_as(format!(
             "{WITHDRAWAL_SUBJECT_PREFIX}{}",

@@ -84,8 +84,8 @@ impl Entry {
         }
     }
 
-    /// Returns the `ns` parameter for requests to this upstream, or `None` if the upstream is the registry itself. An
-    /// Argosy cluster that is given a host which it does not know as its own would not use its default upstream.
+    /// Returns the `ns` parameter for requests to this upstream, or `None` if the namespace is the URL's host. It is
+    /// omitted then, because an Argosy cluster skips its default upstream if it does not recognise the `ns` host.
     fn namespace_to_send(&self) -> Option<&str> {
         let url = &self.settings.endpoint.as_ref()?.url;
         let (_, authority) = url.split_once("://")?;

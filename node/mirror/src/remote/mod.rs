@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use oci::{Digest, MediaType, Reference, RepositoryName, Tag, media_type};
-use proto::mirror::TagStanding;
+use proto::mirror::TagFreshness;
 use quick_cache::sync::Cache;
 use reqwest::header::{ACCEPT, CONTENT_TYPE, HeaderMap, WARNING};
 use reqwest::{Client, Method, RequestBuilder, Response, Url};
@@ -92,13 +92,13 @@ fn image_name(repository: &RepositoryName, reference: &Reference) -> String {
     format!("{repository}{separator}{reference}")
 }
 
-fn standing(response: &Response) -> TagStanding {
+fn freshness(response: &Response) -> TagFreshness {
     if http::header(response, WARNING).is_some_and(|text| text.starts_with("110 ")) {
-        TagStanding::Stale
+        TagFreshness::Stale
     } else if http::header(response, headers::CACHE) == Some(headers::INCOMPLETE) {
-        TagStanding::Incomplete
+        TagFreshness::Incomplete
     } else {
-        TagStanding::Current
+        TagFreshness::Current
     }
 }
 
@@ -233,11 +233,11 @@ impl Remote {
     }
 
     /// Returns a manifest's digest. If the registry is an Argosy cache, also returns what it says about the tag.
-    pub(crate) async fn resolve_with_standing(
+    pub(crate) async fn resolve_with_freshness(
         &self,
         repository: &RepositoryName,
         reference: &Reference,
-    ) -> Result<(Digest, TagStanding)> {
+    ) -> Result<(Digest, TagFreshness)> {
         let head = self.request_manifest(Method::HEAD, repository, reference);
         let head = head.await?;
         let is_absent = head.status() == reqwest::StatusCode::NOT_FOUND;
@@ -253,12 +253,12 @@ impl Remote {
                 if let Some(digest) = reference.digest().copied().or(named)
                     && (named.is_some() || !outage::is_web_page(&response))
                 {
-                    return Ok((digest, standing(&response)));
+                    return Ok((digest, freshness(&response)));
                 }
             }
         }
         let document = self.manifest(repository, reference).await?;
-        Ok((document.digest, TagStanding::Current))
+        Ok((document.digest, TagFreshness::Current))
     }
 }
 
@@ -296,7 +296,7 @@ impl Source for Remote {
     }
 
     async fn resolve(&self, repository: &RepositoryName, reference: &Reference) -> Result<Digest> {
-        Ok(self.resolve_with_standing(repository, reference).await?.0)
+        Ok(self.resolve_with_freshness(repository, reference).await?.0)
     }
 
     async fn manifest(

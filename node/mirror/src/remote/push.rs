@@ -15,6 +15,17 @@ pub(super) fn push_scope(repository: &RepositoryName) -> String {
     format!("repository:{repository}:pull,push")
 }
 
+/// Like [`http::success`], for a write. A 404 then means that the destination refuses the write, for example because the
+/// repository has to be created first. It must not be mistaken for content that the source lacks.
+async fn accepted(response: Response, what: &str) -> Result<Response> {
+    http::success(response, what)
+        .await
+        .map_err(|error| match error {
+            MirrorError::NotFound(_) => MirrorError::Invalid(error.to_string()),
+            error => error,
+        })
+}
+
 impl Remote {
     pub(super) async fn start_upload(
         &self,
@@ -32,7 +43,7 @@ impl Remote {
                 scopes,
             )
             .await?;
-        http::success(response, &format!("an upload to {repository}")).await
+        accepted(response, &format!("an upload to {repository}")).await
     }
 
     async fn put(
@@ -50,7 +61,7 @@ impl Remote {
             .header(crate::TAG_TIME_HEADER, unix_ms)
             .header(CONTENT_TYPE, document.media_type.as_str())
             .body(document.body.clone());
-        http::success(
+        accepted(
             self.send(request, &push_scope(repository)).await?,
             &format!("a push of {repository}:{reference}"),
         )

@@ -128,8 +128,8 @@ impl Worker {
         self.follow_push(copier, pair, event).await
     }
 
-    /// Returns the tags to copy again after the source has stored an untagged manifest. A cache stores a platform after
-    /// its index, so no later event names the tag whose image the platform completes.
+    /// Returns the tags to copy again after the source has stored an untagged manifest. A cache stores a platform's
+    /// manifest after the tagged index, so that manifest's event carries no tag.
     async fn tags_completed_by(
         &self,
         copier: &Copier<'_>,

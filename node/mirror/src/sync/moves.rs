@@ -18,7 +18,7 @@ pub(super) struct Moves {
     /// The abbreviated digests that the tag had before, newest first.
     earlier: Vec<String>,
     set_unix_ms: u64,
-    /// True if a sync rule has set the current digest.
+    /// True if a sync rule or an import has set the current digest.
     is_copy: bool,
     /// The log index at which the history was read.
     pub(super) revision: u64,
@@ -46,7 +46,7 @@ impl Moves {
         for (digest, change) in query::tag_moves(view, name, tag)? {
             if change.index == record.index {
                 moves.set_unix_ms = change.proposed_at.0;
-                // A push rule logs in like any client, but only it and imports pass on the tag's time.
+                // A remote push rule has an ordinary principal, but only push rules and imports set `source_time`.
                 moves.is_copy =
                     change.subject.starts_with(SUBJECT_PREFIX) || change.source_time.is_some();
             } else {
@@ -56,7 +56,8 @@ impl Moves {
         Ok(Some(moves))
     }
 
-    /// Returns true if the other cluster has had this cluster's current digest, and has moved on from it.
+    /// Returns true if this cluster's current digest is in the other cluster's history, unless this cluster has since
+    /// rolled back to it.
     fn is_known_to(&self, other: &Moves) -> bool {
         let history = || {
             let earlier = other.earlier.iter().map(String::as_str);
@@ -66,8 +67,7 @@ impl Moves {
         if from_current.next().is_none() {
             return false;
         }
-        // A rollback returns to a digest that the other cluster knows, but only from before the digest that the rollback
-        // has replaced.
+        // If this cluster went from B back to A, and the other cluster had A only before B, the rollback is a new change.
         self.earlier.first().is_none_or(|replaced| {
             from_current.any(|digest| digest == replaced) || history().all(|one| one != replaced)
         })

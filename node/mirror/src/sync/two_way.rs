@@ -34,7 +34,7 @@ struct Reply {
     moves: Option<Moves>,
 }
 
-/// Returns true if a rule that `matches` overwrites `tag` of the repository `to` with that of `from`.
+/// Returns true if some rule copies `tag` from `from` to `to`, may overwrite it, and satisfies `matches`.
 fn has_rule(
     view: &dyn MetadataView,
     (from, to, tag): (&RepositoryName, &RepositoryName, &Tag),
@@ -255,11 +255,12 @@ impl Worker {
             return Ok(());
         };
         let peer = parse(reply).fingerprint;
-        // A maintenance page has no fingerprint, so a known one is never cleared.
-        if !peer.is_empty()
-            && self
-                .progress()?
-                .is_some_and(|stored| stored.body.peer_fingerprint != peer)
+        // The registry may be behind a maintenance page, or may be upgraded later, so it is asked again next time.
+        if peer.is_empty() {
+            return Ok(());
+        } else if self
+            .progress()?
+            .is_some_and(|stored| stored.body.peer_fingerprint != peer)
         {
             self.update(|progress| progress.peer_fingerprint.clone_from(&peer))
                 .await?;
@@ -325,7 +326,7 @@ impl Worker {
             if let Some(pair) = &pair {
                 let source = copier.source.resolve(&pair.from, &reference).await;
                 let destination = copier.destination.current(&pair.to, &reference).await;
-                // A pull rule on either side may refuse the tag. Its conflict then stays as it is.
+                // A scan or signature rule on either cluster may refuse the tag. Its conflict then stays as it is.
                 if [source.as_ref().err(), destination.as_ref().err()]
                     .into_iter()
                     .any(|error| matches!(error, Some(MirrorError::Denied(_))))

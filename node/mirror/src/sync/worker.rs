@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use metadata::ids::LogIndex;
-use metadata::log;
 use metadata::resource::{self, Stored};
+use metadata::{cached, log};
 use oci::{Algorithm, Digest, Reference, RepositoryName};
 use proto::resource::{SyncProgress, SyncRule};
 use runtime::{Job, JobProgress, Pacer, Shutdown, Turns};
@@ -306,6 +306,19 @@ impl Worker {
         tag.is_some_and(|tag| rule_scope::names_tag(&self.rule, tag.as_str()))
     }
 
+    /// Returns true if a cached tag has moved to an image that lacks a platform which clients have pulled. A push of that
+    /// image would replace a whole one.
+    fn has_earlier_image(&self, name: &RepositoryName, reference: &Reference) -> Result<bool> {
+        let Some(tag) = reference.tag() else {
+            return Ok(false);
+        };
+        self.local.look(|view| {
+            Ok(cached::is_cached_tag(view, name, tag)?
+                && cached::whole_image(view, name, tag)?
+                    .is_some_and(|whole| whole.replaced_by.is_some()))
+        })
+    }
+
     /// Copies one tag or manifest. An outer error means an outage, which interrupts the whole sync. An inner error
     /// affects only this reference, and the sync continues.
     pub(super) async fn copy(
@@ -314,6 +327,9 @@ impl Worker {
         pair: &Pair,
         reference: &Reference,
     ) -> Result<Result<Copied>> {
+        if self.rule.is_push && self.has_earlier_image(&pair.from, reference)? {
+            return Ok(Ok(Copied::Uncached));
+        }
         let mut pair = pair.clone();
         pair.is_named = self.is_named(reference);
         // A cache lists only the signatures that it has stored, so those of a named tag are looked up one by one.

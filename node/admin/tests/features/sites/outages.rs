@@ -7,7 +7,7 @@ use metadata::keep::{Reason, Reasons};
 use metadata::view::MetadataView;
 use metadata::{cached, query};
 use mirror::MirrorError;
-use mirror::cache::TagStanding::{self, Current, Incomplete, Stale};
+use mirror::cache::TagFreshness::{self, Current, Incomplete, Stale};
 use mirror::cache::{Cache, Target};
 use oci::{Digest, Reference, RepositoryName, Tag};
 use serde_json::json;
@@ -70,16 +70,16 @@ impl Site {
         Build { index, platforms }
     }
 
-    async fn get(&self, reference: Reference) -> Result<(Digest, TagStanding), MirrorError> {
+    async fn get(&self, reference: Reference) -> Result<(Digest, TagFreshness), MirrorError> {
         let caller = caller();
         let found = self
             .cache
-            .manifest_with_standing(&caller, &self.target, &reference);
-        let (found, standing) = found.await?;
-        Ok((found.value.0.digest, standing))
+            .manifest_with_freshness(&caller, &self.target, &reference);
+        let (found, freshness) = found.await?;
+        Ok((found.value.0.digest, freshness))
     }
 
-    async fn resolve(&self) -> Result<(Digest, TagStanding), MirrorError> {
+    async fn resolve(&self) -> Result<(Digest, TagFreshness), MirrorError> {
         self.get(Reference::Tag(stable())).await
     }
 
@@ -106,8 +106,8 @@ impl Site {
 
     async fn in_outage(&self) -> Digest {
         self.public.set_mode(DOWN);
-        let (digest, standing) = self.resolve().await.unwrap();
-        assert_eq!(standing, Stale);
+        let (digest, freshness) = self.resolve().await.unwrap();
+        assert_eq!(freshness, Stale);
         self.public.set_mode(Mode::Up);
         digest
     }
@@ -286,15 +286,32 @@ async fn a_tag_that_was_reported_absent_stays_absent_after_a_restart() {
 }
 
 #[tokio::test]
+async fn a_tag_that_another_node_has_stored_since_is_not_absent() {
+    let mut site = Site::start("0s").await;
+    assert!(matches!(
+        site.resolve().await,
+        Err(MirrorError::NotFound(_))
+    ));
+    let other = site.world.fixture.cache(&site.world.registry);
+    let first = std::mem::replace(&mut site.cache, other);
+    let build = site.publish("1");
+    site.pull(&build, &[AMD64]).await;
+    site.cache = first;
+    assert_eq!(site.in_outage().await, build.index.digest);
+}
+
+#[tokio::test]
 async fn an_immutable_tag_never_falls_back() {
     let site = Site::start("0s").await;
     site.pull(&site.publish("1"), &[AMD64]).await;
     let new = site.publish("2");
     site.pull(&new, &[]).await;
-    let rule = request("immutable = [{ repositories = 'up/*', tags = ['stable'] }]");
+    let rule = request("immutable = [{ repositories = 'up/*', tags = 'stable' }]");
     site.world.governance.apply(OPERATOR, &rule).await.unwrap();
     site.public.set_mode(DOWN);
     assert_eq!(site.resolve().await, Ok((new.index.digest, Current)));
+    let stored = site.cache.stored(&site.target, &Reference::Tag(stable()));
+    assert_eq!(stored, Ok(mirror::cache::Stored::Uncached));
 }
 
 #[tokio::test]
