@@ -55,6 +55,25 @@ def test_the_base_is_found_and_other_layers_travel_whole(source, far, export, na
         far.registry.holds(app, sha256(layer), layer)
 
 
+def test_a_late_receipt_costs_no_second_trip(source, key, export, name):
+    (first, second, third), shared = releases(3), random.randbytes(1000)
+    with site(1) as far:
+        far.admin("snapshot", "trust", "add", "hq", f"{key}.pub")
+        old = source.registry.image(f"{name}/app", "v1", [first, shared])
+        export("1.tar")
+        far.admin("snapshot", "import", "1.tar", *RECEIPT)
+        source.registry.image(f"{name}/app", "v2", [second])
+        expect(source.registry.request("DELETE", f"/v2/{name}/app/manifests/{old.digest}"), 202)
+        export("2.tar", *SINCE)
+        far.admin("snapshot", "import", "2.tar", "--prune", "--receipt", "late.json")
+        far.admin("gc", "run", "--now", "--yes", "--abandon-pushes")
+        source.registry.image(f"{name}/app", "v3", [third, shared])
+        export("3.tar", *SINCE)
+        far.admin("snapshot", "import", "3.tar", "--prune")
+        for layer in (third, shared):
+            far.registry.holds(f"{name}/app", sha256(layer), layer)
+
+
 def test_format_2_needs_a_receipt_or_the_flag(source, far, key, export, name):
     old, new = releases()
     source.registry.image(f"{name}/app", "v1", [old])

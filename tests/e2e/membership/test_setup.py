@@ -102,6 +102,25 @@ def test_tokens_end_and_the_ca_outlasts_the_secret(fleet):
     wait_for(lambda: fleet.anonymous(first) == fleet.anonymous(edge) == 401, "both serve the new CA", 10)
 
 
+def test_a_cluster_with_a_wildcard_certificate_knows_its_name(fleet, tmp_path):
+    server = pki.issue(tmp_path, "server", pki.issue(tmp_path, "ca"), ("*.corp.test",))
+    node = fleet.machine()
+    node.set_up("init", "--host", "registry.corp.test", "--tls-cert", server.file, "--tls-key", server.key_file)
+    node.start()
+    node.wait_ready()
+    line = f"registry.corp.test:{node.host.rpartition(':')[2]}/shop/web:v1"
+    node.admin("imageset", "apply", "deployed", "-f", "-", "--add-upstreams", stdin=line)
+    assert node.admin("upstream", "list") == []
+    assert "http.external_url" not in str(node.admin("health"))
+
+    # Version 0.5.0 did not record the name.
+    node.kill()
+    settings = node.config.read_text().splitlines()
+    node.config.write_text("\n".join(line for line in settings if not line.startswith("hosts")))
+    node.start()
+    node.says("set http.external_url", "health")
+
+
 def test_given_files_and_a_node_that_the_leader_cannot_reach(fleet, tmp_path):
     ca = pki.issue(tmp_path, "ca")
     server = pki.issue(tmp_path, "server", ca, ("registry.test",))

@@ -1,0 +1,78 @@
+"""Two clusters that sync one pattern to each other."""
+
+import pytest
+
+from harness.cluster import wait_for
+from harness.sites import site
+from harness.thin_link import thin_link
+
+NAME = "team/app"
+FOLLOW = ("--from", "--follow")
+PUSH = ("--to",)
+
+
+def digest(one, tag="latest"):
+    return one.registry.manifest(NAME, tag, "HEAD").header("Docker-Content-Digest")
+
+
+def add(owner, other, link, kind, *more):
+    url = f"http://{link.forward(other.cluster.nodes[0].host)}"
+    name = kind[0].removeprefix("--")
+    owner.admin("sync", "add", name, kind[0], url, "--repos", "team/*", *kind[1:], *more)
+
+
+def warnings(*sites):
+    return [line for one in sites for line in one.admin("health")["warnings"] if "both clusters" in line]
+
+
+def agree(sites, image):
+    wait_for(lambda: [digest(one) for one in sites] == [image.digest] * 2, "both have the image", 60, 0.2)
+    wait_for(lambda: not warnings(*sites), "the warning ends", 60, 0.2)
+
+
+def split(sites, link):
+    """Moves the tag on both sides during an outage, and returns both images once every rule reports the conflict."""
+    link.down()
+    images = [one.registry.image(NAME, "latest") for one in sites]
+    link.up()
+    wait_for(lambda: len(warnings(*sites)) == 2, "the warnings", 60, 0.2)
+    assert all(image.digest in line for image in images for line in warnings(*sites))
+    assert [digest(one) for one in sites] == [image.digest for image in images]
+    return images
+
+
+@pytest.mark.parametrize(
+    "rules",
+    [
+        pytest.param(((0, FOLLOW), (1, FOLLOW)), id="both-pull"),
+        pytest.param(((0, PUSH), (1, PUSH)), id="both-push", marks=pytest.mark.full),
+        pytest.param(((0, FOLLOW), (0, PUSH)), id="one-has-both", marks=pytest.mark.full),
+    ],
+)
+def test_a_tag_that_both_have_moved_rests_until_it_is_set_again(rules):
+    with site(1) as first, site(1) as second, thin_link() as link:
+        sites = (first, second)
+        for owner, kind in rules:
+            add(sites[owner], sites[1 - owner], link, kind)
+        earlier = first.registry.image(NAME, "latest")
+        agree(sites, earlier)
+        agree(sites, second.registry.image(NAME, "latest"))
+        first.registry.push_manifest(NAME, "latest", earlier.body)
+        agree(sites, earlier)
+
+        split(sites, link)
+        agree(sites, second.registry.image(NAME, "latest"))
+        images = split(sites, link)
+        first.registry.push_manifest(NAME, "latest", images[0].body)
+        agree(sites, images[0])
+
+
+def test_a_one_way_rule_overwrites():
+    with site(1) as source, site(1) as copy, thin_link() as link:
+        add(copy, source, link, ("--from",))
+        # This rule runs in the opposite direction, but not for the same tag.
+        add(source, copy, link, ("--from",), "--tags", "other")
+        own, image = (one.registry.image(NAME, "latest") for one in (copy, source))
+        for one in (source, copy):
+            one.admin("sync", "run", "from")
+        assert digest(copy) == image.digest != own.digest
