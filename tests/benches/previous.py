@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import Any
 
 from benches.table import ACCEPT, MIB, settle
-from benches.tending import argosy, say
+from benches.tending import argosy, ask, say
 
 
-def one_round(bench: Any, servers: list[Any]) -> dict[str, float]:
+def one_round(bench: Any, servers: list[Any], origin: Any) -> dict[str, float]:
     """The first server's CPU time for each operation, divided by the second's."""
     ratios = {}
 
@@ -35,6 +35,16 @@ def one_round(bench: Any, servers: list[Any]) -> dict[str, float]:
         bench.load(server, "tags", count=1, repository="bench/tags")
     tag = "/v2/bench/tags/manifests/tag-000000"
     compare("manifest GET", "manifests", clients=32, count=15_000, accept=ACCEPT, path=tag)
+
+    bench.load(origin, "images", seed=1, clients=8, count=120, repository="bench/images")
+    bench.load(origin, "tags", count=1, repository="bench/tags")
+    for server in servers:
+        ask(bench, server, "upstream", "add", "up", f"http://{origin.endpoints[0]}")
+    images = {"clients": 8, "count": 120, "repository": "up/bench/images"}
+    compare("fill the cache", "pull-images", **images)
+    compare("pull cached images", "pull-images", **images)
+    tag = "/v2/up/bench/tags/manifests/tag-000000"
+    compare("cached manifest GET", "manifests", clients=32, count=15_000, accept=ACCEPT, path=tag)
     return ratios
 
 
@@ -42,8 +52,12 @@ def previous(bench: Any) -> None:
     rounds = []
     # New clusters for each round, so that no choice of leader or of memory pages decides the result.
     for _ in range(bench.options.rounds):
-        with argosy(bench, 3, program=bench.options.previous) as old, argosy(bench, 3) as new:
-            rounds.append(one_round(bench, [old, new]))
+        with (
+            argosy(bench, 3, program=bench.options.previous) as old,
+            argosy(bench, 3) as new,
+            argosy(bench, 1) as origin,
+        ):
+            rounds.append(one_round(bench, [old, new], origin))
     for title in rounds[0]:
         ratios = [one[title] for one in rounds]
         say(title, f"{statistics.median(ratios):.2f}x the last release ({min(ratios):.2f} to {max(ratios):.2f})")
