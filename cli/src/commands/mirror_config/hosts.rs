@@ -432,7 +432,10 @@ pub(super) fn generate(
              registries"
         ));
     }
-    if !machine.root.exists() && directory != Path::new(client.directory()) {
+    if !machine.root.exists()
+        && machine.daemon.is_null()
+        && directory != Path::new(client.directory())
+    {
         let hidden = if machine.is_docker {
             "CA files, `insecure-registries`, other mirrors and `_default`"
         } else {
