@@ -76,3 +76,15 @@ def test_a_one_way_rule_overwrites():
         for one in (source, copy):
             one.admin("sync", "run", "from")
         assert digest(copy) == image.digest != own.digest
+
+
+def test_a_rule_that_has_never_run_counts_as_the_opposite_direction():
+    with site(1) as first, site(1) as second, thin_link() as link:
+        sites = (first, second)
+        images = [one.registry.image(NAME, "latest") for one in sites]
+        add(first, second, link, ("--from",))
+        add(second, first, link, ("--from",))
+        wait_for(lambda: second.admin("sync", "status")[0]["progress"]["peer_fingerprint"], "the first contact", 30)
+        first.admin("sync", "run", "from")
+        assert [digest(one) for one in sites] == [image.digest for image in images]
+        assert len(warnings(first)) == 1

@@ -108,10 +108,16 @@ impl Worker {
         let Some(Stored { body: progress, .. }) = self.progress()? else {
             return Ok(());
         };
+        let is_new = remote.is_none();
         let remote = match remote {
             Some(remote) => &*remote,
             none => none.insert(self.connect()?),
         };
+        // The other cluster's rules must recognise this rule even before its first run, which identifies the peer too.
+        if is_new && progress.peer_fingerprint.is_empty() && progress.requested <= progress.finished
+        {
+            return self.identify_peer(remote, true).await;
+        }
         tokio::select! {
             outcome = Box::pin(self.advance(remote, progress)) => outcome,
             outcome = self.show_stalls(remote) => outcome,
