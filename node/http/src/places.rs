@@ -6,10 +6,10 @@ use std::borrow::Cow;
 use access::Role;
 use axum::body::Body;
 use axum::response::Response;
-use http::HeaderValue;
 use http::header::LINK;
+use http::{HeaderValue, StatusCode};
 use mirror::cache::{Place, Target, Wanted};
-use oci::{RepositoryName, Route};
+use oci::{ErrorCode, RepositoryName, Route};
 use registry::Freshness;
 use responses::HttpError;
 
@@ -119,16 +119,6 @@ impl Front {
         let namespace = namespace(head);
         let places = cache.places(&head.caller, freshness, name, namespace.as_deref(), wanted);
         let mut places = places.await?;
-        // The upstream in the configuration file answers for every registry, as Docker's registry does in proxy mode.
-        // Another cluster's cache must not get that, because it would store one registry's image under another's name.
-        if let (Some(namespace), [place]) = (&namespace, &places[..])
-            && place.is_implied
-            && place.upstream.as_ref().is_some_and(Target::is_configured)
-            && head.parts.headers.contains_key(ARGOSY_CACHE)
-            && !cache.honours(place, name, namespace)?
-        {
-            places.clear();
-        }
         // Clients send a blob HEAD before a push and skip the upload if the blob exists. Ignore fallback repositories,
         // so that the first push to a new repository uploads all of its blobs.
         if matches!(route, Route::HeadBlob { .. }) && self.registry.require_writable().is_ok() {
@@ -177,6 +167,21 @@ impl Front {
                 .then(|| namespace.into_owned()),
             _ => None,
         };
+        // If the namespace was ignored, the name may still lead to another registry, through an upstream's prefix or
+        // through the upstream in the configuration file. Another cluster's cache must not get that content, because it
+        // would store one registry's image under another's name. A 404 would make it delete its cached tags.
+        if honoured.is_none()
+            && !places.is_empty()
+            && namespace(head).is_some()
+            && head.parts.headers.contains_key(ARGOSY_CACHE)
+        {
+            let message = "the requested namespace is neither a registry that this cluster mirrors, nor its own name";
+            return Err(HttpError::new(
+                StatusCode::FORBIDDEN,
+                ErrorCode::Denied,
+                message,
+            ));
+        }
         let mut response = self.read_from(head, &places, route).await?;
         if let Some(namespace) = honoured {
             confirm_namespace(&mut response, head.parts.uri.path(), &namespace);

@@ -60,7 +60,8 @@ def test_each_registry_keeps_its_images_through_two_caches(origins, near, far, n
         assert (response.body, response.header("OCI-Namespace")) == (image.body, host)
     assert far.registry.manifest(f"registry.hub.docker.com/{name}/api", "v1").body == images[0].body
     assert far.registry.manifest(f"main/{name}/api", "v1").body == images[0].body
-    expect(far.registry.manifest(f"{name}/api", "v1?ns=quay.io"), 404)
+    for prefix, status in (("", 404), ("hub/", 403), ("docker.io/", 403)):
+        expect(far.registry.manifest(f"quay.io/{prefix}{name}/api", "v1"), status)
     assert not expect(near.registry.manifest(f"hub/{name}/api", "v1?ns=quay.io"), 200).header("OCI-Namespace")
 
     first = expect(far.registry.tags(f"{name}/api", "n=2&ns=ghcr.io"), 200)
@@ -73,7 +74,7 @@ def test_a_configured_upstream_does_not_answer_for_another_registry(origins, nam
         for host in ("docker.io", "quay.io"):
             far.admin("upstream", "add", host, main.nodes[0].url, "--namespace", host)
         assert far.registry.manifest(f"docker.io/{name}/api", "v1").body == image.body
-        expect(far.registry.manifest(f"quay.io/{name}/api", "v1"), 404)
+        expect(far.registry.manifest(f"quay.io/{name}/api", "v1"), 403)
         assert main.registry().manifest(f"{name}/api", "v1?ns=quay.io").body == image.body
 
 
@@ -88,6 +89,30 @@ def test_a_failure_of_the_main_clusters_default_upstream_deletes_no_tag_at_a_sit
         main.admin("upstream", "remove", "hub")
         main.admin("upstream", "add", "hub", "http://127.0.0.1:1", "--default")
         assert digest_of(far.registry.manifest(f"main/{name}/app", "v1")) == image[0]
+
+
+def test_a_refusal_that_hides_an_image_from_a_head_deletes_no_tag_at_a_site(name):
+    with site(1) as main, site(1) as far:
+        image = artifacts.built_index(main.registry, "app", "v1")
+        far.admin("upstream", "add", "main", url_of(main), "--ttl", "0")
+        pull(far.registry, "main/app", image)
+        main.admin("signature", "set", "app", "--key", signatures.public_key(pki.issue(Path.cwd(), name)), "--require")
+        expect(far.registry.manifest("main/app", "v1"), 403)
+        assert stored(far.registry, "main/app", "v1") == image[0]
+
+
+def test_an_upstream_recovers_after_its_token_endpoint_has_gone(origins, name):
+    def challenge(exchange):
+        exchange.status = 404 if exchange.path.startswith("/token") else 401
+        exchange.headers = {"Content-Length": "0", "WWW-Authenticate": f'Bearer realm="{link.url}/token"'}
+
+    client(origins[0]).image(f"{name}/app", "v1")
+    with site(1) as main, tap(origins[0]) as link:
+        main.admin("upstream", "add", "up", link.url)
+        link.before = challenge
+        expect(main.registry.manifest(f"up/{name}/app", "v1"), 503)
+        link.before = None
+        expect(main.registry.manifest(f"up/{name}/app", "v1"), 200)
 
 
 def test_a_cluster_is_never_its_own_upstream():

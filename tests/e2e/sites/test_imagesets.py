@@ -103,7 +103,7 @@ def test_a_tag_that_the_upstream_withdraws_is_still_served(node, name, tmp_path)
         applied(node, name, [f"{name}/app:kept"], "--wait")
         expect(node.registry().manifest(f"{name}/app", "other"), 200)
         wait_for(lambda: len(stored(node, f"{name}/app")) == 2, "the cached image", 30)
-        proxy.fail(404)
+        proxy.fail(404, lambda exchange: "/manifests/" in exchange.path)
         assert [node.registry().manifest(f"{name}/app", tag).status for tag in ("kept", "other")] == [200, 404]
     admin(node, "imageset", "remove", name)
     admin(node, "upstream", "remove", name)

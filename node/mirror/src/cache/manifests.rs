@@ -135,7 +135,11 @@ impl Cache {
         Ok((found, checked.freshness))
     }
 
-    fn stored_tag(&self, target: &Target, reference: &Reference) -> Result<Option<Digest>> {
+    pub(super) fn stored_tag(
+        &self,
+        target: &Target,
+        reference: &Reference,
+    ) -> Result<Option<Digest>> {
         let Some(tag) = reference.tag() else {
             return Ok(None);
         };
@@ -273,7 +277,8 @@ impl Cache {
             LOOKUPS.add([&target.upstream.name, "miss"], 1);
             let remote = self.remote(&target.upstream)?;
             let outcome = remote.manifest(&target.remote, &reference).await;
-            if outcome.as_ref().is_err_and(MirrorError::is_retryable) {
+            // An index may list a platform that the upstream never had, which is no failure.
+            if !matches!(outcome, Ok(_) | Err(MirrorError::NotFound(_))) {
                 self.note_failed_fetch(target, digest, None);
             }
             self.observe(&target.upstream, outcome)
@@ -333,7 +338,7 @@ impl Cache {
             let _turn = self.manifests.images.acquire().await;
             let fetches = stream::iter(blobs).map(|blob| async move {
                 let outcome = self.blob(target, &blob, true).await.map(drop);
-                if outcome.as_ref().is_err_and(MirrorError::is_retryable) {
+                if outcome.is_err() {
                     self.note_failed_fetch(target, document.digest, Some(blob));
                 }
                 outcome

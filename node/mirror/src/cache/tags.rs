@@ -48,7 +48,7 @@ impl Checked {
     }
 }
 
-/// A download that the upstream has failed to serve: a manifest, or one of that manifest's blobs.
+/// A download that has failed: a manifest, or one of that manifest's blobs.
 #[derive(Clone, Copy)]
 pub(super) struct FailedFetch {
     pub(super) manifest: Digest,
@@ -171,8 +171,23 @@ impl Cache {
     /// Resolves a tag at the upstream. Also fetches the manifest into memory, unless this node already has it.
     async fn ask_upstream(&self, target: &Target, tag: &Tag) -> Result<Checked> {
         let (remote, reference) = (self.remote(&target.upstream)?, Reference::Tag(tag.clone()));
-        let resolved = remote.resolve_with_freshness(&target.remote, &reference);
-        let (digest, reported) = self.observe(&target.upstream, resolved.await)?;
+        let mut resolved = remote
+            .resolve_with_freshness(&target.remote, &reference)
+            .await;
+        // Before a stored tag is deleted, a GET must confirm its absence. A HEAD may give 404 for an image that is only
+        // blocked, and its response has no body that shows who sent it.
+        if matches!(resolved, Err(MirrorError::NotFound(_)))
+            && self.stored_tag(target, &reference)?.is_some()
+        {
+            resolved = match remote.is_deleted(&target.remote, &reference).await {
+                Ok(true) => resolved,
+                Ok(false) => Err(MirrorError::unavailable(
+                    "the upstream's HEAD and GET disagree",
+                )),
+                Err(error) => Err(error),
+            };
+        }
+        let (digest, reported) = self.observe(&target.upstream, resolved)?;
         self.tags.absent.remove(&key(target, tag));
         // Fetch the manifest before accepting the new digest. Docker Hub rate limits GET but not HEAD, so a tag can
         // resolve to a manifest that cannot be downloaded now.
@@ -207,18 +222,26 @@ impl Cache {
             return Ok(());
         }
         let retry = async {
-            self.document(target, manifest).await?;
-            match blob {
-                Some(blob) => self.blob_size(target, &blob).await.map(drop),
-                None => Ok(()),
+            let parsed = self.document(target, manifest).await?.parse()?;
+            let Some(listed) = parsed.blobs().find(|one| Some(one.digest) == blob) else {
+                return Ok(());
+            };
+            match self.blob_size(target, &listed.digest).await? {
+                // The blob's URL leads to something else, such as a maintenance page.
+                Some(size_bytes) if size_bytes != listed.size_bytes => Err(MirrorError::Invalid(
+                    format!("{} has the wrong size", listed.digest),
+                )),
+                _ => Ok(()),
             }
         };
         match retry.await {
-            Err(error) if error.is_retryable() => Err(error),
-            _ => {
+            Ok(()) | Err(MirrorError::Denied(_)) => {
                 self.tags.failed.remove(&target.local);
                 Ok(())
             }
+            Err(error) if error.is_retryable() => Err(error),
+            // The tag itself exists, so a missing part must not be reported as its absence.
+            Err(error) => Err(MirrorError::unavailable(error)),
         }
     }
 
@@ -238,6 +261,12 @@ impl Cache {
             return Ok(current(target, digest));
         }
         let is_absent = self.is_absent(target, tag)?;
+        // If somebody has deleted the tag here, an outage must not bring it back.
+        let change = self
+            .local
+            .look(|view| query::tag_history(view, &target.local, tag, 1))?
+            .pop();
+        let last = last.filter(|_| change.is_none_or(|change| change.digest.is_some()));
         let outcome = if is_absent || stored.or(last).is_some() {
             self.ask_briefly(target, tag).await
         } else {

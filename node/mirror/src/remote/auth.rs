@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -108,6 +109,8 @@ pub(super) struct Authenticator {
     /// The registry's most recent challenge, kept so that later requests can authenticate without first receiving a
     /// 401.
     challenge: Mutex<Option<Challenge>>,
+    /// True if the token endpoint of that challenge has failed.
+    is_doubtful: AtomicBool,
     /// A registry may demand other token scopes than this client expects. This cache maps the expected scopes to the
     /// demanded ones.
     named: Cache<String, String>,
@@ -121,6 +124,7 @@ impl Authenticator {
             login,
             base,
             challenge: Mutex::default(),
+            is_doubtful: AtomicBool::new(false),
             named: Cache::new(TOKENS_MAX),
             tokens: Cache::new(TOKENS_MAX),
         }
@@ -145,6 +149,15 @@ impl Authenticator {
             *self.challenge.lock() = chosen;
         }
         Ok(may_repeat)
+    }
+
+    /// Forgets the challenge if its token endpoint has failed, and returns true if it did.
+    pub(super) fn forget_failed_challenge(&self) -> bool {
+        let is_doubtful = self.is_doubtful.swap(false, Ordering::AcqRel);
+        if is_doubtful {
+            *self.challenge.lock() = None;
+        }
+        is_doubtful
     }
 
     pub(super) fn was_challenged(&self) -> bool {
@@ -175,7 +188,17 @@ impl Authenticator {
             .remove_if(scopes, |token| token.1 < runtime::now());
         let issue = async {
             let wanted = merge_scopes(&[scopes, &self.named.get(scopes).unwrap_or_default()]);
-            let (text, seconds) = self.issue(client, &challenge, &wanted).await?;
+            let issued = self.issue(client, &challenge, &wanted).await;
+            // The registry may have moved or dropped its token endpoint, so the next request asks for a new challenge.
+            if matches!(challenge, Challenge::Bearer { .. })
+                && matches!(
+                    issued,
+                    Err(MirrorError::Unavailable(_) | MirrorError::Invalid(_))
+                )
+            {
+                self.is_doubtful.store(true, Ordering::Release);
+            }
+            let (text, seconds) = issued?;
             let mut value = HeaderValue::from_str(&text)
                 .map_err(|_| MirrorError::Invalid("the token is malformed".to_owned()))?;
             value.set_sensitive(true);

@@ -43,21 +43,26 @@ impl Remote {
         mut url: Url,
         scopes: &str,
         what: &str,
+        is_optional: bool,
         mut take: impl FnMut(Bytes) -> Result<()>,
     ) -> Result<()> {
         for number in 0..PAGES_MAX {
             let _turn = self.reads.acquire().await;
             let request = self.small(Method::GET, url.clone());
             let response = self.send(request, scopes).await?;
-            let response = http::success(response, what)
-                .await
-                .map_err(|error| match error {
-                    // A 404 on a later page must not be mistaken for the whole list not existing.
-                    MirrorError::NotFound(what) if number > 0 => {
-                        MirrorError::Invalid(format!("a further page of {what} does not exist"))
-                    }
-                    error => error,
-                })?;
+            // A registry need not implement an optional list, so any 404 for it is believed.
+            let response = if is_optional {
+                http::success(response, what).await
+            } else {
+                self.answer(response, what).await
+            };
+            let response = response.map_err(|error| match error {
+                // A 404 on a later page must not be mistaken for the whole list not existing.
+                MirrorError::NotFound(what) if number > 0 => {
+                    MirrorError::Invalid(format!("a further page of {what} does not exist"))
+                }
+                error => error,
+            })?;
             let next = http::next_page(&response)?;
             take(http::read(response, PAGE_MAX_BYTES).await?)?;
             let Some(next) = next else { return Ok(()) };
@@ -75,7 +80,7 @@ impl Remote {
 
     pub(super) async fn list(&self, path: &str, scopes: &str, what: &str) -> Result<Vec<String>> {
         let mut names = Vec::new();
-        let listed = self.pages(self.url(path), scopes, what, |page| {
+        let listed = self.pages(self.url(path), scopes, what, false, |page| {
             let page: Names = NAMES_PAGE.json(&page).map_err(|error| {
                 MirrorError::Invalid(format!("{what} is malformed: {:.200}", error.to_string()))
             })?;
@@ -95,9 +100,7 @@ impl Remote {
             Ok(())
         });
         match listed.await {
-            Err(error @ (MirrorError::NotFound(_) | MirrorError::Invalid(_))) => {
-                Err(self.unless_outage(error).await)
-            }
+            Err(error @ MirrorError::Invalid(_)) => Err(self.unless_outage(error).await),
             outcome => outcome.map(|()| names),
         }
     }
@@ -114,9 +117,13 @@ impl Remote {
             Referrers::default(),
         );
         let asked = self
-            .pages(url, &pull_scope(repository), "the referrers", |page| {
-                listed.add(&page)
-            })
+            .pages(
+                url,
+                &pull_scope(repository),
+                "the referrers",
+                true,
+                |page| listed.add(&page),
+            )
             .await;
         let refusal = match asked {
             // Registries without the referrers API respond with 404, 400, 405 or 406. Old versions of Harbor respond

@@ -334,7 +334,7 @@ impl Source for Remote {
             return Ok(false);
         }
         let found = self
-            .answer(response, &image_name(repository, reference))
+            .proven_answer(response, &image_name(repository, reference))
             .await;
         Ok(optional(found)?.is_none())
     }

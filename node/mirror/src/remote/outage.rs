@@ -2,7 +2,7 @@
 //!
 //! Such a page may have the status 200 or 404. Taking a 404 at its word would delete cached tags and prune synced ones.
 
-use reqwest::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
+use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, WWW_AUTHENTICATE};
 use reqwest::{Method, Response, StatusCode};
 
 use super::{Remote, http};
@@ -64,8 +64,20 @@ impl Remote {
         }
     }
 
-    /// Like [`http::success`], but reports a 404 as an outage unless a registry has sent it.
+    /// Like [`http::success`], but reports a 404 page as an outage unless a registry has sent it. A 404 without a body
+    /// is believed, because some minimal registries have neither `/v2/` nor error bodies.
     pub(super) async fn answer(&self, response: Response, what: &str) -> Result<Response> {
+        let is_bare =
+            !is_web_page(&response) && http::header(&response, CONTENT_LENGTH) == Some("0");
+        if is_bare {
+            return http::success(response, what).await;
+        }
+        self.proven_answer(response, what).await
+    }
+
+    /// Like [`Remote::answer`], but believes no 404 without proof that a registry has sent it. Use this before deleting
+    /// anything.
+    pub(super) async fn proven_answer(&self, response: Response, what: &str) -> Result<Response> {
         if response.status() != StatusCode::NOT_FOUND || has_registry_headers(&response) {
             return http::success(response, what).await;
         }

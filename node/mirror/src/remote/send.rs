@@ -119,6 +119,9 @@ impl Remote {
     }
 
     async fn authorized(&self, mut request: Request, scopes: &str) -> Result<Response> {
+        if self.authenticator.forget_failed_challenge() {
+            self.is_pinged.store(false, Ordering::Release);
+        }
         self.learn_challenge().await?;
         let (mut challenged, mut rounds) = (Vec::new(), 0);
         loop {

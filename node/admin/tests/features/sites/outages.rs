@@ -210,6 +210,8 @@ async fn an_upstream_that_only_resolves_tags_cannot_be_used() {
     let modes = [
         Mode::Failing("GET", "/manifests/", 429),
         Mode::Failing("", "/blobs/", 503),
+        Mode::Failing("", "/blobs/", 404),
+        Mode::Failing("", "/blobs/", 200),
     ];
     for mode in modes {
         let site = Site::start("0s").await;
@@ -298,6 +300,24 @@ async fn a_tag_that_another_node_has_stored_since_is_not_absent() {
     site.pull(&build, &[AMD64]).await;
     site.cache = first;
     assert_eq!(site.in_outage().await, build.index.digest);
+}
+
+#[tokio::test]
+async fn an_outage_does_not_bring_back_a_tag_that_was_deleted_here() {
+    let site = Site::start("0s").await;
+    site.pull(&site.publish("1"), &[AMD64]).await;
+    let (caller, repository, tag) = (caller(), repository(), stable());
+    let any = metadata::command::Precondition::None;
+    let deleted = site
+        .world
+        .registry
+        .delete_tag(&caller, &repository, &tag, any);
+    deleted.await.unwrap();
+    site.public.set_mode(DOWN);
+    assert!(matches!(
+        site.resolve().await,
+        Err(MirrorError::Unavailable(_))
+    ));
 }
 
 #[tokio::test]

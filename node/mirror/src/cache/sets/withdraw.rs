@@ -9,14 +9,18 @@ use oci::{Digest, Platforms, Reference};
 
 use crate::cache::Target;
 use crate::remote::Remote;
-use crate::{Local, MirrorError, Result, Source as _, optional};
+use crate::{Local, MirrorError, Result, Source as _};
 
 /// Returns true if the upstream reports that the manifest does not exist. "Denied" does not count: some registries use
 /// it for missing content, but it may also be a real refusal.
 async fn is_gone(remote: &Remote, target: &Target, reference: Reference) -> Result<bool> {
-    match remote.resolve(&target.remote, &reference).await {
+    let outcome = match remote.resolve(&target.remote, &reference).await {
+        Err(MirrorError::NotFound(_)) => remote.is_deleted(&target.remote, &reference).await,
+        outcome => outcome.map(|_| false),
+    };
+    match outcome {
         Err(MirrorError::Denied(_)) => Ok(false),
-        outcome => Ok(optional(outcome)?.is_none()),
+        outcome => outcome,
     }
 }
 
