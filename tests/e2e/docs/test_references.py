@@ -23,7 +23,7 @@ def test_configuration_reference_lists_every_key():
 
 def test_http_reference_lists_every_header():
     source = "".join(path.read_text() for path in (ROOT / "node/http/src").glob("*.rs") if path.name != "tests.rs")
-    source += (ROOT / "node/mirror/src/age.rs").read_text()
+    source += "".join((ROOT / "node/mirror/src" / name).read_text() for name in ("age.rs", "headers.rs"))
     served = set(re.findall(r'"(argosy-[a-z-]+)"', source))
     assert served
     assert {name.lower() for name in re.findall(r"\bArgosy-[A-Z][\w-]+", page("http.md"))} == served

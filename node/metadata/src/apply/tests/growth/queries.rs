@@ -44,6 +44,7 @@ fn lookups(state: &State) -> Costs {
         catalog(view),
         tag_history(view, a, main, PAGE),
         tag_history_before(view, a, main, None, PAGE),
+        tag_moves(view, a, main),
         manifest(view, a, popular),
         manifest_body(view, a, popular),
         parsed_manifest(view, a, &digest("unknown")),
