@@ -130,12 +130,14 @@ class Tour:
         # No event matches, so nothing is sent.
         self.call("webhook add", "hook", self.node.url, "--action", "none")
         self.call("webhook list")
-        # The cluster is its own upstream, and does not have the digest.
-        self.call("upstream add", "own", self.node.url)
-        for number in range(32):
-            self.node.registry().manifest(f"own/none{number}", sha256(b""))
-        self.call("upstream list")
-        self.call("upstream remove", "own")
+        # The upstream does not have the digest. Its name is a label in the recorded metrics, so it must not change.
+        with Cluster(1) as origin:
+            self.call("upstream add", "own", origin.nodes[0].url)
+            for number in range(32):
+                self.node.registry().manifest(f"own/none{number}", sha256(b""))
+            self.call("upstream list")
+            self.call("upstream remove", "own")
+        expect(self.node.registry().request("GET", "/v2/"), 200)
         self.names.update(metrics(self.node), metrics(edge), rest_api(self.node))
 
     def inspect(self) -> None:
