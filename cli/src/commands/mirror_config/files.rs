@@ -1,6 +1,8 @@
 //! The clients that can be configured, and the description of a generated file. Hosts and repository prefixes are
 //! inserted into the files as they are, because they contain no characters that need escaping.
 
+use std::net::IpAddr;
+
 use clap::ValueEnum;
 use proto::admin::Mirror;
 
@@ -102,6 +104,10 @@ pub(super) struct Generated {
     pub(super) notes: Vec<String>,
     /// True if the client can still reach a mirrored registry directly.
     pub(super) can_fall_back: bool,
+}
+
+pub(super) fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 pub(super) fn k3s(target: &Target, mirrors: &[Mirror]) -> Generated {

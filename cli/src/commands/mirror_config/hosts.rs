@@ -4,7 +4,7 @@
 //! Such a file hides the certificate files beside it and the directory `_default`. For Docker it also hides the
 //! settings `insecure-registries` and `registry-mirrors`. The generated file repeats what those did for the registry.
 
-use std::net::{IpAddr, ToSocketAddrs as _};
+use std::net::ToSocketAddrs as _;
 use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
@@ -13,7 +13,7 @@ use proto::admin::Mirror;
 use toml::{Table, Value};
 
 use super::existing::{self, append, certificates, items};
-use super::files::{CA_FILE, Client, Content, Entry, File, Generated, Target};
+use super::files::{CA_FILE, Client, Content, Entry, File, Generated, Target, is_loopback};
 use super::merge;
 
 const HOSTS_FILE: &str = "hosts.toml";
@@ -143,6 +143,14 @@ fn merged(mut settings: Table, more: Table) -> Table {
     settings
 }
 
+/// Returns the top-level settings of a file whose last server is `url`.
+fn with_server(url: String, settings: Table) -> Table {
+    merged(
+        Table::from_iter([("server".to_owned(), url.into())]),
+        settings,
+    )
+}
+
 fn entry((url, settings): &Host) -> Entry {
     Entry {
         before: "\n",
@@ -231,7 +239,7 @@ impl Machine {
     /// Returns the URL and settings of the registry itself, as containerd would choose them without a `[host]` table.
     fn origin(&self, host: &str, mut settings: Table) -> Host {
         let (name, port) = host.rsplit_once(':').unwrap_or((host, "443"));
-        let is_local = name == "localhost" || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let is_local = is_loopback(name);
         let is_insecure = self.is_insecure(host);
         if is_local || is_insecure {
             settings.insert("skip_verify".to_owned(), true.into());
@@ -284,10 +292,7 @@ impl Machine {
         hosts.insert(0, (target.url(), limited));
         let mut top = match origin {
             // Without `server`, the client would fall back to the registry that `_default` has replaced.
-            None => merged(
-                Table::from_iter([("server".to_owned(), target.url().into())]),
-                self.cluster(target),
-            ),
+            None => with_server(target.url(), self.cluster(target)),
             Some(origin) => {
                 generated.can_fall_back = true;
                 if self.is_docker {
@@ -301,10 +306,7 @@ impl Machine {
         };
         if self.is_insecure(host) && !top.contains_key("server") {
             let (url, settings) = self.origin(host, top);
-            top = merged(
-                Table::from_iter([("server".to_owned(), url.into())]),
-                settings,
-            );
+            top = with_server(url, settings);
         }
         let top = Entry {
             settings: existing::lines(&top, ""),
@@ -401,9 +403,8 @@ pub(super) fn generate(
     {
         let entries = if *host == target.host {
             let cluster = (target.url(), machine.cluster(target));
-            let server = Table::from_iter([("server".to_owned(), target.url().into())]);
             let top = Entry {
-                settings: existing::lines(&merged(server, cluster.1.clone()), ""),
+                settings: existing::lines(&with_server(target.url(), cluster.1.clone()), ""),
                 ..Entry::default()
             };
             vec![top, entry(&cluster)]

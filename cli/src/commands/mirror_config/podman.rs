@@ -4,7 +4,6 @@
 //! last. A generated entry therefore repeats the settings of the entry that it replaces.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use oci::DOCKER_HUB;
@@ -12,7 +11,7 @@ use proto::admin::Mirror;
 use toml::{Table, Value};
 
 use super::existing::{self, get, inline, items};
-use super::files::{CA_FILE, Content, Entry, File, Generated, Target};
+use super::files::{CA_FILE, Content, Entry, File, Generated, Target, is_loopback};
 
 const DROP_INS: &str = "registries.conf.d";
 const OWN_FILE: &str = "argosy.conf";
@@ -278,10 +277,6 @@ fn require_consistent(tables: &[(String, Registry)]) -> Result<(), String> {
         }
     }
     Ok(())
-}
-
-fn is_loopback(host: &str) -> bool {
-    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// Returns the files for podman. `directory` may hold a machine's existing configuration.
