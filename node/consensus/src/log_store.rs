@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::stream::{self, Stream};
 use metadata::ids::LogIndex;
+use metadata::mutant::Mutant;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
@@ -366,6 +367,11 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
         if let Some((last_index, _)) = entries.last() {
             self.size.add(*last_index, size_bytes as u64);
             self.appended.fetch_max(*last_index, Ordering::SeqCst);
+        }
+        if Mutant::UnsyncedEntries.is_on() {
+            let appended = self.log.append(entries, Box::new(drop));
+            callback.io_completed(Ok(()));
+            return appended.map_err(io::Error::other);
         }
         let synced = Box::new(move |result: Result<(), StorageError>| {
             callback.io_completed(result.map_err(io::Error::other));

@@ -11,6 +11,7 @@ use metadata::command::Command;
 use metadata::entry::{Entry, attributed};
 use metadata::ids::{LogIndex, NodeId, RequestId, Timestamp};
 use metadata::log::{Archive, LogError, MetadataLog, QuorumLoss};
+use metadata::mutant::Mutant;
 use metadata::response::{Outcome, Rejection, Response};
 use metadata::set_tags::SetTag;
 use metadata::view::{MetadataView, ViewError};
@@ -366,6 +367,9 @@ impl MetadataLog for RaftNode {
     }
 
     async fn barrier(&self, deadline: Instant) -> Result<LogIndex, LogError> {
+        if Mutant::SkippedBarrier.is_on() && !self.is_leader() {
+            return Ok(self.applied());
+        }
         loop {
             if self.is_claimed_elsewhere() {
                 return Err(LogError::NoLeader);

@@ -9,6 +9,7 @@ use http::header::{
 use http::{HeaderMap, HeaderValue, StatusCode, response};
 use http_body_util::BodyExt as _;
 use metadata::command::Precondition;
+use metadata::mutant::Mutant;
 use mirror::cache::Target;
 use oci::{Digest, ErrorCode, MediaType, Reference, RepositoryName, Tag};
 use registry::error::RegistryError;
@@ -263,7 +264,12 @@ impl Front {
                 bytes,
                 precondition,
             )
-            .await?;
+            .await;
+        if put.is_err() && Mutant::FailedManifestAcknowledged.is_on() {
+            let created = http::Response::builder().status(StatusCode::CREATED);
+            return finish(created, Body::empty());
+        }
+        let put = put?;
         let digest = &put.value.digest;
         let mut builder = http::Response::builder()
             .status(StatusCode::CREATED)

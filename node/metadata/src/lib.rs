@@ -22,6 +22,7 @@
 //! | what must always hold | [`invariants`], [`fingerprint`], [`history`] |
 //! | the seam to consensus | [`log`]; in memory for tests: [`memory`] |
 //! | random commands for tests, with the feature `testing` | `testing` |
+//! | deliberate bugs for the simulator, with the feature `simulation` | `mutant` |
 //!
 //! **Promises**: the same entries give the same bytes on every node, whether applied one by one, in batches, or
 //! twice. A rejected command changes nothing but the memory of its answer. State that cannot be decoded, and
@@ -58,6 +59,8 @@ pub mod lineage;
 pub mod log;
 pub mod managed;
 pub mod memory;
+#[doc(hidden)]
+pub mod mutant;
 pub mod pattern;
 pub mod placement;
 pub mod policy;

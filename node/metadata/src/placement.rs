@@ -24,6 +24,7 @@ use crate::feature_level::{
 };
 use crate::ids::{NodeId, RuleId};
 use crate::key::{self, Table};
+use crate::mutant::Mutant;
 use crate::profile::{BlobDuty, NodeProfile};
 use crate::record::{ClusterRecord, NodeRecord};
 use crate::response::Rejection;
@@ -365,9 +366,10 @@ impl Topology {
         if is_in_bucket(terms, holders) && !self.leaves_bucket {
             return 0;
         }
+        let is_allowed = |region: &str| terms.has(region) || Mutant::RepairIgnoresRule.is_on();
         let places = self.nodes.iter();
         let places = places
-            .filter(|(_, node)| node.takes_copies() && terms.has(&node.profile.region))
+            .filter(|(_, node)| node.takes_copies() && is_allowed(&node.profile.region))
             .collect::<Vec<_>>();
         let held = places.iter().copied();
         let held: Vec<_> = held.filter(|(node, _)| holders.contains(node)).collect();

@@ -15,6 +15,7 @@ use std::io::{Read, Write};
 
 use bytes::Bytes;
 use metadata::ids::LogIndex;
+use metadata::mutant::Mutant;
 use sha2::{Digest as _, Sha256};
 
 use crate::error::StorageError;
@@ -77,6 +78,9 @@ impl<'a> SnapshotWriter<'a> {
     /// # Errors
     /// The sink failed, or the record is too large.
     pub fn record(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+        if Mutant::SnapshotDropsRecords.is_on() && key.last() == Some(&u8::MAX) {
+            return Ok(());
+        }
         self.frame.extend(length(key)?);
         self.frame.extend(length(value)?);
         self.frame.extend_from_slice(key);

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use input::plural;
+use metadata::mutant::Mutant;
 use proto::admin::{HealthVerdict, Member, StatusReply};
 use proto::status::{absent_line, differing, differing_replication};
 
@@ -31,6 +32,9 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     let mut problems =
         Vec::from_iter((!has_quorum).then(|| "the cluster has no quorum".to_owned()));
     problems.extend(absent_members(own, &all));
+    if Mutant::HealthIgnoresPeers.is_on() {
+        all = vec![own];
+    }
     let expected = all
         .iter()
         .filter(|status| !edges::is_returning(own, status.node_id));

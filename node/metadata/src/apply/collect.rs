@@ -13,6 +13,7 @@ use crate::codec::CodecError;
 use crate::command::{CollectManifests, DeleteBlobs, GcLimits, GcStep, PauseGc, RemoveLinks};
 use crate::ids::{LogTime, RepositoryId};
 use crate::key::{self, Reader, Table};
+use crate::mutant::Mutant;
 use crate::policy::Descriptions;
 use crate::query::Forgotten;
 use crate::record::{
@@ -418,7 +419,7 @@ pub(super) fn delete_blobs(
         };
         if blob.condemned_since != Some(since)
             || since.plus_ms(command.quarantine_ms) > scope.now
-            || is_wanted(scope, digest)?
+            || (is_wanted(scope, digest)? && !Mutant::RevivedBlobDeleted.is_on())
         {
             continue;
         }

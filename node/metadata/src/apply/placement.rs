@@ -9,6 +9,7 @@ use super::{Refusal, Scope, index, ticket};
 use crate::command::{AddPlacements, DropPlacement, Placement, ReportLost, TicketKind};
 use crate::ids::NodeId;
 use crate::key;
+use crate::mutant::Mutant;
 use crate::placement::Topology;
 use crate::record::{BlobRecord, TicketRecord};
 use crate::response::{Rejection, Response};
@@ -67,7 +68,7 @@ fn add_one(
     if standing.is_some_and(|standing| !standing.takes_copies()) {
         return Err(Rejection::NodeNotUp(node).into());
     }
-    if !topology.may_hold(&before.rule_ids(), node) {
+    if !topology.may_hold(&before.rule_ids(), node) && !Mutant::RepairIgnoresRule.is_on() {
         return Err(Rejection::NodeOutsideRegions(node).into());
     }
     let mut after = before.clone();

@@ -11,6 +11,7 @@ use oci::Digest;
 use super::{ApplyError, Scope, index};
 use crate::ids::{LogTime, RepositoryId, RuleId};
 use crate::key::{self, Table};
+use crate::mutant::Mutant;
 use crate::record::{
     BlobRecord, LinkRecord, ManifestRecord, ReferrerReviewRecord, RepositoryStateRecord, RuleLinks,
 };
@@ -39,6 +40,9 @@ pub(super) fn link(
     };
     index::put_link(scope, repository, digest, before, Some(after));
     blob.count_link(before.map(|link| link.rule), Some(rule));
+    if Mutant::RevivedBlobDeleted.is_on() && blob.condemned_since.is_some() {
+        return Ok(());
+    }
     blob.unlinked_since = None;
     blob.condemned_since = None;
     Ok(())

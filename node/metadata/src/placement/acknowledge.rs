@@ -3,6 +3,7 @@
 use super::domain::regions;
 use super::{Acknowledgement, PlacementTerms, Standing, Tally, Topology, count, is_in_bucket};
 use crate::ids::{NodeId, RuleId};
+use crate::mutant::Mutant;
 
 /// The lower bound on the copies that a push requires, when that number is reduced because a region is small or lost.
 const FLOOR: usize = 2;
@@ -80,6 +81,12 @@ impl Topology {
             .filter_map(|node| self.nodes.get(node))
             .filter(|node| node.serves(terms))
             .collect();
+        if Mutant::SingleCopy.is_on() {
+            return Tally {
+                reached: count(live.len()),
+                wanted: 1,
+            };
+        }
         let least = self.write_copies_of(terms) as usize;
         let (wanted, missing_regions) = match terms.acknowledgement {
             Acknowledgement::Majority => (

@@ -8,6 +8,7 @@ use oci::Digest;
 use crate::codec::Record;
 use crate::ids::{NodeId, RuleId, TicketId};
 use crate::key::{self, Reader, Table};
+use crate::mutant::Mutant;
 use crate::placement::Topology;
 use crate::record::{BlobGroupRecord, TotalsRecord};
 use crate::scan;
@@ -72,6 +73,9 @@ pub struct BlobGroup {
 impl BlobGroup {
     /// The copies that its blobs lack, together.
     pub fn missing_copies(&self, topology: &Topology) -> u64 {
+        if Mutant::SmallBlobsSkipped.is_on() && self.held.bytes <= self.held.blobs * (256 << 10) {
+            return 0;
+        }
         u64::from(topology.missing(&self.rules, &self.holders)) * self.held.blobs
     }
 }

@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use metadata::ids::RepositoryId;
 use metadata::log::{self, MetadataLog};
+use metadata::mutant::Mutant;
 use metadata::query::{self, ManifestBody};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, Manifest, ParseError};
@@ -120,7 +121,7 @@ fn look_at_page(
             continue;
         }
         for digest in needed {
-            if !is_kept(view, &digest)? {
+            if !is_kept(view, &digest)? && !Mutant::RevivedBlobDeleted.is_on() {
                 let reason = format!("names blob {digest}, which is condemned");
                 page.disagreement = Some(complaint(view, stored, &reason)?);
                 return Ok(page);

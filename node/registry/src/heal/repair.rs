@@ -8,6 +8,7 @@ use futures::StreamExt as _;
 use metadata::command::Placement;
 use metadata::ids::{NodeId, TicketId};
 use metadata::log::LogError;
+use metadata::mutant::Mutant;
 use metadata::placement::Topology;
 use metadata::profile::BlobDuty;
 use metadata::query;
@@ -374,6 +375,9 @@ fn missing_of(
     let Some(blob) = query::blob(view, digest)? else {
         return Ok(None);
     };
+    if Mutant::SmallBlobsSkipped.is_on() && blob.size_bytes <= SMALL_BYTES {
+        return Ok(None);
+    }
     let rules = blob.rule_ids();
     if blob.condemned_since.is_some() || topology.is_complete(&rules, &blob.holders) {
         return Ok(None);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use metadata::command::Placement;
 use metadata::ids::{NodeId, TicketId};
 use metadata::log::LogError;
+use metadata::mutant::Mutant;
 use metadata::view::ViewError;
 use oci::Digest;
 use runtime::Backoff;
@@ -133,6 +134,7 @@ impl Transfer {
     async fn stage(&mut self) -> Result<StagedBlob, Failure> {
         match state::may_store(self.replication.log.as_ref(), &self.digest) {
             Ok(true) => {}
+            Ok(false) if Mutant::RepairIgnoresRule.is_on() => {}
             Ok(false) => return Err(Failure::NoSpace),
             Err(error) => {
                 tracing::error!(digest = %self.digest, %error, "failed to read the placement rules of a blob");

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use metadata::ids::NodeId;
+use metadata::mutant::Mutant;
 use oci::Algorithm;
 use proto::blob as wire;
 use proto::blob::push_blob_reply::Part as Reply;
@@ -351,6 +352,10 @@ async fn commit(shared: &Shared, staged: StagedBlob, end: &PushEnd) -> Result<()
     if let Err(error) = blob_hit("push_before_commit") {
         discard(shared, staged).await;
         return Err(blob_status(&error));
+    }
+    if Mutant::UnstoredCopy.is_on() {
+        discard(shared, staged).await;
+        return Ok(());
     }
     match shared.blobs.commit(staged, &end.digest, end.ticket).await {
         Ok(_) => blob_hit("push_before_reply").map_err(|error| blob_status(&error)),

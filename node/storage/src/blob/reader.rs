@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use metadata::mutant::Mutant;
 use oci::Digest;
 
 use super::CHUNK_BYTES;
@@ -266,7 +267,7 @@ impl BlobReader {
         let known = usize::try_from(chunk)
             .ok()
             .and_then(|chunk| self.checksums.get(chunk));
-        if known == Some(&checksum) {
+        if known == Some(&checksum) || Mutant::UncheckedChunks.is_on() {
             Ok(())
         } else {
             Err(self.corrupt(chunk))
