@@ -14,6 +14,7 @@ use http_body_util::BodyExt as _;
 use crate::cluster::Cluster;
 use crate::images::{Content, Image};
 use crate::network::{ip, machine_at};
+use crate::oracles::acknowledgement;
 use crate::plan::Planted;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -164,9 +165,22 @@ impl Client<'_> {
             self.put_manifest(&image.repository, &child.digest.to_string(), child)
                 .await?;
         }
-        self.put_manifest(&image.repository, &image.tag, &image.manifest)
-            .await
-            .map(drop)
+        self.put_new_tag(&image.repository, &image.tag, &image.manifest)
+            .await?;
+        acknowledgement::check_image(self.cluster, image).await;
+        Ok(())
+    }
+
+    /// Pushes a manifest under a tag that no other client writes.
+    pub(crate) async fn put_new_tag(
+        &self,
+        repository: &str,
+        tag: &str,
+        manifest: &Content,
+    ) -> Outcome<()> {
+        let response = self.put_manifest(repository, tag, manifest).await?;
+        acknowledgement::check_tag(self.cluster, repository, tag, revision(&response));
+        Ok(())
     }
 
     pub(crate) async fn put_manifest(
@@ -226,8 +240,9 @@ impl Client<'_> {
             if upload.contains('?') { '&' } else { '?' }
         );
         let closed = self.request(Method::PUT, &target, &[], body).await?;
-        self.expect(StatusCode::CREATED, "PUT of an upload", closed)
-            .map(drop)
+        self.expect(StatusCode::CREATED, "PUT of an upload", closed)?;
+        acknowledgement::check_blob(self.cluster, image, &digest).await;
+        Ok(())
     }
 
     /// Reads the tag and all that it needs, and compares every byte.
@@ -300,6 +315,12 @@ impl Client<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the log index that the response reflects.
+pub(crate) fn revision(response: &Response<Bytes>) -> Option<u64> {
+    let header = response.headers().get("argosy-revision")?;
+    header.to_str().ok()?.parse().ok()
 }
 
 fn location(response: &Response<Bytes>) -> Outcome<&str> {

@@ -18,9 +18,11 @@ use crate::ledger::Ledger;
 use crate::machine::{Machine, Site};
 use crate::network::{Interface, Net, OPERATOR};
 use crate::operator::Operator;
-use crate::plan::{LinkFault, Plan, Planted, REGIONS, Role};
+use crate::plan::{Goal, LinkFault, Plan, Planted, REGIONS, Role, Side};
+use crate::promise::Promises;
 use crate::report::{Findings, Rule};
 use crate::steps::History;
+use crate::stock::Losses;
 
 /// 2027-01-01.
 pub(crate) const START_UNIX_SECONDS: u32 = 1_798_761_600;
@@ -33,6 +35,8 @@ pub struct Cluster {
     pub(crate) machines: Vec<Arc<Machine>>,
     pub(crate) ledger: Ledger,
     pub(crate) history: Mutex<History>,
+    pub(crate) losses: Mutex<Losses>,
+    pub(crate) promises: Mutex<Promises>,
     pub(crate) rng: Mutex<Rng>,
     dialer: Dialer,
     _directory: tempfile::TempDir,
@@ -58,6 +62,8 @@ impl Cluster {
             directory: directory.path().to_owned(),
             settings,
             planted: plan.planted,
+            goal: plan.goal,
+            has_slow_syncs: plan.slow_syncs,
             findings: Findings::default(),
             clock: ManualClock::running(u64::from(START_UNIX_SECONDS) * 1000).clock(),
         });
@@ -74,6 +80,8 @@ impl Cluster {
             site,
             ledger: Ledger::default(),
             history: Mutex::new(History::new()),
+            losses: Mutex::default(),
+            promises: Mutex::default(),
             rng: Mutex::new(rng),
             dialer: Dialer::new(&Credentials::issue(&secret, Bearer::Operator)?)
                 .over(Arc::new(interface)),
@@ -90,6 +98,12 @@ impl Cluster {
         until(FORMING_TIME, || async { self.client(0).ready().await })
             .await
             .context("the founder is not ready")?;
+        if plan.goal == Goal::Zone {
+            until(FORMING_TIME, || async {
+                self.operator(0).set_goal("zone").await
+            })
+            .await?;
+        }
         for (index, spec) in plan.machines.iter().enumerate().skip(1) {
             if !spec.joins_later {
                 self.join(index)?;
@@ -187,18 +201,24 @@ impl Cluster {
         self.machines[machine].parts().region
     }
 
+    /// Returns the machine's zone. A machine without a zone label is a zone of its own.
+    pub(crate) fn zone(&self, machine: usize) -> Side {
+        let zone = self.machines[machine].zone;
+        zone.map_or(Side::Machine(machine), |zone| {
+            Side::Zone(self.region(machine), zone)
+        })
+    }
+
     /// Whether each can open connections to the other, and send it anything.
     pub(crate) fn are_linked(&self, one: usize, other: usize) -> bool {
-        let faults = self.site.net.faults();
-        let works = |link| {
-            faults
-                .get(&link)
-                .is_none_or(|fault| *fault == LinkFault::Slow)
+        let works = |from, to| {
+            let fault = self.site.net.fault(from, to);
+            fault.is_none_or(|fault| fault == LinkFault::Slow)
         };
         matches!(
             self.site.planted,
             Some(Planted::HiddenLinkFaults | Planted::AlwaysReady)
-        ) || (works((one, other)) && works((other, one)))
+        ) || (works(one, other) && works(other, one))
     }
 
     /// A generator of its own for one task.

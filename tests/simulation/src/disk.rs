@@ -19,6 +19,10 @@ use crate::lock;
 
 /// The time of a sync.
 const SYNC_MS: Range<u64> = 1..8;
+/// The time of a slow sync, which stays well below an election timeout.
+const SLOW_SYNC_MS: Range<u64> = 50..500;
+/// The share of the syncs that are slow on a disk with slow syncs.
+const SLOW_SYNC_SHARE: f64 = 0.3;
 
 #[derive(Clone)]
 enum Write {
@@ -47,6 +51,7 @@ pub(crate) struct Log(Arc<LogParts>);
 struct LogParts {
     visible: MemoryLogStore,
     journal: Mutex<Journal>,
+    has_slow_syncs: bool,
 }
 
 #[derive(Default)]
@@ -58,6 +63,13 @@ struct Journal {
 }
 
 impl Log {
+    pub(crate) fn new(has_slow_syncs: bool) -> Log {
+        Log(Arc::new(LogParts {
+            has_slow_syncs,
+            ..LogParts::default()
+        }))
+    }
+
     fn write(&self, write: Write, sync: bool) -> Result<(), StorageError> {
         write.clone().apply(&self.0.visible)?;
         let mut journal = lock(&self.0.journal);
@@ -70,7 +82,7 @@ impl Log {
 
     /// What the next process finds. A power loss keeps only the first few of the writes that were not synced.
     pub(crate) fn after_crash(&self, is_powered: bool) -> Result<Log, StorageError> {
-        let (journal, next) = (lock(&self.0.journal), Log::default());
+        let (journal, next) = (lock(&self.0.journal), Log::new(self.0.has_slow_syncs));
         let all = journal.writes.len();
         let kept = if is_powered {
             all
@@ -84,7 +96,9 @@ impl Log {
     }
 
     async fn sync(self) {
-        tokio::time::sleep(Duration::from_millis(rand::random_range(SYNC_MS))).await;
+        let is_slow = self.0.has_slow_syncs && rand::random_bool(SLOW_SYNC_SHARE);
+        let range_ms = if is_slow { SLOW_SYNC_MS } else { SYNC_MS };
+        tokio::time::sleep(Duration::from_millis(rand::random_range(range_ms))).await;
         let waiting = {
             let mut journal = lock(&self.0.journal);
             journal.synced = journal.writes.len();

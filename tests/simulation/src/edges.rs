@@ -130,6 +130,7 @@ impl Fleet {
             for index in joining.clone() {
                 let spec = Spec {
                     region: 1 + index % (REGIONS.len() - 1),
+                    zone: None,
                     role: Role::Edge,
                     joins_later: true,
                 };

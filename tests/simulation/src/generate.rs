@@ -2,7 +2,7 @@
 
 use ::tests::rng::Rng;
 
-use crate::plan::{Action, LinkFault, Plan, Role, Rule, Side, Spec, Step};
+use crate::plan::{Action, Goal, LinkFault, Plan, Role, Rule, Side, Spec, Step, ZONES};
 
 const MACHINES_MAX: usize = 7;
 const EPISODES: usize = 6;
@@ -14,8 +14,19 @@ const BURST: usize = 20;
 /// The same plan for the same seed.
 pub fn plan(seed: u64) -> Plan {
     let mut rng = Rng::new(seed, 0);
-    let regions = *rng.pick(&[1, 1, 2, 3, 3, 3, 3, 3, 4, 4]);
-    let machines = machines(&mut rng, regions);
+    let regions = *rng.pick(&[1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 4, 4]);
+    let machines = if regions == 1 && rng.percent(65) {
+        machines_in_zones(&mut rng)
+    } else {
+        let has_zones = rng.percent(40);
+        machines(&mut rng, regions, has_zones)
+    };
+    let goal = if rng.percent(20) {
+        Goal::Zone
+    } else {
+        Goal::Region
+    };
+    let slow_syncs = rng.percent(40);
     // Each seed leaves out some kinds, so that the others meet more often.
     let mut kinds = Vec::from_iter(KINDS.into_iter().filter(|_| rng.percent(55)));
     kinds.push(*rng.pick(&KINDS));
@@ -37,12 +48,32 @@ pub fn plan(seed: u64) -> Plan {
         machines: generator.machines,
         rules,
         slow_repair: generator.slow_repair,
+        goal,
+        slow_syncs,
+        mutant: None,
         planted: None,
         steps: generator.steps,
     }
 }
 
-fn machines(rng: &mut Rng, regions: usize) -> Vec<Spec> {
+/// Returns machines in the zones of one region. They are distributed as they would be over regions.
+fn machines_in_zones(rng: &mut Rng) -> Vec<Spec> {
+    let zones = *rng.pick(&[2, 3, 3, 3, 3, ZONES.len()]);
+    let mut machines = machines(rng, zones, false);
+    // Many clusters grow in one zone only.
+    let is_lopsided = rng.percent(50);
+    for (index, spec) in machines.iter_mut().enumerate() {
+        let zone = std::mem::take(&mut spec.region);
+        spec.zone = Some(if is_lopsided && index >= zones {
+            0
+        } else {
+            zone
+        });
+    }
+    machines
+}
+
+fn machines(rng: &mut Rng, regions: usize, has_zones: bool) -> Vec<Spec> {
     let count = if regions == 1 {
         1 + rng.index(5)
     } else {
@@ -69,6 +100,7 @@ fn machines(rng: &mut Rng, regions: usize) -> Vec<Spec> {
         };
         machines.push(Spec {
             region,
+            zone: (has_zones && rng.percent(90)).then(|| rng.index(2)),
             role,
             joins_later: index > 0 && rng.percent(10),
         });
@@ -81,9 +113,11 @@ enum Kind {
     Crash,
     Restart,
     Wipe,
+    Corrupt,
     FullDisk,
     Skew,
     Region,
+    Zone,
     Link(LinkFault),
     Join,
     Drain,
@@ -92,11 +126,14 @@ enum Kind {
     Burst,
 }
 
-const KINDS: [Kind; 19] = [
+const KINDS: [Kind; 22] = [
     Kind::Crash,
     Kind::Crash,
     Kind::Restart,
     Kind::Wipe,
+    Kind::Corrupt,
+    Kind::Zone,
+    Kind::Zone,
     Kind::FullDisk,
     Kind::Skew,
     Kind::Region,
@@ -160,6 +197,9 @@ impl Generator {
     fn fault(&mut self) {
         let rng = &mut self.rng;
         let (machine, region) = (rng.index(self.machines.len()), rng.index(self.regions));
+        let Spec {
+            region: home, zone, ..
+        } = self.machines[machine];
         let outage = rng
             .pick(&[
                 Action::Kill(machine),
@@ -174,6 +214,14 @@ impl Generator {
                 (Action::Start(machine), None)
             }
             Kind::Wipe => (Action::Wipe(machine), None),
+            Kind::Corrupt => (Action::Corrupt(machine), Some(Action::Scrub(machine))),
+            Kind::Zone => match zone {
+                Some(zone) => (
+                    Action::LoseZone(home, zone),
+                    Some(Action::ReturnZone(home, zone)),
+                ),
+                None => (Action::PowerOff(machine), Some(Action::Start(machine))),
+            },
             Kind::FullDisk => (Action::FillDisk(machine), Some(Action::FreeDisk(machine))),
             Kind::Skew => {
                 let seconds = *rng.pick(&[-86_400 * 400, -3600, -20, 20, 3600, 86_400 * 400]);
@@ -210,27 +258,24 @@ impl Generator {
     fn sides(&mut self, machine: usize, region: usize) -> (Side, Side) {
         let rng = &mut self.rng;
         let is_isolated = rng.percent(40);
-        if self.regions > 1 && rng.percent(70) {
+        let other = (machine + 1 + rng.index(self.machines.len() - 1)) % self.machines.len();
+        let zone_of = |machine: usize| match self.machines[machine] {
+            Spec {
+                region,
+                zone: Some(zone),
+                ..
+            } => Side::Zone(region, zone),
+            _ => Side::Machine(machine),
+        };
+        let (one, other) = if self.regions > 1 && rng.percent(70) {
             let other = (region + 1 + rng.index(self.regions - 1)) % self.regions;
-            (
-                Side::Region(region),
-                if is_isolated {
-                    Side::Rest
-                } else {
-                    Side::Region(other)
-                },
-            )
+            (Side::Region(region), Side::Region(other))
+        } else if rng.percent(50) {
+            (zone_of(machine), zone_of(other))
         } else {
-            let other = (machine + 1 + rng.index(self.machines.len() - 1)) % self.machines.len();
-            (
-                Side::Machine(machine),
-                if is_isolated {
-                    Side::Rest
-                } else {
-                    Side::Machine(other)
-                },
-            )
-        }
+            (Side::Machine(machine), Side::Machine(other))
+        };
+        (one, if is_isolated { Side::Rest } else { other })
     }
 
     /// Rules that the machines at the start can satisfy.
@@ -281,6 +326,6 @@ mod tests {
             }));
         }
         assert_eq!(sizes, (1..=MACHINES_MAX).collect());
-        assert_eq!(actions.len(), 20, "{actions:?}");
+        assert_eq!(actions.len(), 24, "{actions:?}");
     }
 }

@@ -116,6 +116,15 @@ impl Image {
         }
     }
 
+    /// Returns a new image with all the layers of this one. A client in another repository tries to mount them.
+    pub(crate) fn rebuild(&self, rng: &mut Rng, repository: &str) -> Image {
+        let layers = self.blobs.iter().filter(|blob| blob.media_type == LAYER);
+        Image {
+            mount_from: Some(self.repository.clone()).filter(|own| own != repository),
+            ..Image::new(rng, repository, layers.cloned().collect(), false)
+        }
+    }
+
     pub(crate) fn team(&self) -> &str {
         team_of(&self.repository)
     }

@@ -1,6 +1,7 @@
 //! What clients were told, against which the oracles judge.
 
 use std::collections::BTreeSet;
+use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -60,10 +61,15 @@ impl Ledger {
 
     /// Those that have had their fate for at least `age`.
     pub(crate) fn older(&self, fate: Fate, age: Duration) -> Vec<Arc<Image>> {
+        self.aged(fate, age..)
+    }
+
+    /// Returns the images that have had their fate for a time within `ages`.
+    pub(crate) fn aged(&self, fate: Fate, ages: impl RangeBounds<Duration>) -> Vec<Arc<Image>> {
         let entries = lock(&self.entries);
         let chosen = entries
             .iter()
-            .filter(|entry| entry.fate == fate && entry.since.elapsed() >= age);
+            .filter(|entry| entry.fate == fate && ages.contains(&entry.since.elapsed()));
         chosen.map(|entry| entry.image.clone()).collect()
     }
 

@@ -4,6 +4,7 @@
 
 pub mod client;
 pub mod cluster;
+mod damage;
 mod disk;
 pub mod edges;
 mod facts;
@@ -12,13 +13,16 @@ pub mod images;
 mod ledger;
 mod load;
 mod machine;
+pub mod mutants;
 mod network;
 pub mod operator;
 mod oracles;
 pub mod plan;
+mod promise;
 pub mod report;
 pub mod run;
 mod steps;
+mod stock;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,16 +1,17 @@
 //! Clients that push, pull, delete and move a tag through every node, whatever else happens.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ::tests::linearizability::{Action, Operation, Outcome};
 use ::tests::rng::Rng;
 use bytes::Bytes;
-use http::{Method, Response, StatusCode};
+use http::{Method, StatusCode};
 use oci::{Algorithm, Digest};
 use tokio::time::{Instant, sleep};
 
-use crate::client::Client;
+use crate::client::{Client, revision};
 use crate::cluster::Cluster;
 use crate::images::{Content, Image, team_of};
 use crate::ledger::Fate;
@@ -26,6 +27,8 @@ const PAUSE_MAX_MS: u64 = 6000;
 const LIVE_IMAGES: usize = 30;
 /// By then no earlier attempt to push the image is still under way.
 pub(crate) const SETTLED: Duration = Duration::from_secs(60);
+/// The times after an image's deletion at which garbage collection unlinks, condemns and deletes its blobs.
+const COLLECTION_AGES: Range<Duration> = Duration::from_secs(230)..Duration::from_secs(330);
 const LINEARIZABLE: (&str, &str) = ("argosy-read", "linearizable");
 
 /// Runs until it is dropped.
@@ -40,10 +43,12 @@ pub(crate) async fn run(cluster: &Cluster) {
                 continue;
             };
             match rng.index(100) {
-                0..25 => drop(client.push_recorded(&any_image(cluster, &mut rng)).await),
-                25..50 => pull(client, &mut rng).await,
-                50..80 => delete(client, &mut rng).await,
-                _ => move_or_read_tag(client, rng.pick(&versions), rng.percent(50), started).await,
+                0..19 => drop(client.push_recorded(&any_image(cluster, &mut rng)).await),
+                19..24 => revive(client, &mut rng).await,
+                24..48 => pull(client, &mut rng).await,
+                48..78 => delete(client, &mut rng).await,
+                78..81 => add_tag(client, rng.pick(&versions), rng.next()).await,
+                _ => move_or_read_tag(client, rng.pick(&versions), &mut rng, started).await,
             }
         }
     };
@@ -96,6 +101,30 @@ pub(crate) async fn burst(cluster: &Cluster, images: usize) {
     futures::future::join_all((0..images).map(|_| push(cluster.fork_rng()))).await;
 }
 
+/// Pushes or mounts the layers of a deleted image again, preferably while garbage collection is removing them.
+async fn revive(client: Client<'_>, rng: &mut Rng) {
+    let ledger = &client.cluster.ledger;
+    let mut deleted = ledger.aged(Fate::Deleted, COLLECTION_AGES);
+    if deleted.is_empty() || rng.percent(20) {
+        deleted = ledger.with(Fate::Deleted);
+    }
+    if let Some(old) = deleted.get(rng.index(deleted.len())) {
+        let repository = format!("{}/{}", old.team(), rng.pick(&["app", "tool"]));
+        let image = Arc::new(old.rebuild(rng, &repository));
+        if client.push_recorded(&image).await.is_ok() {
+            client.cluster.count("revived images");
+        }
+    }
+}
+
+/// Gives an image another tag. The request uploads no blob first, so it also reaches a cluster that takes no pushes.
+async fn add_tag(client: Client<'_>, image: &Arc<Image>, number: u64) {
+    if client.cluster.ledger.is_live(image) {
+        let tag = format!("build{number:x}");
+        drop(client.put_new_tag(SHARED, &tag, &image.manifest).await);
+    }
+}
+
 async fn pull(client: Client<'_>, rng: &mut Rng) {
     let team = *rng.pick(&TEAMS);
     if let Some(image) = any_live(client.cluster, rng, team) {
@@ -143,9 +172,10 @@ async fn delete(client: Client<'_>, rng: &mut Rng) {
 async fn move_or_read_tag(
     client: Client<'_>,
     version: &Arc<Image>,
-    is_write: bool,
+    rng: &mut Rng,
     started: Instant,
 ) {
+    let is_write = rng.percent(50);
     if !client.cluster.ledger.is_live(version) {
         return drop(client.push_recorded(version).await);
     }
@@ -174,12 +204,21 @@ async fn move_or_read_tag(
         (Outcome::Done, response)
     } else {
         let target = format!("/v2/{SHARED}/manifests/latest");
+        // Without the header, a node reads at its configured level, `tags`.
+        let level: &[_] = if rng.percent(50) {
+            &[LINEARIZABLE]
+        } else {
+            &[]
+        };
         let Ok(response) = client
-            .request(Method::GET, &target, &[LINEARIZABLE], Bytes::new())
+            .request(Method::GET, &target, level, Bytes::new())
             .await
         else {
             return;
         };
+        if level.is_empty() && response.headers().contains_key("argosy-lag") {
+            return client.cluster.count("stale tag reads");
+        }
         let seen = match response.status() {
             StatusCode::OK => Some(Digest::of(Algorithm::Sha256, response.body())),
             StatusCode::NOT_FOUND => None,
@@ -192,14 +231,4 @@ async fn move_or_read_tag(
     operation.outcome = outcome;
     operation.returned_at_ns = now_ns();
     operation.revision = revision(&response);
-}
-
-fn revision(response: &Response<Bytes>) -> Option<u64> {
-    response
-        .headers()
-        .get("argosy-revision")?
-        .to_str()
-        .ok()?
-        .parse()
-        .ok()
 }

@@ -16,6 +16,7 @@ use runtime::{Clock, ManualClock};
 use storage::blob::MemoryBlobs;
 use storage::error::StorageError;
 use storage::layout::{DataDir, LOCK, assigned};
+use storage::state::StateStore as _;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 use trust::link::Network;
@@ -23,7 +24,7 @@ use trust::link::Network;
 use crate::disk::{Log, State};
 use crate::lock;
 use crate::network::{Interface, Net, ip};
-use crate::plan::{Planted, REGIONS, Role, Spec};
+use crate::plan::{Goal, Planted, REGIONS, Role, Spec, ZONES};
 use crate::report::{Findings, Rule};
 
 const DISK_BYTES: u64 = 1 << 30;
@@ -38,6 +39,8 @@ pub(crate) struct Site {
     /// Settings besides the defaults, as `section.key` and value.
     pub(crate) settings: Vec<(&'static str, String)>,
     pub(crate) planted: Option<Planted>,
+    pub(crate) goal: Goal,
+    pub(crate) has_slow_syncs: bool,
     pub(crate) findings: Findings,
     /// The true time.
     pub(crate) clock: Clock,
@@ -46,6 +49,7 @@ pub(crate) struct Site {
 pub(crate) struct Machine {
     pub(crate) index: usize,
     pub(crate) role: Role,
+    pub(crate) zone: Option<usize>,
     site: Arc<Site>,
     clock: ManualClock,
     parts: Mutex<Parts>,
@@ -59,8 +63,10 @@ pub(crate) struct Parts {
     pub(crate) label: Option<String>,
     pub(crate) former_regions: BTreeSet<usize>,
     pub(crate) is_full: bool,
-    pub(crate) is_skewed: bool,
-    log: Log,
+    pub(crate) skew_seconds: i64,
+    /// The highest log index that the node had applied before any of its crashes.
+    pub(crate) applied_before_crash: u64,
+    pub(crate) log: Log,
     pub(crate) state: Arc<State>,
     pub(crate) blobs: MemoryBlobs,
     process: Option<Process>,
@@ -83,7 +89,8 @@ impl Machine {
             label: None,
             former_regions: BTreeSet::new(),
             is_full: false,
-            is_skewed: false,
+            skew_seconds: 0,
+            applied_before_crash: 0,
             log: Log::default(),
             state: Arc::default(),
             blobs: MemoryBlobs::new(),
@@ -93,6 +100,7 @@ impl Machine {
         Arc::new(Machine {
             index,
             role: spec.role,
+            zone: spec.zone,
             site,
             clock,
             parts: Mutex::new(parts),
@@ -188,6 +196,9 @@ impl Machine {
             ("registry.read_level", "tags".to_owned()),
             ("storage.reserve_bytes", "0".to_owned()),
         ];
+        if let Some(zone) = self.zone {
+            settings.push(("node.zone", ZONES[zone].to_owned()));
+        }
         if is_founder {
             settings.push((
                 "cluster.members",
@@ -227,6 +238,9 @@ impl Machine {
         };
         process.dead.cancel();
         parts.http = None;
+        parts.applied_before_crash = parts
+            .applied_before_crash
+            .max(parts.state.applied()?.index.0);
         parts.log = parts.log.after_crash(is_powered)?;
         parts.state = Arc::new(parts.state.after_crash()?);
         parts.blobs = if !is_powered && self.site.planted == Some(Planted::LyingDisks) {
@@ -254,7 +268,7 @@ impl Machine {
     }
 
     pub(crate) fn set_skew(&self, seconds: i64) {
-        self.parts().is_skewed = seconds != 0;
+        self.parts().skew_seconds = seconds;
         let now_ms = self.site.clock.unix_ms();
         self.clock
             .set_unix_ms(now_ms.saturating_add_signed(seconds.saturating_mul(1000)));
@@ -367,7 +381,7 @@ impl Host for Process {
         if mark(&directory.raft_dir())? {
             let is_forgetful = self.machine.index == 1
                 && self.machine.site.planted == Some(Planted::ForgetfulState);
-            parts.log = Log::default();
+            parts.log = Log::new(self.machine.site.has_slow_syncs);
             parts.state = Arc::new(State::new(is_forgetful));
         }
         if mark(&directory.local_dir())? {

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use proto::admin::admin_client::AdminClient;
+use proto::admin::heal_client::HealClient;
 use proto::admin::health_client::HealthClient;
 use proto::admin::placement_client::PlacementClient;
 use proto::admin::policies_client::PoliciesClient;
 use proto::admin::{
-    ApplyRequest, DrainRequest, HealthRequest, HealthVerdict, PlacementRule,
-    PlacementStatusRequest, RemoveMemberRequest, SetPlacementRulesRequest, StatusReply,
-    StatusRequest,
+    ApplyRequest, DrainRequest, GoalRequest, HealthRequest, HealthVerdict, PlacementRule,
+    PlacementStatusRequest, RemoveMemberRequest, ScrubStatusReply, ScrubStatusRequest,
+    SetPlacementRulesRequest, StartScrubRequest, StatusReply, StatusRequest,
 };
 use tonic::Status;
 use tonic::transport::Channel;
@@ -78,6 +79,34 @@ impl Operator {
             .remove_member(request)
             .await
             .map(drop)
+    }
+
+    /// Sets the survival goal.
+    pub(crate) async fn set_goal(&self, goal: &str) -> Result<(), Status> {
+        let request = GoalRequest {
+            goal: goal.to_owned(),
+        };
+        PlacementClient::new(self.channel().await?)
+            .goal(request)
+            .await
+            .map(drop)
+    }
+
+    /// Starts a scrub of this node, unless one is running.
+    pub(crate) async fn start_scrub(&self) -> Result<(), Status> {
+        HealClient::new(self.channel().await?)
+            .start_scrub(StartScrubRequest {})
+            .await
+            .map(drop)
+    }
+
+    /// Returns the progress of this node's current or last scrub.
+    pub(crate) async fn scrub_status(&self) -> Result<ScrubStatusReply, Status> {
+        let mut client = HealClient::new(self.channel().await?);
+        Ok(client
+            .scrub_status(ScrubStatusRequest {})
+            .await?
+            .into_inner())
     }
 
     /// Replaces the placement rules.

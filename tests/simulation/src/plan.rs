@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 /// Regions are indices into this.
 pub const REGIONS: [&str; 4] = ["eu", "us", "asia", "africa"];
 
+/// The names of the zones within each region. A zone is an index into this list.
+pub const ZONES: [&str; 4] = ["a", "b", "c", "d"];
+
 /// The clients push to the repositories of these teams. Layers are shared within a team only, so that each layer has one rule.
 pub const TEAMS: [&str; 3] = ["team", "home", "shop"];
 
@@ -20,12 +23,29 @@ pub struct Plan {
     pub machines: Vec<Spec>,
     /// The placement rules at the start.
     pub rules: Vec<Rule>,
+    /// The survival goal that the operator sets at the start.
+    pub goal: Goal,
     /// Limits repair to 16 KiB/s, so that a few images stand for the backlog of a large registry.
     pub slow_repair: bool,
+    /// Makes some syncs of the Raft logs slow, so that a power loss often finds entries that are not durable yet.
+    pub slow_syncs: bool,
+    /// The name of a [deliberate bug](crate::mutants) that every node has.
+    pub mutant: Option<String>,
     /// A fault outside the failure model, which an oracle must notice.
     pub planted: Option<Planted>,
     /// In order.
     pub steps: Vec<Step>,
+}
+
+/// The failure domain whose loss the cluster must survive.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Goal {
+    /// The goal of a new cluster.
+    #[default]
+    Region,
+    /// The goal after `placement goal zone`.
+    Zone,
 }
 
 /// A machine. Steps name it by its index.
@@ -34,6 +54,9 @@ pub struct Plan {
 pub struct Spec {
     /// An index into [`REGIONS`].
     pub region: usize,
+    /// An index into [`ZONES`], or `None` if the node has no zone label.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<usize>,
     /// Its storage role.
     pub role: Role,
     /// It does not exist before its [`Action::Join`].
@@ -69,14 +92,16 @@ pub struct Rule {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step(pub u64, pub Action);
 
-/// One end of a link.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A group of machines, such as one end of a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Side {
     /// One machine.
     Machine(usize),
     /// The machines of a region.
     Region(usize),
+    /// The machines of a zone, given as its region and its index.
+    Zone(usize, usize),
     /// Every machine that is not on the other side.
     Rest,
 }
@@ -109,6 +134,10 @@ pub enum Action {
     Start(usize),
     /// Restarts it with an empty disk, if the failure model allows a loss now.
     Wipe(usize),
+    /// Flips a bit in some of its blobs, if the failure model allows a loss now.
+    Corrupt(usize),
+    /// Runs `scrub start` on it.
+    Scrub(usize),
     /// Its blob disk has no room left.
     FillDisk(usize),
     /// It has room again.
@@ -119,6 +148,10 @@ pub enum Action {
     LoseRegion(usize),
     /// Starts them.
     ReturnRegion(usize),
+    /// Powers off every machine of a zone, given as its region and its index.
+    LoseZone(usize, usize),
+    /// Starts the machines of a zone.
+    ReturnZone(usize, usize),
     /// Damages the links between two sides.
     Link(Side, Side, LinkFault),
     /// Mends every link.
@@ -170,7 +203,12 @@ impl Plan {
         let mut text = format!("{{\n  \"seed\": {},\n", self.seed);
         writeln!(text, "  \"machines\": {},", lines(&self.machines)?)?;
         writeln!(text, "  \"rules\": {},", lines(&self.rules)?)?;
+        writeln!(text, "  \"goal\": {},", serde_json::to_string(&self.goal)?)?;
         writeln!(text, "  \"slow_repair\": {},", self.slow_repair)?;
+        writeln!(text, "  \"slow_syncs\": {},", self.slow_syncs)?;
+        if let Some(mutant) = &self.mutant {
+            writeln!(text, "  \"mutant\": {},", serde_json::to_string(mutant)?)?;
+        }
         if let Some(planted) = &self.planted {
             writeln!(text, "  \"planted\": {},", serde_json::to_string(planted)?)?;
         }
@@ -192,16 +230,19 @@ impl Plan {
             founder.role == Role::Holder && !founder.joins_later,
             "machine 0 founds the cluster, as a holder"
         );
-        let mut sides = Vec::from_iter(self.machines.iter().map(|spec| Side::Region(spec.region)));
+        if let Some(name) = &self.mutant {
+            crate::mutants::named(name)?;
+        }
+        let zone_of = |spec: &Spec| Side::Zone(spec.region, spec.zone.unwrap_or(0));
+        let mut sides = Vec::from_iter(self.machines.iter().map(zone_of));
         sides.extend(regions_of(&self.rules));
         check_rules(&self.rules)?;
         for region in self.rules.iter().flat_map(|rule| &rule.regions) {
-            let holder = Spec {
-                region: *region,
-                ..Spec::default()
+            let is_holder_there = |spec: &Spec| {
+                spec.region == *region && spec.role == Role::Holder && !spec.joins_later
             };
             anyhow::ensure!(
-                self.machines.contains(&holder),
+                self.machines.iter().any(is_holder_there),
                 "a rule names region {region}, which starts without a holder"
             );
         }
@@ -220,16 +261,22 @@ impl Plan {
             }
             sides.extend(action.sides());
         }
-        for side in sides {
-            match side {
-                Side::Machine(index) => {
-                    anyhow::ensure!(index < self.machines.len(), "there is no machine {index}")
-                }
-                Side::Region(index) => {
-                    anyhow::ensure!(index < REGIONS.len(), "there is no region {index}")
-                }
-                Side::Rest => {}
+        sides.into_iter().try_for_each(|side| self.check_side(side))
+    }
+
+    fn check_side(&self, side: Side) -> anyhow::Result<()> {
+        match side {
+            Side::Machine(index) => {
+                anyhow::ensure!(index < self.machines.len(), "there is no machine {index}")
             }
+            Side::Region(index) => {
+                anyhow::ensure!(index < REGIONS.len(), "there is no region {index}")
+            }
+            Side::Zone(region, index) => {
+                self.check_side(Side::Region(region))?;
+                anyhow::ensure!(index < ZONES.len(), "there is no zone {index}")
+            }
+            Side::Rest => {}
         }
         Ok(())
     }
@@ -275,6 +322,8 @@ impl Action {
             | Action::Stop(machine)
             | Action::Start(machine)
             | Action::Wipe(machine)
+            | Action::Corrupt(machine)
+            | Action::Scrub(machine)
             | Action::FillDisk(machine)
             | Action::FreeDisk(machine)
             | Action::Skew(machine, _)
@@ -282,6 +331,9 @@ impl Action {
             | Action::Drain(machine)
             | Action::Remove(machine) => vec![Side::Machine(machine)],
             Action::LoseRegion(region) | Action::ReturnRegion(region) => vec![Side::Region(region)],
+            Action::LoseZone(region, zone) | Action::ReturnZone(region, zone) => {
+                vec![Side::Zone(region, zone)]
+            }
             Action::Link(one, other, _) => vec![one, other],
             Action::Relabel(machine, region) => vec![Side::Machine(machine), Side::Region(region)],
             Action::SetRules(ref rules) => regions_of(rules),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,10 +15,16 @@ pub enum Rule {
     /// An acknowledged image has a blob that is on no disk.
     #[serde(rename = "safety/lost-blob")]
     LostBlob,
+    /// A blob or an image was acknowledged with fewer copies on the disks than the manual promises.
+    #[serde(rename = "safety/too-few-copies")]
+    TooFewCopies,
+    /// The cluster has recorded a copy that is not on the holder's disk.
+    #[serde(rename = "safety/absent-copy")]
+    AbsentCopy,
     /// A node gave other bytes, denied an acknowledged image, or served a deleted one.
     #[serde(rename = "safety/wrong-answer")]
     WrongAnswer,
-    /// An image cannot be pulled from the node that has just acknowledged it.
+    /// An image that was just acknowledged has no tag, or cannot be pulled from the node that acknowledged it.
     #[serde(rename = "safety/false-acknowledgement")]
     FalseAcknowledgement,
     /// Two states differ at one log index, or one breaks an invariant.
@@ -41,18 +48,27 @@ pub enum Rule {
     /// A new image can be pushed, but not one on an old base.
     #[serde(rename = "availability/old-base")]
     OldBase,
+    /// Pushes have failed for more than 30 s since the moment from which they had to work.
+    #[serde(rename = "availability/stall")]
+    Stall,
     /// A ready node does not serve an image whose copies it can reach.
     #[serde(rename = "truth/ready")]
     Ready,
-    /// `health` has no finding, and a push or a pull fails.
+    /// `health` passes despite a fault that it must report, or a request fails that none of its warnings describes.
     #[serde(rename = "truth/health")]
     Health,
     /// `health` said that any region can be lost, and one could not.
     #[serde(rename = "truth/region")]
     Region,
+    /// `health` said that any zone can be lost, and one could not.
+    #[serde(rename = "truth/zone")]
+    Zone,
     /// The cluster does not form, or does not become healthy after the faults.
     #[serde(rename = "convergence/healing")]
     Healing,
+    /// A region or a zone keeps a majority of the votes.
+    #[serde(rename = "convergence/votes")]
+    Votes,
     /// A blob that no image needs stays on a disk.
     #[serde(rename = "convergence/garbage")]
     Garbage,
@@ -77,6 +93,7 @@ impl fmt::Display for Rule {
 #[serde(rename_all = "kebab-case")]
 #[allow(missing_docs, reason = "simulation.md describes them")]
 pub enum FaultKind {
+    Corrupt,
     Cut,
     Draining,
     FullDisk,
@@ -119,6 +136,24 @@ impl fmt::Display for Symptom {
     }
 }
 
+/// Decides which findings end a run.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Stop {
+    /// Every finding ends the run, unless one of these symptoms covers it.
+    Unless(Vec<Symptom>),
+    /// Only a finding that this symptom covers ends the run.
+    At(Symptom),
+}
+
+impl Stop {
+    pub(crate) fn is_ended_by(&self, found: &Symptom) -> bool {
+        match self {
+            Stop::Unless(tolerated) => !tolerated.iter().any(|known| known.covers(found)),
+            Stop::At(wanted) => wanted.covers(found),
+        }
+    }
+}
+
 /// One violation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
@@ -147,6 +182,8 @@ pub struct Report {
     pub counts: BTreeMap<String, u64>,
     /// How often the oracles had nothing to judge, by the reason.
     pub not_judged: BTreeMap<String, u64>,
+    /// The longest time for which pushes failed although they had to work.
+    pub longest_stall: Duration,
     /// Steps that did not fit the state.
     pub skipped_steps: u64,
     /// Commands that the cluster refused, or did not answer in time.
@@ -187,6 +224,11 @@ impl Findings {
             .not_judged
             .entry(reason.to_owned())
             .or_default() += 1;
+    }
+
+    pub(crate) fn note_stall(&self, stall: Duration) {
+        let totals = &mut lock(&self.0).totals;
+        totals.longest_stall = totals.longest_stall.max(stall);
     }
 
     pub(crate) fn skip_step(&self) {

@@ -9,10 +9,11 @@ use anyhow::anyhow;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, START_UNIX_SECONDS};
+use crate::facts::Facts;
 use crate::oracles::safety::Safety;
-use crate::oracles::{self, convergence};
+use crate::oracles::{self, convergence, stall};
 use crate::plan::{Action, Plan, Planted, Step};
-use crate::report::{Finding, Report, Rule, Symptom};
+use crate::report::{Finding, Report, Rule, Stop, Symptom};
 use crate::{load, lock};
 
 /// Panics in the nodes' tasks, which would end a release binary.
@@ -98,11 +99,14 @@ fn settings(plan: &Plan) -> Vec<(&'static str, String)> {
         .collect()
 }
 
-/// Runs until the first finding that `tolerated` does not cover. It takes over the panic hook of the process.
+/// Runs until the first finding that ends the run according to `stop`. It takes over the panic hook of the process.
 ///
 /// # Errors
 /// The plan is invalid, or the simulator itself failed.
-pub fn run(plan: &Plan, tolerated: &[Symptom]) -> anyhow::Result<Report> {
+pub fn run(plan: &Plan, stop: &Stop) -> anyhow::Result<Report> {
+    if let Some(name) = &plan.mutant {
+        crate::mutants::named(name)?.switch_on();
+    }
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         lock(&PANICS).push(panic.to_string());
@@ -112,12 +116,16 @@ pub fn run(plan: &Plan, tolerated: &[Symptom]) -> anyhow::Result<Report> {
         let cluster = Cluster::new(plan, settings(plan))?;
         let mut run = Run {
             cluster: &cluster,
-            tolerated,
+            stop,
             safety: Safety::default(),
             report: Report::default(),
         };
         match cluster.form(plan).await {
-            Ok(()) => run.steps(&plan.steps).await?,
+            Ok(()) => tokio::select! {
+                biased;
+                () = sample_promises(&cluster) => {}
+                done = run.steps(&plan.steps) => done?,
+            },
             Err(error) => cluster.found(Rule::Healing, format!("{error:#}")),
         }
         if !plan
@@ -144,9 +152,19 @@ pub fn run(plan: &Plan, tolerated: &[Symptom]) -> anyhow::Result<Report> {
     })
 }
 
+/// Runs until it is dropped.
+async fn sample_promises(cluster: &Cluster) {
+    loop {
+        if let Some(facts) = Facts::gather(cluster) {
+            lock(&cluster.promises).sample(cluster, &facts);
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
 struct Run<'a> {
     cluster: &'a Cluster,
-    tolerated: &'a [Symptom],
+    stop: &'a Stop,
     safety: Safety,
     report: Report,
 }
@@ -162,7 +180,7 @@ impl Run<'_> {
                     sleep(Duration::from_secs(*pause)).await;
                     tracing::warn!(step = self.report.steps, ?action, "step");
                     match action {
-                        Action::Judge => oracles::judge(cluster).await,
+                        Action::Judge => oracles::judge(cluster).await?,
                         Action::Heal => {}
                         action => cluster.act(action).await?,
                     }
@@ -176,6 +194,7 @@ impl Run<'_> {
                 biased;
                 done = Box::pin(loaded) => done?,
                 () = Box::pin(load::run(cluster)) => {}
+                () = Box::pin(stall::watch(cluster)) => {}
             }
             if self.report.failure.is_none()
                 && part
@@ -218,14 +237,10 @@ impl Run<'_> {
                 seconds: elapsed().unwrap_or_default().as_secs(),
                 detail,
             };
-            if self
-                .tolerated
-                .iter()
-                .any(|known| known.covers(&finding.symptom))
-            {
-                self.report.tolerated.push(finding);
-            } else {
+            if self.stop.is_ended_by(&finding.symptom) {
                 self.report.failure.get_or_insert(finding);
+            } else {
+                self.report.tolerated.push(finding);
             }
         }
     }

@@ -9,8 +9,9 @@ use tokio::time::Instant;
 
 use crate::cluster::{Cluster, until};
 use crate::facts::Facts;
-use crate::plan::{Action, LinkFault, Role, Rule, Side};
+use crate::plan::{Action, LinkFault, Rule, Side};
 use crate::report::FaultKind;
+use crate::stock::Stock;
 use crate::{load, lock};
 
 const COMMAND_TIME: Duration = Duration::from_secs(10);
@@ -19,7 +20,7 @@ const COMMAND_TIME: Duration = Duration::from_secs(10);
 pub(crate) struct History {
     pub(crate) last_fault: Instant,
     /// The cluster was fully redundant after its last loss, and has had spare copies ever since.
-    may_lose_disk: bool,
+    pub(crate) may_lose_disk: bool,
     /// Every set of rules that was sent, since a command that failed may still have been applied.
     pub(crate) rules: Vec<Vec<Rule>>,
     /// The node IDs that the operator has drained, by machine.
@@ -49,13 +50,19 @@ impl Cluster {
     /// The simulator itself failed.
     pub async fn act(&self, action: &Action) -> anyhow::Result<()> {
         self.take_stock().await?;
+        let is_fault = !matches!(action, Action::Burst(_) | Action::Scrub(_));
+        // A graceful stop or a command takes time, and disturbs the cluster from its start.
+        let note_fault = || {
+            if is_fault {
+                lock(&self.history).last_fault = Instant::now();
+            }
+        };
+        note_fault();
         if !self.carry_out(action).await? {
             tracing::warn!(?action, "the step does not fit, and is skipped");
             self.site.findings.skip_step();
         }
-        if !matches!(action, Action::Burst(_)) {
-            lock(&self.history).last_fault = Instant::now();
-        }
+        note_fault();
         Ok(())
     }
 
@@ -74,7 +81,9 @@ impl Cluster {
                 Ok(was_running)
             }
             Action::Start(machine) => self.power(Side::Machine(machine), true),
-            Action::Wipe(machine) => self.wipe(machine),
+            Action::Wipe(machine) => self.wipe(machine).await,
+            Action::Corrupt(machine) => Ok(self.corrupt(machine)),
+            Action::Scrub(machine) => Ok(self.operator(machine).start_scrub().await.is_ok()),
             Action::FillDisk(machine) | Action::FreeDisk(machine) => {
                 let (was_full, is_full) = (
                     machines[machine].parts().is_full,
@@ -89,6 +98,8 @@ impl Cluster {
             }
             Action::LoseRegion(region) => self.power(Side::Region(region), false),
             Action::ReturnRegion(region) => self.power(Side::Region(region), true),
+            Action::LoseZone(region, zone) => self.power(Side::Zone(region, zone), false),
+            Action::ReturnZone(region, zone) => self.power(Side::Zone(region, zone), true),
             Action::Link(one, other, fault) => Ok(self.damage(one, other, fault)),
             Action::MendLinks => {
                 let had_faults = !self.site.net.faults().is_empty();
@@ -136,21 +147,20 @@ impl Cluster {
 
     /// Notes whether a disk may be lost, and switches off the machines whose removal has gone through.
     pub(crate) async fn take_stock(&self) -> anyhow::Result<()> {
-        let Some(facts) = Facts::gather(self).await else {
+        let Some(facts) = Facts::gather(self) else {
             return Ok(());
         };
-        let mut history = lock(&self.history);
-        history.may_lose_disk =
-            facts.has_spare_copies() && (history.may_lose_disk || facts.is_redundant(self));
-        for (machine, id) in &history.removed {
-            let machine = &self.machines[*machine];
-            if machine.parts().exists
+        self.review_redundancy(&facts).await?;
+        let removed = lock(&self.history).removed.clone();
+        for (machine, id) in removed {
+            let exists = self.machines[machine].parts().exists;
+            if exists
                 && facts
                     .state
-                    .look(|view| query::is_removed(view, NodeId(*id)))?
+                    .look(|view| query::is_removed(view, NodeId(id)))?
             {
-                machine.wipe()?;
-                machine.parts().exists = false;
+                self.erase(machine).await?;
+                self.machines[machine].parts().exists = false;
                 self.count("removals");
             }
         }
@@ -161,6 +171,7 @@ impl Cluster {
         let is_on_side = |machine: &usize| match side {
             Side::Machine(index) => *machine == index,
             Side::Region(region) => self.region(*machine) == region,
+            Side::Zone(..) => self.zone(*machine) == side,
             Side::Rest => true,
         };
         (0..self.machines.len()).filter(is_on_side).collect()
@@ -180,20 +191,6 @@ impl Cluster {
                 .for_each(|from| self.site.net.damage(*from, *to, fault));
         }
         !first.is_empty() && !second.is_empty()
-    }
-
-    fn wipe(&self, machine: usize) -> anyhow::Result<bool> {
-        let machine = &self.machines[machine];
-        // An edge has nothing that counts.
-        let may_go = machine.parts().exists
-            && (machine.role == Role::Edge
-                || std::mem::take(&mut lock(&self.history).may_lose_disk));
-        if may_go {
-            self.count("wipes");
-            machine.wipe()?;
-            machine.start()?;
-        }
-        Ok(may_go)
     }
 
     /// Whether every rule keeps two holders, and one in each region that it waits for, if `leaving` goes.
@@ -271,10 +268,7 @@ impl Cluster {
             return false;
         };
         // Autopilot needs a spare for the vote of a wiped node.
-        if Facts::gather(self)
-            .await
-            .is_some_and(|facts| facts.has_wiped_voter())
-        {
+        if Facts::gather(self).is_some_and(|facts| facts.has_wiped_voter()) {
             return false;
         }
         lock(&self.history).drained.insert(machine, id);
@@ -338,10 +332,12 @@ impl Cluster {
             kinds.extend((!machine.is_running()).then_some(FaultKind::NodeOff));
             let parts = machine.parts();
             kinds.extend(parts.is_full.then_some(FaultKind::FullDisk));
-            kinds.extend(parts.is_skewed.then_some(FaultKind::Skew));
+            kinds.extend((parts.skew_seconds != 0).then_some(FaultKind::Skew));
         }
-        if let Some(facts) = Facts::gather(self).await {
-            kinds.extend((facts.missing_copies > 0).then_some(FaultKind::MissingCopies));
+        if let (Some(facts), Ok(stock)) = (Facts::gather(self), Stock::take(self).await) {
+            let lacks_copies = !stock.shortages(self, &facts).is_empty();
+            kinds.extend(lacks_copies.then_some(FaultKind::MissingCopies));
+            kinds.extend(stock.has_corrupt_copy().then_some(FaultKind::Corrupt));
             for member in &facts.members {
                 kinds.extend(member.is_down.then_some(FaultKind::MarkedDown));
                 kinds.extend(member.is_draining.then_some(FaultKind::Draining));

@@ -183,7 +183,7 @@ fn redirects_leave_an_edge_that_is_cut_off_from_the_leader() -> Result<()> {
     let edge = |region| Spec {
         region,
         role: Role::Edge,
-        joins_later: false,
+        ..Spec::default()
     };
     on_cluster(
         vec![Spec::default(), edge(1), edge(2)],

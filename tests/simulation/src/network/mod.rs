@@ -182,6 +182,16 @@ impl Net {
         lock(&self.links).faults.clone()
     }
 
+    /// Returns the fault on the connections that `from` opens to `to`.
+    pub(crate) fn fault(&self, from: usize, to: usize) -> Option<LinkFault> {
+        lock(&self.links).faults.get(&(from, to)).copied()
+    }
+
+    /// Returns true if the link between the two machines has no fault in either direction.
+    pub(crate) fn is_sound(&self, one: usize, other: usize) -> bool {
+        self.fault(one, other).is_none() && self.fault(other, one).is_none()
+    }
+
     /// `None` if a write of this size does not arrive, on a connection from `client` to `server`.
     fn path(&self, [client, server]: [usize; 2], size_bytes: usize) -> Option<Path> {
         let links = lock(&self.links);

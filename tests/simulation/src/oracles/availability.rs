@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::Probe;
 use crate::cluster::Cluster;
-use crate::facts::{Facts, Member};
-use crate::plan::{Role, TEAMS};
+use crate::facts::{Facts, Member, count_zones};
+use crate::plan::{Goal, Role, TEAMS};
 use crate::report::Rule;
 
 /// The machines and teams whose pushes must work.
@@ -120,10 +120,7 @@ fn cliques(machines: &[usize], are_linked: impl Fn(usize, usize) -> bool) -> Vec
 /// By `placement.md` and `regions.md`. Where those leave room, this asks for more holders.
 fn has_enough_holders(cluster: &Cluster, facts: &Facts, group: &[usize], team: &str) -> bool {
     let rule = facts.rule(team);
-    let is_allowed = |member: &&Member| {
-        member.is_holder && rule.is_none_or(|rule| rule.regions.contains(&member.region))
-    };
-    let allowed = Vec::from_iter(facts.members.iter().filter(is_allowed));
+    let allowed = facts.holders_for(team);
     let present = Vec::from_iter(allowed.iter().filter(|member| {
         member
             .machine
@@ -141,18 +138,27 @@ fn has_enough_holders(cluster: &Cluster, facts: &Facts, group: &[usize], team: &
     );
     let present_regions = BTreeSet::from_iter(present.iter().map(|member| member.region));
     let usable_regions = BTreeSet::from_iter(usable.iter().map(|member| member.region));
-    // A region none of whose holders is here is lost, and lowers the number of copies to no fewer than two.
-    let outside_lost = allowed
-        .iter()
-        .filter(|member| present_regions.contains(&member.region))
-        .count();
-    let needed = facts.write_copies.min(outside_lost.max(2));
+    // A region or zone none of whose holders is here is lost, and lowers the number of copies to no fewer than two.
+    let is_lost = |member: &Member| {
+        let has_zone = facts.spans_zones() && member.zone.is_some();
+        let is_zone_here = present
+            .iter()
+            .any(|one| one.named_zone() == member.named_zone());
+        (facts.goal == Goal::Region && !present_regions.contains(&member.region))
+            || (has_zone && !is_zone_here)
+    };
+    let outside_lost = allowed.iter().filter(|member| !is_lost(member)).count();
+    let write_copies = facts.write_copies().max().unwrap_or(1);
+    let needed = write_copies.min(outside_lost.max(2));
+    let usable_zones = count_zones(usable.iter().map(|member| ***member));
+    let present_zones = count_zones(present.iter().map(|member| **member));
     // A push waits for the copy of an only voter, since its spares do not count.
     let is_only_voter = |member: &&&Member| facts.voter_sets.iter().any(|set| *set == [member.id]);
     let is_usable = |member: &&Member| usable.iter().any(|one| one.id == member.id);
     usable.len() >= needed
         && allowed.iter().filter(is_only_voter).all(is_usable)
         && usable_regions.len() >= present_regions.len().min(2)
+        && (!facts.spans_zones() || usable_zones >= present_zones.min(2))
         && rule.is_none_or(|rule| {
             !rule.per_region
                 || rule

@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{BOUND, safety};
+use super::{BOUND, votes};
 use crate::cluster::{Cluster, until};
 use crate::facts::Facts;
 use crate::ledger::Fate;
 use crate::plan::TEAMS;
 use crate::report::Rule;
+use crate::stock::Stock;
 use crate::{load, lock};
 
 /// Autopilot waits ten minutes before it replaces a node. Time in which repair gets further does not count.
@@ -29,32 +31,77 @@ pub(crate) async fn check(cluster: &Cluster) -> anyhow::Result<()> {
     for image in load::deletable(cluster, KEPT_IMAGES) {
         cluster.ledger.set(&image, Fate::Deleting);
     }
-    if let Err(error) = settle(cluster, || is_healed(cluster)).await {
-        cluster.found(Rule::Healing, format!("{error:#}"));
-    } else if let Err(error) = settle(cluster, || is_collected(cluster)).await {
-        cluster.found(Rule::Garbage, format!("{error:#}"));
-    } else if let Err(error) = serves_all(cluster).await {
-        cluster.found(Rule::Healing, format!("{error:#}"));
+    if let Err((rule, error)) = converge(cluster).await {
+        cluster.found(rule, format!("{error:#}"));
     }
     cluster.count("judged: convergence");
     lock(&cluster.history).last_fault = Instant::now();
     Ok(())
 }
 
+/// Waits for each stage of the recovery in turn. Returns the first rule that is broken.
+async fn converge(cluster: &Cluster) -> Result<(), (Rule, anyhow::Error)> {
+    let healing = |error| (Rule::Healing, error);
+    let holders = cluster
+        .running()
+        .into_iter()
+        .filter(|machine| cluster.is_holder(*machine));
+    try_join_all(holders.map(|machine| scrub(cluster, machine)))
+        .await
+        .map_err(healing)?;
+    settle(cluster, || is_healed(cluster))
+        .await
+        .map_err(healing)?;
+    // From now on, the safety oracle accepts no excuse for an absent copy.
+    lock(&cluster.losses).destroyed.clear();
+    let has_spread_votes =
+        || async { votes::check(&Facts::gather(cluster).context("no node runs")?) };
+    settle(cluster, has_spread_votes)
+        .await
+        .map_err(|error| (Rule::Votes, error))?;
+    settle(cluster, || is_collected(cluster))
+        .await
+        .map_err(|error| (Rule::Garbage, error))?;
+    serves_all(cluster).await.map_err(healing)
+}
+
+/// Runs a whole scrub on the machine, because nothing else finds a corrupt copy that nobody reads.
+async fn scrub(cluster: &Cluster, machine: usize) -> anyhow::Result<()> {
+    let operator = cluster.operator(machine);
+    let finished_pass = async |after: Option<u64>| {
+        let status = operator.scrub_status().await?;
+        ensure!(
+            !status.running && Some(status.pass) > after,
+            "the scrub on machine {machine} does not end"
+        );
+        Ok(status.pass)
+    };
+    // A pass that is running may have read the copy before it was corrupted.
+    let last = until(PATIENCE, || finished_pass(None)).await?;
+    let start_and_finish = async || {
+        let finished = finished_pass(Some(last)).await;
+        if finished.is_err() {
+            operator.start_scrub().await?;
+        }
+        finished
+    };
+    until(PATIENCE, || start_and_finish()).await.map(drop)
+}
+
 async fn settle<F: Future<Output = anyhow::Result<()>>>(
     cluster: &Cluster,
     is_done: impl Fn() -> F,
 ) -> anyhow::Result<()> {
-    let (mut fewest, mut progressed) = (u64::MAX, Instant::now());
+    let (mut fewest, mut progressed) = (usize::MAX, Instant::now());
     loop {
         sleep(LOOK_INTERVAL).await;
         let outcome = is_done().await;
         if outcome.is_ok() || progressed.elapsed() > PATIENCE {
             return outcome;
         }
+        let stock = Stock::take(cluster).await?;
         let missing = Facts::gather(cluster)
-            .await
-            .map_or(u64::MAX, |facts| facts.missing_copies);
+            .map_or(usize::MAX, |facts| stock.shortages(cluster, &facts).len());
         if missing < fewest {
             (fewest, progressed) = (missing, Instant::now());
         }
@@ -63,7 +110,7 @@ async fn settle<F: Future<Output = anyhow::Result<()>>>(
 
 async fn is_healed(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.take_stock().await?;
-    let facts = Facts::gather(cluster).await.context("no node responds")?;
+    let facts = Facts::gather(cluster).context("no node runs")?;
     let drained = lock(&cluster.history).drained.clone();
     for member in facts
         .members
@@ -91,12 +138,15 @@ async fn is_healed(cluster: &Cluster) -> anyhow::Result<()> {
     for machine in running {
         cluster.client(machine).ready().await?;
     }
-    ensure!(
-        facts.missing_copies == 0,
-        "{} copies are missing: {}",
-        facts.missing_copies,
-        verdict.warnings.join("; ")
-    );
+    let facts = Facts::gather(cluster).context("no node runs")?;
+    let shortages = Stock::take(cluster).await?.shortages(cluster, &facts);
+    if let Some(first) = shortages.first() {
+        let warnings = &verdict.warnings;
+        anyhow::bail!(
+            "{first}, as the first of {} shortages; health warns of {warnings:?}",
+            shortages.len()
+        );
+    }
     ensure!(
         cluster.ledger.with(Fate::Deleting).is_empty(),
         "an image cannot be deleted"
@@ -106,7 +156,7 @@ async fn is_healed(cluster: &Cluster) -> anyhow::Result<()> {
 
 async fn is_collected(cluster: &Cluster) -> anyhow::Result<()> {
     let needed = cluster.ledger.needed();
-    for (machine, blobs) in safety::disks(cluster).await? {
+    for (machine, blobs) in Stock::take(cluster).await?.disks {
         let garbage = Vec::from_iter(blobs.difference(&needed));
         ensure!(
             garbage.is_empty(),

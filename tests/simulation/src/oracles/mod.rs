@@ -1,9 +1,14 @@
 //! The oracles. They state what the manual promises, and share no decision with the product.
 
+pub(crate) mod acknowledgement;
 mod availability;
 pub(crate) mod convergence;
+mod health;
+mod ready;
 pub(crate) mod safety;
-mod truth;
+pub(crate) mod stall;
+mod survival;
+mod votes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +21,7 @@ use crate::ledger::Fate;
 use crate::lock;
 use crate::plan::TEAMS;
 use crate::report::Rule;
+use crate::stock::Stock;
 
 /// The cluster has this long to adapt to a fault.
 const QUIET_TIME: Duration = Duration::from_secs(60);
@@ -30,14 +36,34 @@ struct Probe {
     failure: Option<(Rule, String)>,
 }
 
+impl Probe {
+    fn failed_request(&self) -> Option<FailedRequest> {
+        self.failure.as_ref().map(|(_, detail)| FailedRequest {
+            machine: self.machine,
+            team: self.team,
+            is_push: true,
+            detail: detail.clone(),
+        })
+    }
+}
+
+/// A push or pull that failed however often the client repeated it.
+struct FailedRequest {
+    machine: usize,
+    team: &'static str,
+    is_push: bool,
+    detail: String,
+}
+
 /// Checks truth and availability, once the last fault is a minute old.
-pub(crate) async fn judge(cluster: &Cluster) {
+pub(crate) async fn judge(cluster: &Cluster) -> anyhow::Result<()> {
     let quiet = lock(&cluster.history).last_fault + QUIET_TIME;
     tokio::time::sleep_until(quiet).await;
-    let Some(before) = Facts::gather(cluster).await else {
-        return cluster.site.findings.not_judged("no member responds");
+    let Some(before) = Facts::gather(cluster) else {
+        cluster.site.findings.not_judged("no member runs");
+        return Ok(());
     };
-    let claims = truth::Claims::gather(cluster, &before).await;
+    let claims = health::Claims::gather(cluster, &before).await;
     let running = before.running(cluster);
     let promised = availability::promised(cluster, &before);
     if promised.is_empty() {
@@ -49,19 +75,19 @@ pub(crate) async fn judge(cluster: &Cluster) {
             .iter()
             .flat_map(|machine| TEAMS.map(|team| (*machine, team))),
     );
-    wanted.retain(|target| claims.is_healthy || promised.contains(target));
+    wanted.retain(|target| claims.is_healthy() || promised.contains(target));
     let probes = futures::future::join_all(
         wanted
             .into_iter()
             .map(|(machine, team)| probe(cluster.client(machine), team)),
     );
-    let (probes, failed_pulls) =
-        tokio::join!(probes, truth::pull_from_ready_nodes(cluster, &before));
-    let Some(after) = Facts::gather(cluster).await else {
-        return cluster.site.findings.not_judged("no member responds");
+    let (probes, failed_pulls) = tokio::join!(probes, ready::pull_everywhere(cluster, &before));
+    let Some(after) = Facts::gather(cluster) else {
+        cluster.site.findings.not_judged("no member runs");
+        return Ok(());
     };
     availability::check(cluster, &promised, &after, &probes);
-    claims.check(cluster, &after, &probes, &failed_pulls).await;
+    claims.check(cluster, &after, &probes, failed_pulls).await
 }
 
 /// Pushes an image on an old base. If that fails, a wholly new image tells whether the base is the reason.
@@ -95,21 +121,19 @@ async fn probe(client: Client<'_>, team: &'static str) -> Probe {
     }
 }
 
-/// A live image of the team whose first layer has the fewest copies on running holders.
+/// A live image of the team whose first layer has the fewest copies on running holders. Images with a corrupt copy are
+/// left out, because the cluster counts such a copy until a node has read it.
 async fn weakest_base(cluster: &Cluster, team: &str) -> Option<Arc<Image>> {
-    let mut disks = safety::disks(cluster).await.ok()?;
-    disks.retain(|machine, _| {
-        cluster.is_holder(*machine) && cluster.machines[*machine].is_running()
-    });
+    let stock = Stock::take(cluster).await.ok()?;
+    let mut holders = cluster.running();
+    holders.retain(|machine| cluster.is_holder(*machine));
     let copies = |image: &Image| {
-        disks
-            .values()
-            .filter(|blobs| blobs.contains(&image.blobs[0].digest))
-            .count()
+        let has_layer = |machine: &&usize| stock.has(**machine, &image.blobs[0].digest);
+        holders.iter().filter(has_layer).count()
     };
     let mut rng = cluster.fork_rng();
     let live = cluster.ledger.with(Fate::Live).into_iter();
-    live.filter(|image| image.team() == team)
+    live.filter(|image| image.team() == team && !stock.has_corrupt_copy_of(image))
         .min_by_key(|image| (copies(image), rng.next()))
 }
 

@@ -5,17 +5,19 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::ops::ControlFlow;
 
 use ::tests::linearizability::check_revisions;
-use metadata::invariants;
+use metadata::ids::NodeId;
 use metadata::view::{MetadataView, ViewError};
+use metadata::{invariants, query};
 use oci::Digest;
-use storage::blob::BlobStore as _;
 use storage::state::StateStore as _;
 
 use crate::cluster::Cluster;
+use crate::facts::Facts;
 use crate::ledger::Fate;
 use crate::lock;
 use crate::plan::REGIONS;
 use crate::report::Rule;
+use crate::stock::Stock;
 
 /// Remembers the hash of the state at each log index that it has seen, and on which machine.
 #[derive(Default)]
@@ -24,24 +26,24 @@ pub(crate) struct Safety(BTreeMap<u64, (u64, usize)>);
 impl Safety {
     pub(crate) async fn check(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
         self.check_states(cluster)?;
-        let disks = disks(cluster).await?;
+        let stock = Stock::take(cluster).await?;
         for image in cluster.ledger.with(Fate::Live) {
             let is_stored = |digest| {
-                disks
-                    .iter()
-                    .any(|(machine, blobs)| cluster.is_holder(*machine) && blobs.contains(digest))
+                (0..cluster.machines.len())
+                    .any(|machine| cluster.is_holder(machine) && stock.has(machine, digest))
             };
             if let Some(blob) = image.blobs.iter().find(|blob| !is_stored(&blob.digest)) {
                 cluster.found(
                     Rule::LostBlob,
                     format!(
-                        "{image} was acknowledged, but no holder has {}",
+                        "{image} was acknowledged, but no holder has an intact copy of {}",
                         blob.digest
                     ),
                 );
             }
         }
-        check_residency(cluster, &disks);
+        check_recorded_copies(cluster, &stock)?;
+        check_residency(cluster, &stock.disks);
         if let Err(violation) = check_revisions(&lock(&cluster.ledger.shared_tag)) {
             cluster.found(Rule::TagHistory, violation.to_string());
         }
@@ -87,14 +89,39 @@ fn hash(view: &dyn MetadataView) -> Result<u64, ViewError> {
     Ok(hasher.finish())
 }
 
-/// The blobs on each machine, whether it runs or not.
-pub(crate) async fn disks(cluster: &Cluster) -> anyhow::Result<BTreeMap<usize, BTreeSet<Digest>>> {
-    let mut disks = BTreeMap::new();
-    for machine in 0..cluster.machines.len() {
-        let blobs = cluster.blobs(machine).list(None, usize::MAX).await?;
-        disks.insert(machine, blobs.into_iter().map(|blob| blob.digest).collect());
+/// Every copy that the cluster has recorded must be intact on its disk, unless the plan has destroyed it since the
+/// cluster last healed.
+fn check_recorded_copies(cluster: &Cluster, stock: &Stock) -> anyhow::Result<()> {
+    let Some(facts) = Facts::gather(cluster) else {
+        return Ok(());
+    };
+    for member in facts.members.iter().filter(|member| member.is_holder) {
+        // A node may have dropped a copy because of an entry that no running node has applied again since a crash.
+        let is_comparable = |machine: &usize| {
+            let parts = cluster.machines[*machine].parts();
+            let applied = parts.state.applied().unwrap_or_default().index.0;
+            applied.max(parts.applied_before_crash) <= facts.applied
+        };
+        let Some(machine) = member.machine.filter(is_comparable) else {
+            continue;
+        };
+        let node = NodeId(member.id);
+        let recorded = facts
+            .state
+            .look(|view| query::blobs_of_node(view, node, None, usize::MAX))?;
+        let losses = lock(&cluster.losses);
+        let is_absent = |digest: &&Digest| {
+            !stock.has(machine, digest) && !losses.destroyed.contains(&(machine, **digest))
+        };
+        cluster.count("judged: disks");
+        if let Some(digest) = recorded.iter().find(is_absent) {
+            cluster.found(
+                Rule::AbsentCopy,
+                format!("the cluster records a copy of {digest} on machine {machine}, whose disk has no intact one"),
+            );
+        }
     }
-    Ok(disks)
+    Ok(())
 }
 
 /// A team's layers may be wherever any of its rules so far allowed, also on a machine that has since left that region.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use simulation::plan::Plan;
-use simulation::report::{Finding, Report, Rule, Symptom};
+use simulation::report::{Finding, Report, Rule, Stop, Symptom};
 use simulation::run::simulated_seconds;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
@@ -23,7 +23,7 @@ const SPIN_CPU_SECONDS: f64 = 20.0;
 #[derive(Serialize, Deserialize)]
 struct Order {
     plan: Plan,
-    tolerated: Vec<Symptom>,
+    stop: Stop,
     log: Option<String>,
 }
 
@@ -34,15 +34,11 @@ pub(crate) struct Outcome {
     pub(crate) cpu_seconds: f64,
 }
 
-pub(crate) fn run(
-    plan: &Plan,
-    tolerated: &[Symptom],
-    log: Option<&str>,
-) -> anyhow::Result<Outcome> {
+pub(crate) fn run(plan: &Plan, stop: &Stop, log: Option<&str>) -> anyhow::Result<Outcome> {
     plan.check()?;
     let order = Order {
         plan: plan.clone(),
-        tolerated: tolerated.to_vec(),
+        stop: stop.clone(),
         log: log.map(str::to_owned),
     };
     // Unlike its path, this stays the same program while cargo builds another.
@@ -105,9 +101,7 @@ pub(crate) fn serve() -> anyhow::Result<()> {
             .init();
     }
     let (plan, (sender, ended)) = (order.plan.clone(), mpsc::channel());
-    std::thread::spawn(move || {
-        drop(sender.send(simulation::run::run(&order.plan, &order.tolerated)))
-    });
+    std::thread::spawn(move || drop(sender.send(simulation::run::run(&order.plan, &order.stop))));
     let mut moved = (simulated_seconds(), cpu_seconds());
     let outcome = loop {
         match ended.recv_timeout(Duration::from_secs(1)) {

@@ -10,7 +10,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{ArgGroup, Parser};
-use simulation::{edges, generate};
+use simulation::plan::Plan;
+use simulation::{edges, generate, mutants};
 
 use crate::search::Search;
 use crate::stored::Stored;
@@ -35,6 +36,9 @@ struct Arguments {
     /// Count the messages and bytes of this many edges: idle, in a failover, and when all return at once
     #[arg(long, group = "mode", value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(edges::EDGES_MAX)))]
     edges: Option<u8>,
+    /// Give every node this deliberate bug, and stop after the first run that finds a failure
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["replay", "edges"])]
+    mutant: Option<String>,
     /// Print a failure's steps as they are, without shrinking them
     #[arg(long)]
     no_shrink: bool,
@@ -71,6 +75,9 @@ fn execute(arguments: Arguments) -> anyhow::Result<bool> {
         tracing_subscriber::EnvFilter::try_new(filter)
             .map_err(|error| anyhow::anyhow!("--log: {error}"))?;
     }
+    if let Some(name) = &arguments.mutant {
+        mutants::named(name)?;
+    }
     if let Some(count) = arguments.edges {
         println!("{}", edges::run(count)?);
         return Ok(true);
@@ -84,7 +91,13 @@ fn execute(arguments: Arguments) -> anyhow::Result<bool> {
         shrinks: !arguments.no_shrink,
         log: arguments.log,
     };
-    let generated = |seed| (format!("seed {seed}"), generate::plan(seed));
+    let generated = |seed| {
+        let plan = Plan {
+            mutant: arguments.mutant.clone(),
+            ..generate::plan(seed)
+        };
+        (format!("seed {seed}"), plan)
+    };
     if let Some(minutes) = arguments.minutes {
         let first = std::time::UNIX_EPOCH.elapsed()?.as_secs() * 1000;
         search.run(

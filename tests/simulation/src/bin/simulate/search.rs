@@ -1,10 +1,11 @@
 //! Runs many plans, and reports each kind of failure once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use simulation::plan::Plan;
-use simulation::report::{Finding, Symptom};
+use simulation::report::{Finding, Stop, Symptom};
 
 use crate::child::{self, Outcome};
 use crate::shrink::shrink;
@@ -41,10 +42,17 @@ impl Search {
         plans: impl Iterator<Item = (String, Plan)> + Send,
         limit: Option<Duration>,
     ) -> anyhow::Result<bool> {
-        let (started, tolerated) = (Instant::now(), self.tolerated());
-        let plans = plans.take_while(|_| limit.is_none_or(|limit| started.elapsed() < limit));
+        let (started, stop) = (Instant::now(), Stop::Unless(self.tolerated()));
+        let has_found_mutant = AtomicBool::new(false);
+        let plans = plans.take_while(|_| {
+            limit.is_none_or(|limit| started.elapsed() < limit)
+                && !has_found_mutant.load(Ordering::Relaxed)
+        });
         let runs = child::on_all_cores(plans, |(name, plan)| {
-            let outcome = child::run(&plan, &tolerated, self.log.as_deref())?;
+            let outcome = child::run(&plan, &stop, self.log.as_deref())?;
+            if plan.mutant.is_some() && outcome.report.failure.is_some() {
+                has_found_mutant.store(true, Ordering::Relaxed);
+            }
             println!("{name}: {}", summary(&plan, &outcome));
             Ok(Run {
                 name,
@@ -100,6 +108,11 @@ impl Search {
                 );
             }
         }
+        let stall = reports().map(|report| report.longest_stall).max();
+        println!(
+            "the longest stall of pushes took {:.1} s",
+            stall.unwrap_or_default().as_secs_f64()
+        );
         let cpu_seconds: f64 = runs.iter().map(|run| run.outcome.cpu_seconds).sum();
         let steps: usize = reports().map(|report| report.steps).sum();
         let seconds: u64 = reports().map(|report| report.seconds).sum();
@@ -122,12 +135,12 @@ impl Search {
         plan.steps.truncate(finding.steps);
         if self.shrinks {
             println!("shrinking {} steps", plan.steps.len());
-            let (rule, tolerated) = (finding.symptom.rule, self.tolerated());
+            let (rule, stop) = (finding.symptom.rule, Stop::Unless(self.tolerated()));
             let fails = |plan: &Plan| {
                 if plan.check().is_err() {
                     return Ok(None);
                 }
-                let failure = child::run(plan, &tolerated, None)?.report.failure;
+                let failure = child::run(plan, &stop, None)?.report.failure;
                 Ok(failure.filter(|failure| failure.symptom.rule == rule))
             };
             (plan, finding) = shrink(plan, finding, fails)?;
@@ -167,33 +180,42 @@ impl Search {
         let Some(symptom) = &stored.symptom else {
             return Ok(false);
         };
-        let tolerated = [self.tolerated(), vec![symptom.clone()]].concat();
+        // A planted fault or a mutant may break any number of other rules.
+        let stop = if stored.plan.planted.is_some() || stored.plan.mutant.is_some() {
+            Stop::At(symptom.clone())
+        } else {
+            Stop::Unless([self.tolerated(), vec![symptom.clone()]].concat())
+        };
         let mut has_passed = true;
         for attempt in 0..ATTEMPTS {
             let plan = Plan {
                 seed: stored.plan.seed.wrapping_add(attempt),
                 ..stored.plan.clone()
             };
-            let outcome = child::run(&plan, &tolerated, self.log.as_deref())?;
-            if let Some(finding) = outcome
+            let outcome = child::run(&plan, &stop, self.log.as_deref())?;
+            let is_wanted = |finding: &&Finding| symptom.covers(&finding.symptom);
+            let mut findings = outcome
                 .report
                 .tolerated
                 .iter()
-                .find(|finding| symptom.covers(&finding.symptom))
-            {
+                .chain(&outcome.report.failure);
+            if let Some(finding) = findings.find(is_wanted) {
                 println!(
                     "{}: shows {symptom} ({:.1} CPU s): {}",
                     stored.name, outcome.cpu_seconds, finding.detail
                 );
-                let other = outcome.report.failure.as_ref();
+                let other = outcome
+                    .report
+                    .failure
+                    .iter()
+                    .find(|other| !is_wanted(other));
                 if let Some(other) = other {
                     println!(
                         "{}: also shows {}: {:.200}",
                         stored.name, other.symptom, other.detail
                     );
                 }
-                // A planted fault may break any number of rules.
-                return Ok(other.is_none() || plan.planted.is_some());
+                return Ok(other.is_none());
             }
             has_passed &= outcome.report.failure.is_none() && outcome.report.not_judged.is_empty();
             println!("{}: {}", stored.name, summary(&plan, &outcome));
@@ -238,11 +260,12 @@ fn summary(plan: &Plan, outcome: &Outcome) -> String {
         .filter(|(_, count)| *count > 0);
     let gaps = String::from_iter(gaps.map(|(what, count)| format!("; {what} {count}")));
     format!(
-        "{} machines, {} steps, {} s in {:.1} CPU s: {verdict}{gaps}{}",
+        "{} machines, {} steps, {} s in {:.1} CPU s, longest stall {} s: {verdict}{gaps}{}",
         plan.machines.len(),
         report.steps,
         report.seconds,
         outcome.cpu_seconds,
+        report.longest_stall.as_secs(),
         String::from_iter(known)
     )
 }

@@ -46,6 +46,9 @@ pub(crate) fn shrink(
     best.reduce(|plan, position| {
         (position == 0 && std::mem::take(&mut plan.slow_repair)).then_some(())
     })?;
+    best.reduce(|plan, position| {
+        (position == 0 && std::mem::take(&mut plan.slow_syncs)).then_some(())
+    })?;
     // A smaller cluster may need fewer steps.
     best.reduce(|plan, position| {
         (position + 1 < plan.steps.len()).then(|| drop(plan.steps.remove(position)))
