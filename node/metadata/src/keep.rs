@@ -1,7 +1,8 @@
 //! Decides whether a tag or a manifest is protected from deletion, and from which kinds of deletion. `apply`, the jobs
 //! that delete images, their dry runs and the plans all use this module. See decision 64.
 
-use std::collections::BTreeSet;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use oci::{Digest, Reference, RepositoryName, Tag};
@@ -177,6 +178,8 @@ pub struct Reasons<'a> {
     name: &'a RepositoryName,
     immutable: Vec<Stored<ImmutableRule>>,
     sets: Keepers<'a>,
+    /// Finding these reads every tag of the repository, so it is done at most once.
+    earlier_images: OnceCell<BTreeMap<Digest, Tag>>,
 }
 
 impl<'a> Reasons<'a> {
@@ -187,6 +190,7 @@ impl<'a> Reasons<'a> {
             name,
             immutable: policy::matching::<Immutables>(view, name)?,
             sets: Keepers::of(view, name)?,
+            earlier_images: OnceCell::new(),
         })
     }
 
@@ -303,8 +307,13 @@ impl<'a> Reasons<'a> {
 
     /// Returns a reason to keep an image that a cached tag falls back to in an outage.
     pub fn earlier_image(&self, digest: Digest) -> Read<Option<Reason>> {
-        let mut earlier = crate::cached::earlier_images(self.view, self.name)?;
-        Ok(earlier.remove(&digest).map(Reason::EarlierImage))
+        let earlier = if let Some(known) = self.earlier_images.get() {
+            known
+        } else {
+            let found = crate::cached::earlier_images(self.view, self.name)?;
+            self.earlier_images.get_or_init(|| found)
+        };
+        Ok(earlier.get(&digest).cloned().map(Reason::EarlierImage))
     }
 
     /// Returns a reason to keep an attachment if its subject exists or can be restored. A restored image must still
