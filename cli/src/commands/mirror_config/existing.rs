@@ -80,8 +80,11 @@ pub(super) fn append(settings: &mut Table, key: &str, values: impl IntoIterator<
 /// Writes a value as TOML on one line.
 pub(super) fn inline(value: &Value) -> String {
     match value {
-        // A JSON string is also a basic string of TOML, and never takes several lines.
-        Value::String(text) => serde_json::Value::from(text.as_str()).to_string(),
+        // A JSON string is also a basic string of TOML, and never takes several lines. Only TOML also requires the
+        // character DEL to be escaped.
+        Value::String(text) => serde_json::Value::from(text.as_str())
+            .to_string()
+            .replace('\x7f', "\\u007F"),
         Value::Array(items) => format!("[{}]", Vec::from_iter(items.iter().map(inline)).join(", ")),
         Value::Table(table) => format!("{{ {} }}", lines(table, "").join(", ")),
         other => other.to_string(),
@@ -115,7 +118,7 @@ mod tests {
         #![proptest_config(Config { rng_seed: RngSeed::Fixed(92), ..Config::default() })]
 
         #[test]
-        fn any_setting_is_written_on_one_line_and_reads_back(name in "[^\x7f]{0,8}", text in "[^\x7f]{0,8}") {
+        fn any_setting_is_written_on_one_line_and_reads_back(name in "(?s:.|\x7f){0,8}", text in "(?s:.|\x7f){0,8}") {
             let nested = Table::from_iter([(name.clone(), Value::from(vec![text.clone()]))]);
             let settings = Table::from_iter([(name, Value::from(nested))]);
             let written = lines(&settings, "  ").concat();
