@@ -13,7 +13,7 @@ from scenarios import scenario
 
 # Feature levels: of each release, and of the program under test.
 LEVELS = {"0.1.0": 2, "0.2.0": 3, "0.3.0": 4, "0.4.0": 5, "0.5.0": 6}
-LEVEL = 6
+LEVEL = 7
 # The program under test knows no more than the first one did.
 OLD = {"FAILPOINTS_FEATURE_LEVEL": "1"}
 

@@ -38,8 +38,7 @@ def test_a_held_cluster_and_its_backup_go_back_to_the_release(version, tmp_path)
             assert "no reachable node runs version 0.4.0" in attempt(first, "upgrade", "hold").stderr
         roll(None, [first])
         assert admin(others[0], "upgrade", "hold")["is_held"]
-        if level < LEVEL:
-            assert "upgrade or remove them" in attempt(first, "upgrade", "finalize").stderr
+        assert "upgrade or remove them" in attempt(first, "upgrade", "finalize").stderr
         roll(None, others)
         admin(first, "retention", "add", "app", "--pushed-within=30d")
         admin(first, "retention", "run")
@@ -60,11 +59,6 @@ def test_a_held_cluster_and_its_backup_go_back_to_the_release(version, tmp_path)
             admin(first, "check")
             assert admin(first, "status")["feature_level"] == level
         assert admin(first, "upgrade", "finalize")["feature_level"] == LEVEL
-        if level < LEVEL:
-            first.stop()
-            refused = run(old / "argosy", "serve", "--config", first.directory / "config.toml", check=False, seconds=60)
-            assert f"the cluster uses {LEVEL}" in refused.stderr
-        else:
-            # This build adds no feature level, so a node can go back even after the upgrade is finalized.
-            roll(old / "argosy", [first])
-            has_all(first)
+        first.stop()
+        refused = run(old / "argosy", "serve", "--config", first.directory / "config.toml", check=False, seconds=60)
+        assert f"the cluster uses {LEVEL}" in refused.stderr

@@ -199,6 +199,7 @@ impl Autopilot {
             .map(|group| group.missing_copies(&topology))
             .sum();
         let spreads_votes = topology.goal == Some(Goal::Region);
+        let spreads_over_zones = topology.spreads_over_zones;
         count_needed(&mut nodes, topology, &groups);
         Ok(Cluster {
             is_changing: history.is_changing(&status, replace_after),
@@ -207,6 +208,7 @@ impl Autopilot {
             nodes,
             missing_copies,
             spreads_votes,
+            spreads_over_zones,
         })
     }
 }

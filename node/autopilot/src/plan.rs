@@ -102,6 +102,8 @@ pub(crate) struct Cluster {
     pub(crate) missing_copies: u64,
     /// True if the cluster must survive the loss of a region, so that voters must be spread across regions.
     pub(crate) spreads_votes: bool,
+    /// True from feature level 7, when no zone may have a majority of the votes.
+    pub(crate) spreads_over_zones: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,7 +180,11 @@ impl Cluster {
             action = action.or(self.retire(node, &mut waiting));
         }
         if self.settings.enabled {
-            waiting.extend(self.nodes.iter().filter_map(unsettled));
+            waiting.extend(
+                self.nodes
+                    .iter()
+                    .filter_map(|node| unsettled(node, self.is_changing)),
+            );
             action = action
                 .or(self.move_leader(&mut waiting))
                 .or_else(|| self.rebalance());
@@ -282,10 +288,12 @@ impl Cluster {
     }
 }
 
-fn unsettled(node: &Node) -> Option<String> {
+fn unsettled(node: &Node, is_changing: bool) -> Option<String> {
     let id = node.id;
     match node.health {
         _ if node.is_leaving || node.profile.blobs == BlobDuty::Cache => None,
+        // A new leader has not contacted every node yet.
+        Health::Unreachable { .. } if is_changing => None,
         Health::Unreachable { seconds_left } => Some(format!(
             "node {id} is unreachable, and will be treated as dead in {seconds_left} s"
         )),

@@ -10,7 +10,7 @@ use std::time::Instant;
 use futures::future::join_all;
 use metadata::command::{Command, SetReplication};
 use metadata::log::{self, MetadataLog as _};
-use metadata::placement::{Standing, Topology};
+use metadata::placement::{DomainKind, Standing, Topology};
 use metadata::profile::BlobDuty;
 use metadata::record::ClusterRecord;
 use metadata::view::ViewError;
@@ -35,9 +35,9 @@ fn least_copies(topology: &Topology) -> u32 {
     let count = |is_counted: fn(&&Standing) -> bool| {
         u32::try_from(topology.nodes.values().filter(is_counted).count()).unwrap_or(u32::MAX)
     };
-    if topology.spans_regions() {
-        // Spreading the voters over regions may reduce their number, or replace a voter that stores blobs with a
-        // witness. That must not lower the number of copies.
+    if topology.spans_regions() || topology.spans(DomainKind::Zone) {
+        // Spreading the voters over regions or zones may reduce their number, or replace a voter that stores blobs with
+        // a witness. That must not lower the number of copies.
         let justified = count(|node| node.profile.blobs != BlobDuty::Cache).div_ceil(2);
         count(|node| node.holds()).min(topology.copies.min(justified).max(3))
     } else {
@@ -243,6 +243,21 @@ mod tests {
         assert_eq!(wanted("eu eu eu eu eu us asia", 4, (3, 3)), (4, 2));
         assert_eq!(wanted("eu eu eu eu eu us asia", 3, (3, 3)), (3, 2));
         assert_eq!(wanted("eu us ?", 2, (3, 2)), (2, 2));
+    }
+
+    #[test]
+    fn moving_votes_across_zones_keeps_the_copies() {
+        let least = |zones: &str, copies: u32| {
+            let mut topology = Topology::default();
+            (topology.copies, topology.spreads_over_zones) = (copies, true);
+            for (id, zone) in (1..).zip(zones.split(' ')) {
+                let mut node = Standing::default();
+                node.profile.zone = zone.to_owned();
+                topology.nodes.insert(metadata::ids::NodeId(id), node);
+            }
+            least_copies(&topology)
+        };
+        assert_eq!((least("a a a b c", 3), least("a a a a a b c", 4)), (3, 4));
     }
 
     #[test]

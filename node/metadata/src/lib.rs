@@ -10,7 +10,7 @@
 //! | its keys and values | [`key`], [`record`] |
 //! | what a node says of itself, and what autopilot notes of it | [`profile`], [`managed`] |
 //! | where copies belong | [`placement`], [`pattern`] |
-//! | what the loss of a region would do | [`survival`], [`connectivity`] |
+//! | what the loss of a region or zone would do | [`survival`], [`connectivity`] |
 //! | what members of several versions may use | [`feature_level`] |
 //! | users, grants and other settings; the audit log | [`resource`], [`event`] |
 //! | immutable tags, quotas and other rules by repository | [`policy`] |

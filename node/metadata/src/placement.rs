@@ -13,14 +13,14 @@ mod goal;
 mod presence;
 mod rules;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use oci::RepositoryName;
 
 use crate::codec::Record;
 use crate::command::NodeState;
 use crate::feature_level::{
-    DRAINING_HOLDER_LEVEL, PRESENT_COPY_LEVEL, REJOINED_HOLDER_LEVEL, SURVIVAL_LEVEL,
+    DRAINING_HOLDER_LEVEL, PRESENT_COPY_LEVEL, REJOINED_HOLDER_LEVEL, SURVIVAL_LEVEL, ZONES_LEVEL,
 };
 use crate::ids::{NodeId, RuleId};
 use crate::key::{self, Table};
@@ -31,9 +31,9 @@ use crate::response::Rejection;
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
-pub use domain::{Domain, REGIONS_FOR_QUORUM};
+pub use domain::{Domain, DomainKind, REGIONS_FOR_QUORUM};
 pub(crate) use goal::Goals;
-pub use goal::{Goal, lost_regions, set_lost_regions};
+pub use goal::{Goal, lost_domains, lost_regions, set_lost_domains, set_lost_regions};
 pub use presence::Presence;
 pub use rules::{
     Acknowledgement, MAX_PLACEMENT_RULES, MAX_REGIONS, PlacementRule, PlacementRules,
@@ -57,6 +57,10 @@ pub struct Topology {
     pub goal: Option<Goal>,
     /// Regions of which the leader reaches no holder. Pushes do without them, and no copy is dropped in reliance on them.
     pub lost_regions: Vec<String>,
+    /// The [labels](Domain::label) of the zones in which the leader reaches no holder. They count like lost regions.
+    pub lost_zones: Vec<String>,
+    /// True from feature level 7, when votes and write copies are spread over zones.
+    pub spreads_over_zones: bool,
     /// From [`SURVIVAL_LEVEL`] on.
     pub caps_write_copies: bool,
     /// From [`PRESENT_COPY_LEVEL`] on.
@@ -116,10 +120,6 @@ impl Standing {
     fn serves(&self, terms: &PlacementTerms) -> bool {
         self.holds() && terms.has(&self.profile.region)
     }
-
-    fn is_in(&self, regions: &[String]) -> bool {
-        regions.contains(&self.profile.region)
-    }
 }
 
 impl Topology {
@@ -172,6 +172,8 @@ impl Topology {
             leaves_bucket: cluster.is_some_and(|cluster| cluster.leaves_bucket),
             goal: None,
             lost_regions: Vec::new(),
+            lost_zones: Vec::new(),
+            spreads_over_zones: level >= ZONES_LEVEL,
             caps_write_copies: level >= SURVIVAL_LEVEL,
             needs_present_copy: level >= PRESENT_COPY_LEVEL,
             drain_lowers_cap: level >= DRAINING_HOLDER_LEVEL,
@@ -181,8 +183,11 @@ impl Topology {
         if topology.regions().len() > 1 {
             topology.goal = Goal::load(view)?;
         }
-        if topology.goal == Some(Goal::Region) {
+        if topology.records_losses(DomainKind::Region) {
             topology.lost_regions = lost_regions(view)?;
+        }
+        if topology.records_losses(DomainKind::Zone) {
+            topology.lost_zones = lost_domains(view)?.zones;
         }
         Ok(topology)
     }
@@ -374,36 +379,17 @@ impl Topology {
         let held = places.iter().copied();
         let held: Vec<_> = held.filter(|(node, _)| holders.contains(node)).collect();
         let copies = places.len().min(self.copies_of(terms) as usize);
-        // A per-region rule has a copy for each of its regions.
-        let spreads =
-            self.goal == Some(Goal::Region) || terms.acknowledgement == Acknowledgement::PerRegion;
-        let regions = if spreads {
-            regions(&places).min(copies).saturating_sub(regions(&held))
-        } else {
-            0
-        };
-        copies.saturating_sub(held.len())
-            + zones(&places).min(copies).saturating_sub(zones(&held))
-            + regions
+        let missing_domains = self.spread_of(terms).iter().map(|kind| {
+            let wanted = kind.count(places.iter().copied()).min(copies);
+            wanted.saturating_sub(kind.count(held.iter().copied()))
+        });
+        copies.saturating_sub(held.len()) + missing_domains.sum::<usize>()
     }
 }
 
 /// The bucket is in no region, and its one copy satisfies every rule that names none.
 fn is_in_bucket(terms: &PlacementTerms, holders: &[NodeId]) -> bool {
     terms.regions.is_empty() && holders.contains(&NodeId::BUCKET)
-}
-
-type Place<'a> = (&'a NodeId, &'a Standing);
-
-fn regions(places: &[Place<'_>]) -> usize {
-    domain::regions(places.iter().map(|(_, node)| *node))
-}
-
-fn zones(places: &[Place<'_>]) -> usize {
-    let zones = places
-        .iter()
-        .map(|(id, node)| Domain::zone_of(**id, &node.profile));
-    zones.collect::<BTreeSet<_>>().len()
 }
 
 fn count(items: usize) -> u32 {

@@ -1,4 +1,5 @@
 mod regions;
+mod zones;
 
 use proptest::prelude::*;
 
@@ -62,6 +63,7 @@ pub(crate) fn cluster(words: &str) -> Cluster {
         is_changing: false,
         missing_copies: 0,
         spreads_votes: false,
+        spreads_over_zones: false,
     }
 }
 
@@ -95,6 +97,21 @@ fn settle(cluster: &mut Cluster) -> Vec<(Cluster, Action)> {
         assert!(steps.len() < 40, "it does not settle: {action}");
     }
     steps
+}
+
+fn settle_safely(cluster: &mut Cluster) {
+    for (mut step, action) in settle(cluster) {
+        apply(&mut step, &action);
+        assert!(tolerance(&step.voters()).is_some(), "{action}");
+    }
+}
+
+#[test]
+fn a_new_leader_does_not_call_a_node_unreachable_before_it_has_tried() {
+    let mut cluster = cluster("Vr V V?");
+    assert!(cluster.plan().waiting[0].starts_with("node 3 is unreachable"));
+    cluster.is_changing = true;
+    assert_eq!(cluster.plan().waiting, [""; 0]);
 }
 
 #[test]

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use metadata::placement::REGIONS_FOR_QUORUM;
+use metadata::mutant::Mutant;
+use metadata::placement::{Domain, DomainKind, REGIONS_FOR_QUORUM};
 use metadata::profile::BlobDuty;
 
 use super::{Action, Cluster, Health, Node, tolerance};
@@ -110,26 +111,35 @@ fn count(cluster: &Cluster, candidates: &[&Node]) -> usize {
     }
 }
 
-/// Returns the largest number of voters that meets two conditions: no single region has a majority, and most voters
-/// store blobs. Returns `None` if there is no such number, or if the voters need not be spread across regions. Nodes
-/// without a region are treated as one region.
-fn count_across_regions(cluster: &Cluster, candidates: &[&Node]) -> Option<usize> {
+/// Returns the node's domain of this kind. All nodes without a region are treated as one region.
+fn domain_of(kind: DomainKind, node: &Node) -> Option<Domain<'_>> {
+    kind.domain_of(node.id, &node.profile)
+}
+
+/// Returns the largest number of voters that meets two conditions: no single domain of this kind has a majority, and
+/// most voters store blobs. Returns `None` if there is no such number, or if the voters need not be spread across such
+/// domains.
+fn count_across(kind: DomainKind, cluster: &Cluster, candidates: &[&Node]) -> Option<usize> {
     let usable = Vec::from_iter(candidates.iter().filter(|node| !is_unwanted(node)));
-    let regions = BTreeSet::from_iter(usable.iter().map(|node| &node.profile.region));
-    let labelled = regions.iter().filter(|region| !region.is_empty()).count();
-    if !cluster.spreads_votes || !cluster.settings.enabled || labelled < REGIONS_FOR_QUORUM {
+    let domains = BTreeSet::from_iter(usable.iter().map(|node| domain_of(kind, node)));
+    let named = BTreeSet::from_iter(usable.iter().filter_map(|node| kind.named(&node.profile)));
+    let is_wanted = match kind {
+        DomainKind::Region => cluster.spreads_votes,
+        DomainKind::Zone => cluster.spreads_over_zones && !Mutant::VotesIgnoreZones.is_on(),
+    };
+    if !is_wanted || !cluster.settings.enabled || named.len() < REGIONS_FOR_QUORUM {
         return None;
     }
     let seats = |minority: usize, is_counted: fn(&Node) -> bool| -> usize {
-        let there = |region| {
+        let there = |domain: &Option<Domain<'_>>| {
             usable
                 .iter()
-                .filter(|node| node.profile.region == region && is_counted(node))
+                .filter(|node| domain_of(kind, node) == *domain && is_counted(node))
                 .count()
         };
-        regions
+        domains
             .iter()
-            .map(|region| there(region.as_str()).min(minority))
+            .map(|domain| there(domain).min(minority))
             .sum()
     };
     let is_possible = |minority: &usize| {
@@ -167,15 +177,55 @@ fn choose(cluster: &Cluster, is_scaling_down: bool) -> Vec<&Node> {
     let is_spare = |node: &Node| node.health == Health::Stable && is_eligible(node);
     let goes =
         |node: &Node| node.is_leaving || (is_scaling_down && node.health == Health::Replaced);
-    let mut candidates = Vec::from_iter(
+    let candidates = Vec::from_iter(
         cluster
             .nodes
             .iter()
             .filter(|node| (node.is_voter && !goes(node)) || is_spare(node)),
     );
+    let spread = |kind: DomainKind| {
+        let count = count_across(kind, cluster, &candidates)?;
+        Some(pick(cluster, &candidates, count, Some(kind)))
+    };
+    if let Some(chosen) = spread(DomainKind::Region) {
+        return chosen;
+    }
+    let chosen = pick(cluster, &candidates, count(cluster, &candidates), None);
+    if has_dominant_zone(&chosen, &candidates) {
+        spread(DomainKind::Zone).unwrap_or(chosen)
+    } else {
+        chosen
+    }
+}
+
+/// Returns true if one zone has a majority of `voters`, and should give up votes.
+///
+/// The only zone of a region keeps its votes if they could only go to other regions. Every write would then wait for
+/// another region, which is a cost that only the goal `region` accepts.
+fn has_dominant_zone(voters: &[&Node], candidates: &[&Node]) -> bool {
+    let shares_zone = |one: &Node, other: &Node| {
+        domain_of(DomainKind::Zone, one) == domain_of(DomainKind::Zone, other)
+    };
+    voters.iter().any(|voter| {
+        let votes = voters.iter().filter(|other| shares_zone(voter, other));
+        let mut neighbours = candidates
+            .iter()
+            .filter(|other| other.profile.region == voter.profile.region);
+        2 * votes.count() > voters.len()
+            && neighbours.any(|other| !shares_zone(voter, other) && !is_unwanted(other))
+    })
+}
+
+/// Picks the best `count` candidates. If `spread` is given, no domain of that kind gets a majority.
+fn pick<'a>(
+    cluster: &Cluster,
+    candidates: &[&'a Node],
+    count: usize,
+    spread: Option<DomainKind>,
+) -> Vec<&'a Node> {
+    let mut candidates = candidates.to_vec();
     let mut chosen: Vec<&Node> = Vec::new();
-    let spread = count_across_regions(cluster, &candidates);
-    for _ in 0..spread.unwrap_or_else(|| count(cluster, &candidates)) {
+    for _ in 0..count {
         candidates.sort_by_key(|node| {
             let neighbours = chosen
                 .iter()
@@ -183,12 +233,18 @@ fn choose(cluster: &Cluster, is_scaling_down: bool) -> Vec<&Node> {
             let in_zone = neighbours.clone().filter(|other| {
                 !node.profile.zone.is_empty() && other.profile.zone == node.profile.zone
             });
+            let is_full = |kind: DomainKind| {
+                let there = chosen
+                    .iter()
+                    .filter(|other| domain_of(kind, other) == domain_of(kind, node));
+                there.count() >= count / 2
+            };
             let is_witness = node.profile.blobs == BlobDuty::None;
             (
                 (
                     node.health.is_gone(),
                     node.is_draining,
-                    spread.is_some_and(|count| neighbours.clone().count() >= count / 2),
+                    spread.is_some_and(is_full),
                     // Prefer nodes that store blobs, because promoting a witness instead would reduce the number of
                     // copies that a push waits for.
                     is_witness && (!node.is_voter || spread.is_some()),

@@ -1,18 +1,23 @@
 //! Decides which copies of a blob must exist before a push is acknowledged (invariant I2).
 
-use super::domain::regions;
-use super::{Acknowledgement, PlacementTerms, Standing, Tally, Topology, count, is_in_bucket};
+use std::collections::BTreeSet;
+
+use super::domain::{Lost, Place};
+use super::{
+    Acknowledgement, DomainKind, PlacementTerms, Standing, Tally, Topology, count, is_in_bucket,
+};
 use crate::ids::{NodeId, RuleId};
 use crate::mutant::Mutant;
 
-/// The lower bound on the copies that a push requires, when that number is reduced because a region is small or lost.
+/// The lower bound on the copies that a push requires, when that number is reduced because a region is small, or
+/// because a region or zone is lost.
 const FLOOR: usize = 2;
 
 impl Topology {
     /// Returns how many copies a push has, and how many the placement rule requires before it is acknowledged. Copies
     /// do not count if their node is down or outside the rule's regions.
     pub fn acknowledged(&self, rule: RuleId, holders: &[NodeId]) -> Tally {
-        self.tally(rule, holders, &self.lost_regions)
+        self.tally(rule, holders, self.lost())
     }
 
     /// Returns how many copies a blob has, and how many it needs before a manifest may reference it under the placement
@@ -59,13 +64,13 @@ impl Topology {
         Some(held.split_off(holders.len()))
     }
 
-    /// Like [`Topology::acknowledged`], but as if no region were lost. Losing a region must not make it easier to drop
-    /// a copy, or to drain or remove a node.
+    /// Like [`Topology::acknowledged`], but as if no region or zone were lost. Such a loss must not make it easier to
+    /// drop a copy, or to drain or remove a node.
     pub fn durable(&self, rule: RuleId, holders: &[NodeId]) -> Tally {
-        self.tally(rule, holders, &[])
+        self.tally(rule, holders, Lost::default())
     }
 
-    fn tally(&self, rule: RuleId, holders: &[NodeId], lost: &[String]) -> Tally {
+    fn tally(&self, rule: RuleId, holders: &[NodeId], lost: Lost<'_>) -> Tally {
         let Some(terms) = self.terms(rule) else {
             return Tally::default();
         };
@@ -75,11 +80,11 @@ impl Topology {
                 wanted: 1,
             };
         }
-        let live: Vec<&Standing> = self
+        let live: Vec<Place<'_>> = self
             .live(holders)
             .iter()
-            .filter_map(|node| self.nodes.get(node))
-            .filter(|node| node.serves(terms))
+            .filter_map(|node| self.nodes.get_key_value(node))
+            .filter(|(_, node)| node.serves(terms))
             .collect();
         if Mutant::SingleCopy.is_on() {
             return Tally {
@@ -91,27 +96,30 @@ impl Topology {
         let (wanted, missing_regions) = match terms.acknowledgement {
             Acknowledgement::Majority => (
                 least.min(self.possible_copies(terms, lost)),
-                self.missing_regions(terms, &live, lost),
+                self.missing_domains(DomainKind::Region, terms, &live, lost),
             ),
             Acknowledgement::All => {
                 let staying = self
                     .holders_of(terms)
                     .filter(|node| !node.state.is_draining);
                 let all = staying.count().min(self.copies_of(terms) as usize);
-                (least.max(all), self.missing_regions(terms, &live, &[]))
+                (
+                    least.max(all),
+                    self.missing_domains(DomainKind::Region, terms, &live, Lost::default()),
+                )
             }
-            Acknowledgement::PerRegion => {
-                (least, terms.regions.len() - regions(live.iter().copied()))
-            }
+            Acknowledgement::PerRegion => (
+                least,
+                terms.regions.len() - DomainKind::Region.count(live.iter().copied()),
+            ),
         };
-        let with_regions = if missing_regions > 0 {
-            live.len() + missing_regions
-        } else {
-            0
-        };
+        // A copy in another region is also in another zone, so the two needs do not add up.
+        let missing =
+            missing_regions.max(self.missing_domains(DomainKind::Zone, terms, &live, lost));
+        let with_domains = if missing > 0 { live.len() + missing } else { 0 };
         Tally {
             reached: count(live.len()),
-            wanted: count(wanted.max(with_regions)),
+            wanted: count(wanted.max(with_domains)),
         }
     }
 
@@ -123,38 +131,53 @@ impl Topology {
     fn available<'a>(
         &'a self,
         terms: &'a PlacementTerms,
-        lost: &'a [String],
+        lost: Lost<'a>,
     ) -> impl Iterator<Item = &'a Standing> {
         self.holders_of(terms)
-            .filter(|node| node.takes_copies() && !node.is_in(lost))
+            .filter(move |node| node.takes_copies() && !lost.contains(node))
     }
 
-    /// Returns the cap on required copies while some of the rule's nodes are in a lost region: the number of nodes
+    /// Returns the cap on required copies while some of the rule's nodes are in a lost domain: the number of nodes
     /// still available, but at least `FLOOR`. There is no cap if none is lost or none is available.
-    fn possible_copies(&self, terms: &PlacementTerms, lost: &[String]) -> usize {
-        let is_affected = !lost.is_empty() && self.holders_of(terms).any(|node| node.is_in(lost));
+    fn possible_copies(&self, terms: &PlacementTerms, lost: Lost<'_>) -> usize {
+        let is_affected =
+            !lost.is_empty() && self.holders_of(terms).any(|node| lost.contains(node));
         match is_affected.then(|| self.available(terms, lost).count()) {
             Some(left @ 1..) => left.max(FLOOR),
             _ => usize::MAX,
         }
     }
 
-    /// Returns how many more regions need a copy before a push is acknowledged. A push needs copies in two regions if
-    /// two are available, and one of the copies must be in a region that is not lost.
+    /// Returns how many more regions or zones need a copy before a push is acknowledged. A push needs copies in two of
+    /// them if two are available, and one of the copies must be in a domain that is not lost.
     ///
-    /// Returns 0 if the cluster is not set up to survive the loss of a region, or if pushes wait for only one copy.
-    fn missing_regions(
+    /// Only the zones of regions that already have a copy count as available, so that zones never make a push wait for
+    /// another region. Returns 0 if the cluster does not span this kind of domain, or if pushes wait for only one copy.
+    fn missing_domains(
         &self,
+        kind: DomainKind,
         terms: &PlacementTerms,
-        live: &[&Standing],
-        lost: &[String],
+        live: &[Place<'_>],
+        lost: Lost<'_>,
     ) -> usize {
-        if !self.spans_regions() || self.write_copies_of(terms) < 2 {
+        if self.write_copies_of(terms) < 2 || !self.spans(kind) {
             return 0;
         }
-        let wanted = regions(self.available(terms, lost)).min(2);
-        let readable = regions(live.iter().copied().filter(|node| !node.is_in(lost)));
-        let missing = wanted.saturating_sub(regions(live.iter().copied()));
+        let is_near = |node: &&Standing| {
+            let mut copies = live.iter();
+            kind == DomainKind::Region
+                || copies.any(|(_, copy)| copy.profile.region == node.profile.region)
+        };
+        let available = self.available(terms, lost).filter(is_near);
+        let wanted = BTreeSet::from_iter(available.filter_map(|node| kind.named(&node.profile)))
+            .len()
+            .min(2);
+        let readable = kind.count(
+            live.iter()
+                .copied()
+                .filter(|(_, node)| !lost.contains(node)),
+        );
+        let missing = wanted.saturating_sub(kind.count(live.iter().copied()));
         missing.max(wanted.min(1).saturating_sub(readable))
     }
 
@@ -177,11 +200,9 @@ impl Topology {
         down.map(|(node, _)| *node).filter(is_needed).collect()
     }
 
-    /// Returns the rule's nodes in lost regions, if a push cannot succeed without them.
+    /// Returns the rule's nodes in lost regions or zones, if a push cannot succeed without them.
     pub fn needed_and_lost(&self, rule: RuleId) -> Vec<NodeId> {
-        if self.lost_regions.is_empty()
-            || self.acknowledged(rule, &self.present(&self.up())).is_met()
-        {
+        if self.lost().is_empty() || self.acknowledged(rule, &self.present(&self.up())).is_met() {
             return Vec::new();
         }
         let nodes = self.nodes.keys().copied();
@@ -233,10 +254,11 @@ impl Topology {
     /// requires.
     fn fits_without_draining(&self, terms: &PlacementTerms) -> bool {
         let staying = || {
-            self.holders_of(terms)
-                .filter(|node| !node.state.is_draining)
+            let nodes = self.nodes.iter();
+            nodes.filter(|(_, node)| node.serves(terms) && !node.state.is_draining)
         };
-        count(staying().count()) >= terms.copies && regions(staying()) >= terms.regions.len()
+        count(staying().count()) >= terms.copies
+            && DomainKind::Region.count(staying()) >= terms.regions.len()
     }
 
     /// Returns the reason why the registered nodes cannot satisfy a rule even when all are up, or `None` if they can.

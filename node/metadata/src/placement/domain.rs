@@ -1,13 +1,62 @@
 //! Failure domains: nodes that are lost together.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
-use super::{Goal, Standing, Topology};
+use super::{Acknowledgement, Goal, PlacementTerms, Standing, Topology};
 use crate::ids::{NodeId, RuleId};
 use crate::profile::{BlobDuty, NodeProfile};
 
-/// The minimum number of regions with which a quorum can survive the loss of any one region.
+/// The minimum number of regions with which a quorum can survive the loss of any one region. The same number applies to
+/// zones.
 pub const REGIONS_FOR_QUORUM: usize = 3;
+
+/// The two kinds of failure domain that votes and copies are spread over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DomainKind {
+    /// The nodes that have the same `node.region`.
+    Region,
+    /// The nodes that have the same `node.region` and `node.zone`.
+    Zone,
+}
+
+impl DomainKind {
+    /// Returns the node's domain of this kind, or `None` if the node has no label for it.
+    pub fn named(self, profile: &NodeProfile) -> Option<Domain<'_>> {
+        match self {
+            DomainKind::Region => Domain::region_of(profile),
+            DomainKind::Zone => {
+                (!profile.zone.is_empty()).then_some(Domain::Zone(&profile.region, &profile.zone))
+            }
+        }
+    }
+
+    /// Returns the node's domain of this kind. A node without a zone is a zone of its own, but a node without a region
+    /// is in no region.
+    pub fn domain_of(self, node: NodeId, profile: &NodeProfile) -> Option<Domain<'_>> {
+        match self {
+            DomainKind::Region => Domain::region_of(profile),
+            DomainKind::Zone => Some(Domain::zone_of(node, profile)),
+        }
+    }
+
+    /// Counts the distinct domains that these nodes are in, according to [`DomainKind::domain_of`].
+    pub(super) fn count<'a>(self, nodes: impl IntoIterator<Item = Place<'a>>) -> usize {
+        let nodes = nodes.into_iter();
+        let domains = nodes.filter_map(|(id, node)| self.domain_of(*id, &node.profile));
+        BTreeSet::from_iter(domains).len()
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            DomainKind::Region => "region",
+            DomainKind::Zone => "zone",
+        }
+    }
+}
+
+/// A node with its ID.
+pub(super) type Place<'a> = (&'a NodeId, &'a Standing);
 
 /// A failure domain: a group of nodes that can fail together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,11 +76,27 @@ impl<'a> Domain<'a> {
     }
 
     /// Returns the node's zone. A node without a zone label forms its own failure domain.
-    pub(super) fn zone_of(node: NodeId, profile: &'a NodeProfile) -> Domain<'a> {
-        if profile.zone.is_empty() {
-            Domain::Node(node)
-        } else {
-            Domain::Zone(&profile.region, &profile.zone)
+    pub fn zone_of(node: NodeId, profile: &'a NodeProfile) -> Domain<'a> {
+        DomainKind::Zone
+            .named(profile)
+            .unwrap_or(Domain::Node(node))
+    }
+
+    /// Returns the name under which the domain is recorded as lost: `eu` for a region, and `eu/a` for a zone. A zone
+    /// outside any region has only its own name.
+    pub fn label(self) -> String {
+        match self {
+            Domain::Node(node) => node.to_string(),
+            Domain::Region(name) | Domain::Zone("", name) => name.to_owned(),
+            Domain::Zone(region, zone) => format!("{region}/{zone}"),
+        }
+    }
+
+    /// Returns the domain's kind. A single node counts as a zone.
+    pub(crate) fn kind(self) -> DomainKind {
+        match self {
+            Domain::Region(_) => DomainKind::Region,
+            Domain::Zone(..) | Domain::Node(_) => DomainKind::Zone,
         }
     }
 
@@ -42,12 +107,45 @@ impl<'a> Domain<'a> {
     }
 }
 
-/// Returns the number of distinct regions that these nodes are in.
-pub(super) fn regions<'a>(nodes: impl IntoIterator<Item = &'a Standing>) -> usize {
-    let regions = nodes
-        .into_iter()
-        .filter_map(|node| Domain::region_of(&node.profile));
-    BTreeSet::from_iter(regions).len()
+impl fmt::Display for Domain<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Domain::Node(node) => write!(f, "node {node}"),
+            _ => write!(f, "{} {}", self.kind().name(), self.label()),
+        }
+    }
+}
+
+/// The [labels](Domain::label) of the regions and zones that count as lost. The default has none.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Lost<'a> {
+    regions: &'a [String],
+    zones: &'a [String],
+}
+
+impl Lost<'_> {
+    pub(super) fn is_empty(self) -> bool {
+        self.regions.is_empty() && self.zones.is_empty()
+    }
+
+    fn has(self, domain: Domain<'_>) -> bool {
+        match domain {
+            Domain::Node(_) => false,
+            Domain::Region(region) => self.regions.iter().any(|lost| lost == region),
+            Domain::Zone(region, zone) => {
+                let mut zones = self.zones.iter();
+                zones.any(|lost| lost.split_once('/').unwrap_or(("", lost)) == (region, zone))
+            }
+        }
+    }
+
+    /// Returns true if the node's region or zone is lost.
+    pub(super) fn contains(self, node: &Standing) -> bool {
+        let kinds = [DomainKind::Region, DomainKind::Zone].into_iter();
+        kinds
+            .filter_map(|kind| kind.named(&node.profile))
+            .any(|domain| self.has(domain))
+    }
 }
 
 impl Topology {
@@ -66,7 +164,7 @@ impl Topology {
     }
 
     /// Returns true if all copies of a blob with these holders are in `domain`. Copies on down nodes are ignored, and
-    /// copies in lost regions count only if the blob has no others. Returns false if no copy counts.
+    /// copies in lost domains count only if the blob has no others. Returns false if no copy counts.
     pub(crate) fn is_only_in(&self, holders: &[NodeId], domain: Domain<'_>) -> bool {
         let mut copies = [self.present(holders), self.live(holders)].into_iter();
         copies
@@ -74,7 +172,7 @@ impl Topology {
             .is_some_and(|copies| self.remaining(&copies, domain).is_empty())
     }
 
-    /// Returns true if one of these copies is in a lost region but still counts as durable. Such a copy must not be the
+    /// Returns true if one of these copies is in a lost domain but still counts as durable. Such a copy must not be the
     /// reason to drop another one.
     pub(super) fn relies_on_lost(&self, rules: &[RuleId], holders: &[NodeId]) -> bool {
         holders
@@ -82,26 +180,91 @@ impl Topology {
             .any(|node| self.is_lost(*node) && self.is_lasting(rules, *node))
     }
 
+    /// Returns all nodes except edges, whether they are up or down.
+    pub(crate) fn voters_and_spares(&self) -> impl Iterator<Item = (&NodeId, &Standing)> {
+        let nodes = self.nodes.iter();
+        nodes.filter(|(_, node)| node.profile.blobs != BlobDuty::Cache)
+    }
+
     /// Returns the regions of all nodes except edges, whether the nodes are up or down.
     pub fn regions(&self) -> BTreeSet<&str> {
-        let members = self
-            .nodes
-            .values()
-            .filter(|node| node.profile.blobs != BlobDuty::Cache);
-        let regions = members.map(|node| node.profile.region.as_str());
+        let members = self.voters_and_spares();
+        let regions = members.map(|(_, node)| node.profile.region.as_str());
         regions.filter(|region| !region.is_empty()).collect()
     }
 
-    /// Returns true if the goal is to survive the loss of a region, and there are enough regions to keep a quorum after
-    /// such a loss.
-    pub fn spans_regions(&self) -> bool {
-        self.goal == Some(Goal::Region) && self.regions().len() >= REGIONS_FOR_QUORUM
+    /// Returns the domains of this kind that the voters and spares name, whether the nodes are up or down.
+    pub fn domains(&self, kind: DomainKind) -> BTreeSet<Domain<'_>> {
+        let members = self.voters_and_spares();
+        members
+            .filter_map(|(_, node)| kind.named(&node.profile))
+            .collect()
     }
 
-    /// Whether the node is in a lost region.
+    /// Returns true if the cluster aims to survive the loss of a domain of this kind, and has enough of them to keep a
+    /// quorum after such a loss. Votes and write copies are then spread over these domains.
+    pub fn spans(&self, kind: DomainKind) -> bool {
+        let is_wanted = match kind {
+            DomainKind::Region => self.goal == Some(Goal::Region),
+            DomainKind::Zone => self.spreads_over_zones,
+        };
+        is_wanted && self.domains(kind).len() >= REGIONS_FOR_QUORUM
+    }
+
+    /// Returns [`Topology::spans`] for regions.
+    pub fn spans_regions(&self) -> bool {
+        self.spans(DomainKind::Region)
+    }
+
+    /// Returns the kinds of domain over which the final copies of a blob under these rules are spread, largest first.
+    pub fn spread_over(&self, rules: &[RuleId]) -> &'static [DomainKind] {
+        let terms = rules.iter().filter_map(|rule| self.terms(*rule));
+        let kinds = terms.map(|terms| self.spread_of(terms));
+        kinds.max_by_key(|kinds| kinds.len()).unwrap_or_default()
+    }
+
+    pub(super) fn spread_of(&self, terms: &PlacementTerms) -> &'static [DomainKind] {
+        if self.goal == Some(Goal::Region) || terms.acknowledgement == Acknowledgement::PerRegion {
+            &[DomainKind::Region, DomainKind::Zone]
+        } else {
+            &[DomainKind::Zone]
+        }
+    }
+
+    /// Returns true if the leader records domains of this kind as lost when it cannot reach their storage nodes.
+    pub fn records_losses(&self, kind: DomainKind) -> bool {
+        match kind {
+            DomainKind::Region => self.goal == Some(Goal::Region),
+            DomainKind::Zone => self.spans(kind),
+        }
+    }
+
+    pub(super) fn lost(&self) -> Lost<'_> {
+        Lost {
+            regions: &self.lost_regions,
+            zones: &self.lost_zones,
+        }
+    }
+
+    pub(crate) fn is_recorded_lost(&self, domain: Domain<'_>) -> bool {
+        self.lost().has(domain)
+    }
+
+    /// Returns the topology as the leader would record it after losing the domain.
+    pub(crate) fn after_losing(&self, domain: Domain<'_>) -> Topology {
+        let mut after = self.clone();
+        match domain {
+            _ if !self.records_losses(domain.kind()) => {}
+            Domain::Region(_) => after.lost_regions.push(domain.label()),
+            Domain::Zone(..) => after.lost_zones.push(domain.label()),
+            Domain::Node(_) => {}
+        }
+        after
+    }
+
+    /// Returns true if the node is in a lost region or zone.
     pub fn is_lost(&self, node: NodeId) -> bool {
-        self.nodes
-            .get(&node)
-            .is_some_and(|node| node.is_in(&self.lost_regions))
+        let known = self.nodes.get(&node);
+        known.is_some_and(|node| self.lost().contains(node))
     }
 }

@@ -1,10 +1,10 @@
-//! Stores the survival goal and the list of lost regions. `apply` uses both to decide how many copies a push needs, so
-//! both are replicated state.
+//! Stores the survival goal and the lost regions and zones. `apply` uses them to decide how many copies a push needs, so
+//! they are replicated state.
 
 use proto::resource::{LostRegions, SurvivalGoal};
 
 use crate::command::Command;
-use crate::feature_level::SURVIVAL_LEVEL;
+use crate::feature_level::{SURVIVAL_LEVEL, ZONES_LEVEL};
 use crate::resource::{self, Invalid, SINGLETON};
 use crate::view::{MetadataView, ViewError};
 
@@ -19,7 +19,12 @@ crate::plain_kind! {
     Lost(LostRegions) = "lost-regions",
     const FEATURE_LEVEL: u32 = SURVIVAL_LEVEL;
     fn summary(body: &LostRegions) -> String {
-        if body.regions.is_empty() { "none".to_owned() } else { body.regions.join(", ") }
+        let zones = body.zones.iter().map(|zone| format!("zone {zone}"));
+        let lost = Vec::from_iter(body.regions.iter().cloned().chain(zones));
+        if lost.is_empty() { "none".to_owned() } else { lost.join(", ") }
+    }
+    fn feature_level(body: &LostRegions) -> u32 {
+        if body.zones.is_empty() { SURVIVAL_LEVEL } else { ZONES_LEVEL }
     }
 }
 
@@ -70,11 +75,24 @@ impl Goal {
 /// Returns the regions that are recorded as lost, sorted by name. If the survival goal is `region`, the leader records
 /// a region as lost when it cannot reach any of the region's storage nodes.
 pub fn lost_regions(view: &dyn MetadataView) -> Result<Vec<String>, ViewError> {
-    let stored = resource::get::<Lost>(view, SINGLETON)?;
-    Ok(stored.map(|stored| stored.body.regions).unwrap_or_default())
+    Ok(lost_domains(view)?.regions)
 }
 
-/// Returns the command that replaces the list of lost regions.
+/// Returns the regions and zones that are recorded as lost.
+pub fn lost_domains(view: &dyn MetadataView) -> Result<LostRegions, ViewError> {
+    let stored = resource::get::<Lost>(view, SINGLETON)?;
+    Ok(stored.map(|stored| stored.body).unwrap_or_default())
+}
+
+/// Returns the command that records these regions, and no zone, as lost.
 pub fn set_lost_regions(regions: Vec<String>) -> Result<Command, Invalid> {
-    resource::put::<Lost>(SINGLETON, LostRegions { regions }, None)
+    set_lost_domains(LostRegions {
+        regions,
+        zones: Vec::new(),
+    })
+}
+
+/// Returns the command that replaces the lists of lost regions and zones.
+pub fn set_lost_domains(lost: LostRegions) -> Result<Command, Invalid> {
+    resource::put::<Lost>(SINGLETON, lost, None)
 }

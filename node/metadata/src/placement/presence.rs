@@ -1,7 +1,7 @@
 //! Decides whether a node's blob copies and its vote can be counted on. All such checks go through
 //! [`Topology::presence`].
 
-use super::{Standing, Topology, lost_regions};
+use super::{Standing, Topology, lost_domains};
 use crate::ids::NodeId;
 use crate::query;
 use crate::view::{MetadataView, ViewError};
@@ -14,7 +14,7 @@ pub enum Presence {
     Present,
     /// The observing node cannot reach this node. That is local knowledge, so `apply` never sees this value.
     Silent,
-    /// The node's region is recorded as lost. Its copies still count as durable, but cannot be read.
+    /// The node's region or zone is recorded as lost. Its copies still count as durable, but cannot be read.
     Lost,
     /// The node is marked as down. Its copies do not count, and repair replaces them.
     Down,
@@ -37,9 +37,10 @@ impl Topology {
         if topology
             .nodes
             .values()
-            .any(|node| !node.profile.region.is_empty())
+            .any(|node| !node.profile.region.is_empty() || !node.profile.zone.is_empty())
         {
-            topology.lost_regions = lost_regions(view)?;
+            let lost = lost_domains(view)?;
+            (topology.lost_regions, topology.lost_zones) = (lost.regions, lost.zones);
         }
         Ok(topology)
     }
@@ -60,7 +61,7 @@ impl Topology {
     pub fn presence(&self, node: NodeId) -> Presence {
         match self.nodes.get(&node) {
             Some(known) if known.state.is_down => Presence::Down,
-            Some(known) if known.is_in(&self.lost_regions) => Presence::Lost,
+            Some(known) if self.lost().contains(known) => Presence::Lost,
             _ if self.silent.contains(&node) => Presence::Silent,
             _ => Presence::Present,
         }

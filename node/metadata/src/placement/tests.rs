@@ -2,6 +2,7 @@ use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 
 mod regions;
+mod zones;
 
 use super::*;
 use crate::testing::{DOWN, DRAINING, UP};

@@ -1,6 +1,6 @@
 use super::*;
 use crate::pattern::RepositoryPattern;
-use crate::placement::{PlacementRule, Standing};
+use crate::placement::{Goal, PlacementRule, Standing};
 use crate::record::BlobGroupRecord;
 use crate::testing::only_in;
 

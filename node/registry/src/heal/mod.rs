@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! watch    leader: nodes that stay silent become Down, nodes that answer again become Up
-//! regions  leader: records the regions of which it reaches no holder
+//! regions  leader: records the regions and zones of which it reaches no holder
 //! offer    a node that has rejoined: has the blobs that it kept counted again
 //! repair   every node: fetches the missing copies that are its own to make (planner decides)
 //! trim     every node: drops its copies that are too many for a while, or where they must not be
@@ -72,7 +72,7 @@ struct Memory {
     planner: Planner,
     watch: Watch,
     /// As this leader found them at its last look.
-    lost_regions: Option<Vec<String>>,
+    lost_regions: Option<proto::resource::LostRegions>,
     counts: HealCounts,
     running: BTreeSet<Digest>,
     /// The last repair that failed, until a retry of any blob succeeds or that blob needs none.
@@ -129,7 +129,11 @@ pub(crate) fn start(registry: &Arc<Registry>) {
         job("node-states", "change the state of a node"),
         |registry| async move { registry.watch_nodes().await },
     );
-    let lost_regions = registry.job("lost-regions", "record the lost regions", regions::INTERVAL);
+    let lost_regions = registry.job(
+        "lost-regions",
+        "record the lost regions and zones",
+        regions::INTERVAL,
+    );
     registry.repeat(lost_regions, |registry| async move {
         registry.watch_regions().await
     });

@@ -1,17 +1,18 @@
-//! The leader marks a region as lost when it cannot reach any of the region's storage nodes, so that pushes no longer
+//! The leader marks a region or zone as lost when it cannot reach any of its storage nodes, so that pushes no longer
 //! wait for a copy there.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metadata::ids::NodeId;
-use metadata::placement::{self, Goal, Topology};
+use metadata::placement::{self, Domain, DomainKind, Topology};
+use proto::resource::LostRegions;
 
 use crate::error::RegistryError;
 use crate::{Registry, Result};
 
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
-/// How long a region must be unreachable before it is marked as lost. This is longer than a restart or a failover, and
+/// How long a domain must be unreachable before it is marked as lost. This is longer than a restart or a failover, and
 /// shorter than the time that a push waits for its copies.
 const LOST_AFTER: Duration = Duration::from_secs(15);
 
@@ -24,28 +25,35 @@ enum Heard {
     Not,
 }
 
-/// Returns the regions that are lost. A region becomes lost when all its storage nodes are unreachable, and stays lost
-/// until one of them responds continuously again. The list is empty unless the cluster is configured to survive the
-/// loss of a region.
-fn lost(topology: &Topology, before: &[String], heard: impl Fn(NodeId) -> Heard) -> Vec<String> {
-    let holders = || {
-        topology
-            .nodes
-            .iter()
-            .filter(|(_, node)| node.holds() && topology.goal == Some(Goal::Region))
-    };
-    let regions = BTreeSet::from_iter(holders().map(|(_, node)| &node.profile.region));
-    let is_lost = |region: &&String| {
+/// Returns the labels of the lost domains of one kind. A domain becomes lost when all its storage nodes are
+/// unreachable, and stays lost until one of them responds continuously again. The list is empty unless the cluster is
+/// configured to survive the loss of such a domain.
+fn lost(
+    kind: DomainKind,
+    topology: &Topology,
+    before: &[String],
+    heard: impl Fn(NodeId) -> Heard,
+) -> Vec<String> {
+    if !topology.records_losses(kind) {
+        return Vec::new();
+    }
+    let holders = || topology.nodes.iter().filter(|(_, node)| node.holds());
+    let domains = BTreeSet::from_iter(holders().filter_map(|(_, node)| kind.named(&node.profile)));
+    let is_lost = |domain: &Domain<'_>| {
         let mut heard = holders()
-            .filter(|(_, node)| node.profile.region == **region)
+            .filter(|(_, node)| kind.named(&node.profile) == Some(*domain))
             .map(|(id, _)| heard(*id));
-        if before.contains(region) {
+        if before.contains(&domain.label()) {
             heard.all(|heard| heard != Heard::Steadily)
         } else {
-            !region.is_empty() && heard.all(|heard| heard == Heard::Not)
+            heard.all(|heard| heard == Heard::Not)
         }
     };
-    regions.into_iter().filter(is_lost).cloned().collect()
+    domains
+        .into_iter()
+        .filter(is_lost)
+        .map(Domain::label)
+        .collect()
 }
 
 impl Registry {
@@ -57,15 +65,19 @@ impl Registry {
         Ok(())
     }
 
-    /// Updates the list of lost regions once two consecutive checks agree. One check is not enough, because a leader
+    /// Updates the lost regions and zones once two consecutive checks agree. One check is not enough, because a leader
     /// whose process was paused sees every node as unreachable at first.
-    async fn record_lost_regions(&self, last: Option<Vec<String>>) -> Result<()> {
-        let seen = self.look(|view| Ok((Topology::load(view)?, placement::lost_regions(view)?)));
+    async fn record_lost_regions(&self, last: Option<LostRegions>) -> Result<()> {
+        let seen = self.look(|view| Ok((Topology::load(view)?, placement::lost_domains(view)?)));
         let (topology, before) = seen?.value;
-        let now = lost(&topology, &before, |node| self.heard(node));
+        let heard = |node| self.heard(node);
+        let now = LostRegions {
+            regions: lost(DomainKind::Region, &topology, &before.regions, heard),
+            zones: lost(DomainKind::Zone, &topology, &before.zones, heard),
+        };
         if now != before && last.as_ref() == Some(&now) {
-            tracing::warn!(lost = ?now, ?before, "updating the list of lost (unreachable) regions");
-            let command = placement::set_lost_regions(now);
+            tracing::warn!(lost = ?now.regions, before = ?before.regions, lost_zones = ?now.zones, "updating the list of lost (unreachable) regions and zones");
+            let command = placement::set_lost_domains(now);
             self.upkeep(command.map_err(|error| RegistryError::Internal(error.to_string()))?)
                 .await?;
         } else {
@@ -103,7 +115,7 @@ impl Registry {
 
 #[cfg(test)]
 mod tests {
-    use metadata::placement::Standing;
+    use metadata::placement::{Goal, Standing};
     use metadata::profile::BlobDuty;
 
     use super::Heard::{Lately, Not, Steadily};
@@ -126,7 +138,7 @@ mod tests {
         let is_lost = |topology: &Topology, before: &[&str], eu: [Heard; 2]| {
             let before = Vec::from_iter(before.iter().map(|region| (*region).to_owned()));
             let heard = [eu[0], eu[1], Steadily, Not, Not];
-            let now = lost(topology, &before, |node| {
+            let now = lost(DomainKind::Region, topology, &before, |node| {
                 heard[usize::try_from(node.0).unwrap()]
             });
             assert!(now.iter().all(|region| region == "eu"), "{now:?}");
@@ -139,5 +151,24 @@ mod tests {
         );
         topology.goal = Some(Goal::Zone);
         assert!(!is_lost(&topology, &["eu"], [Not, Not]));
+    }
+
+    #[test]
+    fn a_zone_is_lost_only_in_a_cluster_that_spans_three() {
+        let lost_of = |zones: &[&str], spreads_over_zones: bool| {
+            let mut topology = Topology::default();
+            topology.spreads_over_zones = spreads_over_zones;
+            for (id, zone) in (0..).zip(zones) {
+                let mut node = Standing::default();
+                (node.profile.region, node.profile.zone) = ("eu".to_owned(), (*zone).to_owned());
+                topology.nodes.insert(NodeId(id), node);
+            }
+            lost(DomainKind::Zone, &topology, &[], |node| {
+                if node.0 < 3 { Not } else { Steadily }
+            })
+        };
+        assert_eq!(lost_of(&["a", "", "b", "b", "c"], true), ["eu/a"]);
+        assert!(lost_of(&["a", "", "b", "b", "c"], false).is_empty());
+        assert!(lost_of(&["a", "", "b", "b"], true).is_empty());
     }
 }

@@ -58,13 +58,6 @@ fn join(cluster: &mut Cluster, id: u64, profile: NodeProfile) {
     settle_safely(cluster);
 }
 
-fn settle_safely(cluster: &mut Cluster) {
-    for (mut step, action) in settle(cluster) {
-        apply(&mut step, &action);
-        assert!(tolerance(&step.voters()).is_some(), "{action}");
-    }
-}
-
 /// With the default R and W of a cluster that spans regions, and a rule for the first two regions.
 fn topology(cluster: &Cluster, voters: &[&Node]) -> Topology {
     let holders = |nodes: &mut dyn Iterator<Item = &Node>| {

@@ -1,0 +1,155 @@
+use super::*;
+use crate::placement::{Goal, Standing};
+
+/// Each word is a node, written as `region/zone`. R is 3 and W is 2.
+fn topology(words: &str) -> Topology {
+    let mut topology = Topology::default();
+    (topology.copies, topology.write_copies) = (3, 2);
+    topology.spreads_over_zones = true;
+    for (id, word) in (1..).zip(words.split(' ')) {
+        let (region, zone) = word.split_once('/').unwrap();
+        let mut node = Standing::default();
+        (node.profile.region, node.profile.zone) = (region.to_owned(), zone.to_owned());
+        topology.nodes.insert(NodeId(id), node);
+    }
+    topology.goal = (topology.regions().len() > 1).then_some(Goal::Region);
+    topology
+}
+
+/// The first three nodes vote.
+fn look<T>(topology: &Topology, cut: &[(u64, u64)], ask: impl FnOnce(&Layout<'_>) -> T) -> T {
+    let cut_pairs = cut
+        .iter()
+        .map(|(one, other)| (NodeId(*one), NodeId(*other)));
+    ask(&Layout {
+        topology,
+        voters: &[1, 2, 3].map(NodeId),
+        groups: &[],
+        cut_pairs: &cut_pairs.collect(),
+        unwritable: &[],
+        has_bucket: false,
+    })
+}
+
+fn unexpected(topology: &Topology) -> Vec<String> {
+    let risks = look(topology, &[], |layout| layout.assess_zones()).into_iter();
+    risks
+        .filter(|risk| !risk.is_chosen)
+        .map(|risk| risk.text)
+        .collect()
+}
+
+#[test]
+fn three_zones_with_one_vote_each_have_no_risk() {
+    for words in ["eu/a eu/b eu/c eu/a eu/a", "/a /b /", "eu/a us/a asia/a"] {
+        assert_eq!(
+            look(&topology(words), &[], |layout| layout.assess_zones()),
+            [],
+            "{words}"
+        );
+    }
+}
+
+#[test]
+fn a_fatal_zone_is_named_with_its_remedy() {
+    let changed = |words: &str, change: fn(&mut Topology)| {
+        let mut topology = topology(words);
+        change(&mut topology);
+        topology
+    };
+    for (topology, expected) in [
+        (
+            topology("/a /a /b"),
+            "losing zone a stops the quorum; add a node or a witness in a third zone",
+        ),
+        (
+            topology("eu/a eu/a eu/b eu/c"),
+            "losing zone eu/a stops the quorum; autopilot spreads the voters over the zones",
+        ),
+        (
+            changed("/a /b /c /a", |topology| {
+                topology.spreads_over_zones = false
+            }),
+            "losing zone a can lose the latest pushes to all repositories; finish the upgrade",
+        ),
+        (
+            changed("eu/a eu/a us/a asia/a", |topology| {
+                topology.goal = Some(Goal::Zone)
+            }),
+            "losing zone eu/a stops the quorum; add a storage node in a second zone of that region",
+        ),
+        (
+            changed("/a /b /c", |topology| {
+                topology.lost_zones = vec!["a".to_owned()]
+            }),
+            "zone a is lost",
+        ),
+    ] {
+        let found = unexpected(&topology);
+        assert!(found[0].starts_with(expected), "{expected}: {found:?}");
+    }
+}
+
+#[test]
+fn with_one_named_zone_every_risk_is_chosen() {
+    for words in ["/a /a /a", "/a /a /"] {
+        assert!(!look(&topology(words), &[], |layout| layout.assess_zones()).is_empty());
+        assert_eq!(unexpected(&topology(words)), [""; 0], "{words}");
+    }
+}
+
+#[test]
+fn a_zone_that_is_a_whole_region_repeats_the_words_of_the_region() {
+    let topology = topology("eu/a eu/a us/a asia/a");
+    let (regions, zones) = look(&topology, &[], |layout| {
+        (layout.assess(), layout.assess_zones())
+    });
+    assert!(!zones.is_empty());
+    assert_eq!(regions, zones);
+}
+
+#[test]
+fn a_holder_that_is_reached_through_another_node_still_takes_pushes() {
+    let mut topology = topology("eu/a us/a asia/a");
+    topology.nodes.get_mut(&NodeId(3)).unwrap().profile.blobs = crate::profile::BlobDuty::None;
+    topology.lost_regions = vec!["us".to_owned()];
+    let risks = |topology: &Topology, cut| look(topology, cut, |layout| layout.risks().join("\n"));
+    assert!(risks(&topology, &[]).contains("fail now"));
+    assert!(risks(&topology, &[(1, 2), (2, 3)]).contains("fail now"));
+    let detour = risks(&topology, &[(1, 2)]);
+    assert!(!detour.contains("fail now"), "{detour}");
+    assert!(
+        detour.contains("asia stops the quorum; repair the link between nodes 1 and 2"),
+        "{detour}"
+    );
+}
+
+#[test]
+fn a_cluster_without_rules_is_not_advised_to_relax_one() {
+    let mut topology = topology("/a /b /c");
+    topology.write_copies = 3;
+    assert!(
+        unexpected(&topology)[0].ends_with("add storage nodes with free space in the other zones")
+    );
+}
+
+#[test]
+fn a_drain_warns_only_if_it_takes_the_last_spare_copy() {
+    let warning = |words: &str| {
+        let mut topology = topology(words);
+        assert_eq!(look(&topology, &[], |layout| layout.drain_warning()), None);
+        topology
+            .nodes
+            .get_mut(&NodeId(3))
+            .unwrap()
+            .state
+            .is_draining = true;
+        look(&topology, &[], |layout| layout.drain_warning())
+    };
+    assert!(
+        warning("/ / /")
+            .unwrap()
+            .starts_with("node 3 is draining, so pushes to all repositories stop")
+    );
+    assert_eq!(warning("/ / / /"), None);
+}
