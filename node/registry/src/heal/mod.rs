@@ -27,6 +27,7 @@ mod recount;
 mod regions;
 mod repair;
 mod scrub;
+mod share;
 mod status;
 mod trim;
 mod watch;

@@ -174,26 +174,21 @@ impl Registry {
     }
 }
 
-/// Returns how many bytes of `group` belong on `node` when the copies are distributed in proportion to the nodes'
-/// capacities.
+/// Returns how many bytes of `group` belong on `node`.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "the fraction is between 0 and 1"
+)]
 fn share(topology: &Topology, group: &BlobGroup, node: NodeId) -> u64 {
-    let nodes = topology.lasting(&group.rules, &topology.up());
-    if !nodes.contains(&node) {
-        return 0;
+    if !topology.is_lasting(&group.rules, node) {
+        0
     } else if has_one_copy(topology, group) {
-        return group.held.bytes * u64::from(group.holders.contains(&node));
+        group.held.bytes * u64::from(group.holders.contains(&node))
+    } else {
+        let fraction = super::share::fraction(topology, &group.rules, node);
+        (group.held.bytes as f64 * fraction).round() as u64
     }
-    let capacity = |node: &NodeId| {
-        let known = topology.nodes.get(node);
-        u128::from(known.map_or(0, |known| known.profile.capacity_bytes))
-    };
-    // If any node's capacity is unknown, all nodes get the same weight, as in `placement::order`.
-    let is_weighted = nodes.iter().all(|node| capacity(node) > 0);
-    let weight = |node: &NodeId| if is_weighted { capacity(node) } else { 1 };
-    let copies = topology.choose(&group.rules, &[], &nodes).len() as u128;
-    let total: u128 = nodes.iter().map(weight).sum();
-    let bytes = u128::from(group.held.bytes) * (copies * weight(&node)).min(total) / total;
-    u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
 fn has_one_copy(topology: &Topology, group: &BlobGroup) -> bool {
