@@ -90,6 +90,7 @@ const JSON: &[&str] = &[
     "admin.v1.UsagePart",
     "admin.v1.UsageReport",
     "admin.v1.WebhookStatus",
+    "admin.v1.ZoneSurvival",
     "record.v1.Event",
     "resource.v1.AutopilotSettings",
     "resource.v1.BackupProgress",

@@ -175,13 +175,25 @@ pub(crate) fn broken_lines(endpoints: &Endpoints, broken: &BrokenImages) -> Vec<
     lines
 }
 
-/// Describes whether the cluster would survive the loss of a region. Returns no lines for a cluster in a single region.
-pub(crate) fn survival_lines(survival: Option<&proto::admin::Survival>) -> Vec<String> {
-    match survival {
-        Some(survival) if survival.can_lose_any_region => {
-            vec!["any one region can be lost".to_owned()]
+/// Describes whether the cluster would survive the loss of a region, and of a zone. Returns no lines for a cluster in a
+/// single region whose nodes have no zones.
+pub(crate) fn survival_lines(
+    regions: Option<&proto::admin::Survival>,
+    zones: Option<&proto::admin::ZoneSurvival>,
+) -> Vec<String> {
+    let reports = [
+        regions.map(|regions| ("region", regions.can_lose_any_region, &regions.risks)),
+        zones.map(|zones| ("zone", zones.can_lose_any_zone, &zones.risks)),
+    ];
+    let mut lines = Vec::new();
+    for (kind, survives, risks) in reports.into_iter().flatten() {
+        lines.extend(survives.then(|| format!("any one {kind} can be lost")));
+        // A zone that is a whole region has the same risks as that region.
+        for risk in risks {
+            if !lines.contains(risk) {
+                lines.push(risk.clone());
+            }
         }
-        Some(survival) => survival.risks.clone(),
-        None => Vec::new(),
     }
+    lines
 }

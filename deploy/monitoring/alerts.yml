@@ -68,6 +68,16 @@ groups:
           description: Run `clusterctl health`, which names each risk and its remedy.
           runbook: deploy/docs/regions.md#check-it
 
+      - alert: ArgosyZoneAtRisk
+        expr: min by (job) (argosy_zone_risks{kind="unexpected"}) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Cluster {{ $labels.job }} would not survive the loss of a zone.
+          description: Run `clusterctl health`, which names each risk and its remedy.
+          runbook: deploy/docs/zones.md#check-it
+
       - alert: ArgosyFrequentElections
         expr: max by (job) (changes(argosy_consensus_term[15m])) > 5
         for: 5m

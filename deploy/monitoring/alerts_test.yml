@@ -248,6 +248,25 @@ tests:
           - labels: '{alertname="ArgosyRegionAtRisk", severity="warning", job="argosy"}'
             value: 1
 
+  - name: a zone gets a majority of the votes
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_zone_risks{job="argosy", instance="a", kind="chosen"}
+        values: 1x40
+      - series: argosy_zone_risks{job="argosy", instance="a", kind="unexpected"}
+        values: 0x15 1x25
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - labels: '{alertname="ArgosyZoneAtRisk", severity="warning", job="argosy"}'
+            value: 1
+
   - name: an election every minute
     interval: 1m
     input_series:

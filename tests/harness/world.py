@@ -78,11 +78,12 @@ class World(Fleet):
         self.routes.open_route(node)
         return node
 
-    def place(self, region: str) -> list[str]:
-        """The flags that put the next machine into a zone of its own in `region`."""
+    def place(self, place: str) -> list[str]:
+        """The flags that put the next machine into `region/zone`, or into a zone of its own in `region`."""
         number = len(self.nodes) + 1
+        region, _, zone = place.partition("/")
         self.regions[number] = region
-        return [f"--region={region}", f"--zone={region}-{number}"]
+        return [f"--region={region}", f"--zone={zone or f'{region}-{number}'}"]
 
     def grow(self, regions: str) -> list[Member]:
         """One machine a word. `asia?` is a witness."""

@@ -126,7 +126,9 @@ fn print_status(format: Format, status: &AutopilotStatus) {
     status.settings.iter().for_each(print_settings);
     if let Some(tolerance) = status.failure_tolerance {
         println!("failure tolerance: {tolerance}");
-        for line in crate::overview::survival_lines(status.survival.as_ref()) {
+        for line in
+            crate::overview::survival_lines(status.survival.as_ref(), status.zone_survival.as_ref())
+        {
             println!("{}", printable(&line));
         }
         println!();

@@ -51,6 +51,7 @@ async fn verdict_from_status(endpoints: &Endpoints) -> Result<HealthVerdict, Com
         warnings,
         jobs: Vec::new(),
         survival: None,
+        zone_survival: None,
         edges: None,
     })
 }
@@ -77,10 +78,11 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
             .warnings
             .iter()
             .for_each(|line| println!("warning: {}", printable(line)));
-        let survival = overview::survival_lines(verdict.survival.as_ref());
+        let survival =
+            overview::survival_lines(verdict.survival.as_ref(), verdict.zone_survival.as_ref());
         for line in survival
             .iter()
-            .filter(|line| !verdict.warnings.contains(line))
+            .filter(|line| verdict.has_quorum && !verdict.warnings.contains(line))
         {
             println!("{}", printable(line));
         }

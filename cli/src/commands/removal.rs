@@ -52,27 +52,44 @@ pub(crate) struct RemoveArguments {
     allow_few: bool,
 }
 
-/// Runs `change`, and warns of each risk that it adds to the loss of a node or a region.
+/// Runs `change`, and warns of each risk that it adds to the loss of a node, a zone or a region.
 pub(super) async fn warn_of_risks(
     endpoints: &Endpoints,
     change: impl Future<Output = Result<(), CommandError>>,
 ) -> Result<(), CommandError> {
     let status = async || client::status(endpoints).await.unwrap_or_default();
     let before = status().await;
-    for region in before
+    let regions = before
         .survival
         .iter()
-        .flat_map(|survival| &survival.lost_regions)
-    {
+        .flat_map(|regions| &regions.lost_regions);
+    let zones = before
+        .zone_survival
+        .iter()
+        .flat_map(|zones| &zones.lost_zones);
+    let lost = regions
+        .map(|name| ("region", name))
+        .chain(zones.map(|name| ("zone", name)));
+    for (kind, name) in lost {
         eprintln!(
-            "clusterctl: region {} is lost; drains and removals wait until its storage nodes are \
+            "clusterctl: {kind} {} is lost; drains and removals wait until its storage nodes are \
              reachable again, are marked down, or are all draining",
-            crate::output::printable(region)
+            crate::output::printable(name)
         );
     }
     Box::pin(change).await?;
     let now = status().await;
-    let risks = |status: &StatusReply| status.survival.clone().unwrap_or_default().risks;
+    let risks = |status: &StatusReply| {
+        let mut risks = status.survival.clone().unwrap_or_default().risks;
+        let mut zones = status
+            .zone_survival
+            .clone()
+            .unwrap_or_default()
+            .unexpected_risks;
+        zones.retain(|risk| !risks.contains(risk));
+        risks.append(&mut zones);
+        risks
+    };
     let known = risks(&before);
     for risk in risks(&now).iter().filter(|risk| !known.contains(risk)) {
         eprintln!("clusterctl: warning: {}", crate::output::printable(risk));

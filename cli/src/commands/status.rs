@@ -213,7 +213,7 @@ fn as_json(first: &StatusReply, rows: &[Row], broken: &BrokenImages) -> Value {
         "has_quorum": overview::with_quorum(first, rows).is_some(),
         "lost_blobs": totals.lost_blobs, "unavailable_blobs": totals.unavailable_blobs, "broken": broken.as_json(),
         "replication_differs": !overview::differing_settings(rows).is_empty(),
-        "survival": first.survival, "edges": overview::edges(rows),
+        "survival": first.survival, "zone_survival": first.zone_survival, "edges": overview::edges(rows),
         "voters": voters, "even_voters": voters > 0 && voters.is_multiple_of(2),
         "copies": first.copies, "write_copies": first.write_copies,
         "feature_level": first.feature_level, "held_back_by": held_back_by(first).1,
@@ -289,7 +289,10 @@ fn print_tables(endpoints: &Endpoints, first: &StatusReply, rows: &[Row], broken
         }
     }
     let mut settings = overview::differing_settings(rows);
-    settings.extend(overview::survival_lines(first.survival.as_ref()));
+    settings.extend(overview::survival_lines(
+        first.survival.as_ref(),
+        first.zone_survival.as_ref(),
+    ));
     for line in overview::broken_lines(endpoints, broken)
         .iter()
         .chain(&settings)

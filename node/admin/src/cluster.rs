@@ -174,6 +174,9 @@ impl Cluster {
             if let Some(survival) = &mut map.health.survival {
                 (survival.risks, survival.unexpected_risks) = Default::default();
             }
+            if let Some(zones) = &mut map.health.zone_survival {
+                (zones.risks, zones.unexpected_risks) = Default::default();
+            }
             for report in map.nodes.iter_mut().flat_map(|node| &mut node.report) {
                 (report.reason, report.http_address) = Default::default();
             }
@@ -282,6 +285,8 @@ mod tests {
         let survival = status.survival.get_or_insert_default();
         survival.risks = vec!["pushes to merger/* fail now".to_owned()];
         survival.unexpected_risks = survival.risks.clone();
+        let zones = status.zone_survival.get_or_insert_default();
+        (zones.risks, zones.unexpected_risks) = (survival.risks.clone(), survival.risks.clone());
         let cluster = Cluster::new(Arc::new(status));
         let verdict = cluster.health(&Principal::Anybody).await.unwrap();
         assert!(verdict.survival.is_some());

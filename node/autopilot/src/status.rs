@@ -38,6 +38,7 @@ pub(crate) fn of(cluster: &Cluster, plan: &Plan) -> AutopilotStatus {
         waiting: plan.waiting.clone(),
         nodes: cluster.nodes.iter().map(node).collect(),
         survival: None,
+        zone_survival: None,
     }
 }
 

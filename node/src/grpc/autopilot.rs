@@ -25,6 +25,7 @@ impl Autopilot for AutopilotService {
         let status = self.0.autopilot.status().map_err(of_autopilot)?;
         Ok(Response::new(AutopilotStatus {
             survival: self.0.checks.survival().await,
+            zone_survival: self.0.checks.zone_survival().await,
             ..status
         }))
     }

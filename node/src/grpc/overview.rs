@@ -108,12 +108,13 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
     let facts = log::read(parts.raft.as_ref(), |view| Facts::read(view, raft.node))
         .map_err(|error| status::of_view(&error))?;
     // A disk that does not even tell its size, or how it is, is named by the reason. Whoever asks waits for it once.
-    let (damaged, disk, repair, findings, survival, not_ready, full) = tokio::join!(
+    let (damaged, disk, repair, findings, survival, zone_survival, not_ready, full) = tokio::join!(
         BlobStore::damaged(parts.blobs.as_ref()),
         parts.blobs.usage(),
         parts.registry.repair_status(),
         parts.checks.findings(),
         parts.checks.survival(),
+        parts.checks.zone_survival(),
         crate::services::readiness::reason_with(&parts.raft, &*parts.blobs),
         crate::services::readiness::full_disk(&parts.registry, &*parts.blobs)
     );
@@ -163,6 +164,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         is_lagging: matches!(parts.raft.behind(), Some(Behind::Stalled(_))),
         findings: Some(findings),
         survival,
+        zone_survival,
         raft_timeouts: parts.checks.raft_timeouts.clone(),
         cache: rpc::edge_cache(&parts.registry),
         voter_sets: raft.voter_sets.iter().map(|set| voter_set(set)).collect(),

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use consensus::{RaftNode, Role};
 use metadata::log;
+use metadata::placement::DomainKind;
 use metadata::query;
 use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
@@ -67,7 +68,9 @@ impl Collector {
         if let Err(error) = blob_directory(&mut page, &self.registry, &self.disks).await {
             tracing::warn!(%error, "failed to collect some metrics");
         }
-        regions(&mut page, self.checks.region_risks().await);
+        for kind in [DomainKind::Region, DomainKind::Zone] {
+            risks(&mut page, kind, self.checks.risks(kind).await);
+        }
         Ok([page.0.gather(), prometheus::gather()].concat())
     }
 
@@ -78,14 +81,24 @@ impl Collector {
     }
 }
 
-fn regions(page: &mut Page, risks: Option<(usize, usize)>) {
+fn risks(page: &mut Page, domain: DomainKind, risks: Option<(usize, usize)>) {
     let Some((chosen, unexpected)) = risks else {
         return;
     };
     let kinds = [("chosen", chosen), ("unexpected", unexpected)];
+    let (name, help) = match domain {
+        DomainKind::Region => (
+            "argosy_region_risks",
+            "Number of reasons why the cluster would not survive the loss of one of its regions.",
+        ),
+        DomainKind::Zone => (
+            "argosy_zone_risks",
+            "Number of reasons why the cluster would not survive the loss of one of its zones.",
+        ),
+    };
     page.gauges(
-        "argosy_region_risks",
-        "Number of reasons why the cluster would not survive the loss of one of its regions.",
+        name,
+        help,
         ["kind"],
         kinds.map(|(kind, count)| ([kind.to_owned()], count)),
     );

@@ -8,7 +8,8 @@ use admin::Admin;
 use consensus::Stranger;
 use metadata::ids::NodeId;
 use metadata::log::MetadataLog as _;
-use proto::admin::{Findings, Survival};
+use metadata::placement::DomainKind;
+use proto::admin::{Findings, Survival, ZoneSurvival};
 use registry::Registry;
 use tls::Tls;
 
@@ -126,15 +127,33 @@ impl Checks {
         self.admin.survival(&self.registry, &voters).await.ok()?
     }
 
-    /// Counts the reasons why the cluster could not survive the loss of a region: first those that the operator has
-    /// chosen to accept, then the unexpected ones. Returns `None` if the state cannot be read.
-    pub(crate) async fn region_risks(&self) -> Option<(usize, usize)> {
+    /// Reports whether the cluster can survive the loss of a zone. Returns `None` if no voter or spare has a zone, or if
+    /// the state cannot be read.
+    pub(crate) async fn zone_survival(&self) -> Option<ZoneSurvival> {
         let voters = self.raft.status().voter_sets.pop()?;
-        let survival = self.admin.survival(&self.registry, &voters).await.ok()?;
-        // A cluster that runs in a single region counts as having one risk that the operator has accepted.
-        Some(survival.map_or((1, 0), |survival| {
-            let unexpected = survival.unexpected_risks.len();
-            (survival.risks.len() - unexpected, unexpected)
+        self.admin
+            .zone_survival(&self.registry, &voters)
+            .await
+            .ok()?
+    }
+
+    /// Counts the reasons why the cluster could not survive the loss of a domain of this kind: first those that the
+    /// operator has chosen to accept, then the unexpected ones. Returns `None` if the state cannot be read.
+    pub(crate) async fn risks(&self, kind: DomainKind) -> Option<(usize, usize)> {
+        let (voters, registry) = (self.raft.status().voter_sets.pop()?, &self.registry);
+        let risks = match kind {
+            DomainKind::Region => {
+                let survival = self.admin.survival(registry, &voters).await.ok()?;
+                survival.map(|regions| (regions.risks, regions.unexpected_risks))
+            }
+            DomainKind::Zone => {
+                let survival = self.admin.zone_survival(registry, &voters).await.ok()?;
+                survival.map(|zones| (zones.risks, zones.unexpected_risks))
+            }
+        };
+        // A cluster in a single region, or without zones, counts as having one risk that the operator has accepted.
+        Some(risks.map_or((1, 0), |(all, unexpected)| {
+            (all.len() - unexpected.len(), unexpected.len())
         }))
     }
 

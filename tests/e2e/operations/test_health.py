@@ -37,7 +37,7 @@ def test_a_follower_reports_the_leaders_jobs_and_a_killed_node(tmp_path, stable_
         assert verdict(node)["problems"] == [f"node {other.id} is unreachable"]
         assert admin(node, "status")["nodes"][other.id - 1]["state"] != "up"
         anonymous = json.loads(expect(node.registry().request("GET", "/api/v1/health"), 200).body)
-        details = {"problems": [], "warnings": [], "jobs": [], "survival": None, "edges": None}
+        details = {"problems": [], "warnings": [], "jobs": [], "survival": None, "zone_survival": None, "edges": None}
         assert anonymous == {"healthy": False, "has_quorum": True, **details}
         assert b"The cluster is unhealthy" in node.registry().request("GET", "/ui/cluster").body
 

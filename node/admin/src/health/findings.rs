@@ -21,6 +21,9 @@ impl Admin {
         let mut findings = Findings::default();
         findings.warnings.extend(registry.route_warnings()?);
         super::survival::note_links(&mut findings, self.log.node_id(), registry).await;
+        findings
+            .cluster_warnings
+            .extend(self.drain_warning(registry).await?);
         blocking(move || {
             let jobs = admin.work.jobs().list().into_iter();
             findings.jobs = jobs

@@ -1,10 +1,11 @@
-//! Checks whether the cluster would survive the loss of a region, and which of its nodes cannot reach each other.
+//! Checks whether the cluster would survive the loss of a region or a zone, and which of its nodes cannot reach each
+//! other.
 
 use metadata::ids::NodeId;
-use metadata::placement::{Goal, Topology};
+use metadata::placement::{DomainKind, Goal, Topology};
 use metadata::query;
-use metadata::survival::{self, Layout};
-use proto::admin::{Findings, Survival};
+use metadata::survival::{self, Layout, Risk};
+use proto::admin::{Findings, StatusReply, Survival, ZoneSurvival};
 use registry::Registry;
 
 use crate::{Admin, Result};
@@ -18,30 +19,78 @@ impl Admin {
         registry: &Registry,
         voters: &[NodeId],
     ) -> Result<Option<Survival>> {
+        let has_regions = |topology: &Topology| topology.regions().len() >= 2;
+        self.assess(registry, voters, has_regions, |layout| {
+            let (risks, unexpected_risks) = texts(layout.assess());
+            Survival {
+                goal: layout
+                    .topology
+                    .goal
+                    .map(Goal::name)
+                    .unwrap_or_default()
+                    .to_owned(),
+                can_lose_any_region: risks.is_empty(),
+                risks,
+                unexpected_risks,
+                lost_regions: layout.topology.lost_regions.clone(),
+            }
+        })
+        .await
+    }
+
+    /// Assesses whether the cluster would survive the loss of any one zone. Returns `None` unless a voter or spare has
+    /// a zone.
+    #[crate::boxed]
+    pub async fn zone_survival(
+        &self,
+        registry: &Registry,
+        voters: &[NodeId],
+    ) -> Result<Option<ZoneSurvival>> {
+        let has_zone = |topology: &Topology| !topology.domains(DomainKind::Zone).is_empty();
+        self.assess(registry, voters, has_zone, |layout| {
+            let (risks, unexpected_risks) = texts(layout.assess_zones());
+            ZoneSurvival {
+                can_lose_any_zone: risks.is_empty(),
+                risks,
+                unexpected_risks,
+                lost_zones: layout.topology.lost_zones.clone(),
+            }
+        })
+        .await
+    }
+
+    /// Returns a warning if a drain has left pushes unable to tolerate the failure of another node.
+    pub(super) async fn drain_warning(&self, registry: &Registry) -> Result<Option<String>> {
+        let has_drain =
+            |topology: &Topology| topology.nodes.values().any(|node| node.state.is_draining);
+        // The warning is only about copies, so the voters do not matter.
+        let warning = self.assess(registry, &[], has_drain, |layout| layout.drain_warning());
+        Ok(warning.await?.flatten())
+    }
+
+    /// Calls `report` with the cluster as this node sees it. Returns `None` if the topology is not relevant.
+    async fn assess<T>(
+        &self,
+        registry: &Registry,
+        voters: &[NodeId],
+        is_relevant: impl Fn(&Topology) -> bool,
+        report: impl Fn(&Layout<'_>) -> T,
+    ) -> Result<Option<T>> {
         let topology = self.look(|view| Ok(Topology::load(view)?))?;
-        if topology.regions().len() < 2 {
+        if !is_relevant(&topology) {
             return Ok(None);
         }
         let topology = topology.seen_by(|node| registry.reaches(node));
         let unwritable = registry.unwritable().await;
         self.look(|view| {
-            let layout = Layout {
+            Ok(Some(report(&Layout {
                 topology: &topology,
                 voters,
                 groups: &query::blob_groups(view)?,
                 cut_pairs: &registry.connectivity().cut_pairs(),
                 unwritable: &unwritable,
                 has_bucket: registry.has_bucket() && !topology.leaves_bucket,
-            };
-            let risks = layout.assess();
-            let unexpected = risks.iter().filter(|risk| !risk.is_chosen);
-            Ok(Some(Survival {
-                goal: topology.goal.map(Goal::name).unwrap_or_default().to_owned(),
-                can_lose_any_region: risks.is_empty(),
-                unexpected_risks: unexpected.map(|risk| risk.text.clone()).collect(),
-                risks: risks.into_iter().map(|risk| risk.text).collect(),
-                lost_regions: topology.lost_regions.clone(),
-            }))
+            })))
         })
     }
 
@@ -54,6 +103,16 @@ impl Admin {
             ))
         })
     }
+}
+
+/// Returns the texts of all risks, and those of the unexpected ones.
+fn texts(risks: Vec<Risk>) -> (Vec<String>, Vec<String>) {
+    let unexpected = risks.iter().filter(|risk| !risk.is_chosen);
+    let unexpected = unexpected.map(|risk| risk.text.clone()).collect();
+    (
+        risks.into_iter().map(|risk| risk.text).collect(),
+        unexpected,
+    )
 }
 
 /// Adds warnings about the broken network links that this node knows of, and a warning if it is still verifying its
@@ -75,9 +134,19 @@ pub(super) async fn note_links(findings: &mut Findings, node: NodeId, registry: 
     }));
 }
 
+/// Returns warnings about the risks of losing a region or a zone.
+pub(super) fn warnings(status: &StatusReply) -> Vec<String> {
+    let regions = status.survival.iter().flat_map(region_warnings);
+    let zones = status
+        .zone_survival
+        .iter()
+        .flat_map(|zones| zones.unexpected_risks.clone());
+    regions.chain(zones).collect()
+}
+
 /// Returns warnings about the risks of losing a region. If the operator has chosen to survive only the loss of a zone,
 /// the risks that follow from this choice are omitted.
-pub(super) fn warnings(survival: &Survival) -> Vec<String> {
+fn region_warnings(survival: &Survival) -> Vec<String> {
     let choose = "this cluster has several regions and no survival goal. To survive the loss of a whole \
          region, run `clusterctl placement goal region`. If surviving the loss of one zone is \
          enough, run `clusterctl placement goal zone`";

@@ -45,7 +45,10 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     }
     warnings.extend(differing_trust(own, &all));
     warnings.extend(differing_timeouts(own, &all));
-    warnings.extend(speaker.survival.iter().flat_map(super::survival::warnings));
+    // Without a quorum, the effects of further losses would only bury the cause of the outage.
+    if has_quorum {
+        warnings.extend(super::survival::warnings(speaker));
+    }
     if let Some(findings) = &speaker.findings {
         problems.extend_from_slice(&findings.cluster_problems);
         warnings.extend_from_slice(&findings.cluster_warnings);
@@ -85,6 +88,7 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     HealthVerdict {
         edges: edges::summary(own, &all),
         survival: speaker.survival.clone(),
+        zone_survival: speaker.zone_survival.clone(),
         healthy: problems.is_empty(),
         has_quorum,
         problems,
@@ -338,6 +342,22 @@ mod tests {
             assert_eq!((verdict.healthy, verdict.warnings.len()), (true, warnings));
             assert_eq!(verdict.survival.unwrap().risks, ["eu"]);
         }
+    }
+
+    #[test]
+    fn an_unexpected_zone_risk_warns_once_and_only_with_a_quorum() {
+        let warnings = |has_quorum: bool| {
+            let mut own = status(1, Findings::default());
+            own.has_quorum = Some(has_quorum);
+            let regions = own.survival.get_or_insert_default();
+            (regions.goal, regions.risks) = ("region".to_owned(), vec!["both".to_owned()]);
+            let zones = own.zone_survival.get_or_insert_default();
+            zones.unexpected_risks = vec!["both".to_owned(), "zone".to_owned()];
+            zones.risks = [&zones.unexpected_risks[..], &["chosen".to_owned()]].concat();
+            verdict(&own, &[]).warnings
+        };
+        assert_eq!(warnings(true), ["both", "zone"]);
+        assert_eq!(warnings(false), [""; 0]);
     }
 
     #[test]
