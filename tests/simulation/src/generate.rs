@@ -108,6 +108,17 @@ fn machines(rng: &mut Rng, regions: usize, has_zones: bool) -> Vec<Spec> {
     machines
 }
 
+/// Returns the actions that power off the machine's zone and start it again.
+fn zone_outage(machine: usize, Spec { region, zone, .. }: Spec) -> (Action, Option<Action>) {
+    match zone {
+        Some(zone) => (
+            Action::LoseZone(region, zone),
+            Some(Action::ReturnZone(region, zone)),
+        ),
+        None => (Action::PowerOff(machine), Some(Action::Start(machine))),
+    }
+}
+
 #[derive(Clone, Copy)]
 enum Kind {
     Crash,
@@ -197,9 +208,7 @@ impl Generator {
     fn fault(&mut self) {
         let rng = &mut self.rng;
         let (machine, region) = (rng.index(self.machines.len()), rng.index(self.regions));
-        let Spec {
-            region: home, zone, ..
-        } = self.machines[machine];
+        let zone_outage = zone_outage(machine, self.machines[machine]);
         let outage = rng
             .pick(&[
                 Action::Kill(machine),
@@ -213,15 +222,11 @@ impl Generator {
                 self.push(outage);
                 (Action::Start(machine), None)
             }
+            // Losing the only region stops every machine, which leaves little to judge.
+            Kind::Region if self.regions == 1 && rng.percent(70) => zone_outage,
             Kind::Wipe => (Action::Wipe(machine), None),
             Kind::Corrupt => (Action::Corrupt(machine), Some(Action::Scrub(machine))),
-            Kind::Zone => match zone {
-                Some(zone) => (
-                    Action::LoseZone(home, zone),
-                    Some(Action::ReturnZone(home, zone)),
-                ),
-                None => (Action::PowerOff(machine), Some(Action::Start(machine))),
-            },
+            Kind::Zone => zone_outage,
             Kind::FullDisk => (Action::FillDisk(machine), Some(Action::FreeDisk(machine))),
             Kind::Skew => {
                 let seconds = *rng.pick(&[-86_400 * 400, -3600, -20, 20, 3600, 86_400 * 400]);

@@ -1,4 +1,5 @@
-//! The copies that the manual promises for an acknowledged push, derived from `placement.md` and `regions.md`.
+//! The copies that the manual promises for an acknowledged push, derived from `placement.md`, `regions.md` and
+//! `zones.md`.
 
 use std::collections::BTreeMap;
 

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::{Cluster, START_UNIX_SECONDS};
 use crate::facts::Facts;
 use crate::oracles::safety::Safety;
-use crate::oracles::{self, convergence, stall};
+use crate::oracles::{self, convergence, stall, votes};
 use crate::plan::{Action, Plan, Planted, Step};
 use crate::report::{Finding, Report, Rule, Stop, Symptom};
 use crate::{load, lock};
@@ -172,6 +172,7 @@ struct Run<'a> {
 impl Run<'_> {
     async fn steps(&mut self, steps: &[Step]) -> anyhow::Result<()> {
         let cluster = self.cluster;
+        votes::check(cluster).await;
         // The load pauses while the cluster heals: it would keep making garbage.
         for part in steps.split_inclusive(|Step(_, action)| *action == Action::Heal) {
             let loaded = async {

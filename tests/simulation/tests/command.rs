@@ -114,6 +114,16 @@ fn bad_input_is_no_finding() -> Result<()> {
             &[],
             "at most 200",
         ),
+        (
+            plan(r#""machines": [{"zone": 4}]"#),
+            &[],
+            "there is no zone 4",
+        ),
+        (
+            plan(r#""machines": [{}], "mutant": "x""#),
+            &[],
+            "the mutants are unstored-copy, ",
+        ),
         (misspelt.to_owned(), &[], "expected one of `cut`"),
         (ruled("home", "0"), &["--log", "a=b=c"], "--log"),
     ] {

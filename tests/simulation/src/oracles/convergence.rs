@@ -54,11 +54,7 @@ async fn converge(cluster: &Cluster) -> Result<(), (Rule, anyhow::Error)> {
         .map_err(healing)?;
     // From now on, the safety oracle accepts no excuse for an absent copy.
     lock(&cluster.losses).destroyed.clear();
-    let has_spread_votes =
-        || async { votes::check(&Facts::gather(cluster).context("no node runs")?) };
-    settle(cluster, has_spread_votes)
-        .await
-        .map_err(|error| (Rule::Votes, error))?;
+    votes::check(cluster).await;
     settle(cluster, || is_collected(cluster))
         .await
         .map_err(|error| (Rule::Garbage, error))?;
@@ -85,7 +81,7 @@ async fn scrub(cluster: &Cluster, machine: usize) -> anyhow::Result<()> {
         }
         finished
     };
-    until(PATIENCE, || start_and_finish()).await.map(drop)
+    until(PATIENCE, start_and_finish).await.map(drop)
 }
 
 async fn settle<F: Future<Output = anyhow::Result<()>>>(

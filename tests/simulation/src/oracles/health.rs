@@ -42,7 +42,10 @@ impl Claims {
                 let survival = self.verdict.survival.as_ref();
                 survival.is_some_and(|survival| survival.can_lose_any_region)
             }
-            Kind::Zone => false,
+            Kind::Zone => {
+                let survival = self.verdict.zone_survival.as_ref();
+                survival.is_some_and(|survival| survival.can_lose_any_zone)
+            }
         }
     }
 

@@ -8,7 +8,7 @@ mod ready;
 pub(crate) mod safety;
 pub(crate) mod stall;
 mod survival;
-mod votes;
+pub(crate) mod votes;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,12 +1,27 @@
-//! Checks that no region or zone has a majority of the votes once the cluster has healed.
+//! Checks that no region or zone has a majority of the votes while every node is healthy.
 
-use anyhow::ensure;
+use std::time::Duration;
 
+use anyhow::{Context as _, ensure};
+
+use crate::cluster::{Cluster, until};
 use crate::facts::{Facts, count_regions, count_zones};
 use crate::plan::{REGIONS, ZONES};
+use crate::report::Rule;
 
-/// Applies the rules of `regions.md` to a cluster in which every node is healthy.
-pub(super) fn check(facts: &Facts) -> anyhow::Result<()> {
+/// Autopilot needs a few steps, and waits 10 s before each.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Waits until the votes are spread. Every node must be healthy, as in a cluster that has just formed or healed.
+pub(crate) async fn check(cluster: &Cluster) {
+    let is_spread = || async { check_now(&Facts::gather(cluster).context("no node runs")?) };
+    if let Err(error) = until(PATIENCE, is_spread).await {
+        cluster.found(Rule::Votes, format!("{error:#}"));
+    }
+}
+
+/// Applies the rules of `regions.md` and `zones.md`.
+fn check_now(facts: &Facts) -> anyhow::Result<()> {
     let has_several_regions = count_regions(facts.voters_and_spares()) > 1;
     for set in &facts.voter_sets {
         let voters = Vec::from_iter(set.iter().filter_map(|id| facts.member(*id)));
