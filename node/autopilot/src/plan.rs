@@ -292,7 +292,8 @@ fn unsettled(node: &Node, is_changing: bool) -> Option<String> {
     let id = node.id;
     match node.health {
         _ if node.is_leaving || node.profile.blobs == BlobDuty::Cache => None,
-        // A new leader has not contacted every node yet.
+        // Report nothing just after the leader or the voters change, because a new leader has not contacted every node
+        // yet.
         Health::Unreachable { .. } if is_changing => None,
         Health::Unreachable { seconds_left } => Some(format!(
             "node {id} is unreachable, and will be treated as dead in {seconds_left} s"

@@ -178,7 +178,7 @@ pub struct Reasons<'a> {
     name: &'a RepositoryName,
     immutable: Vec<Stored<ImmutableRule>>,
     sets: Keepers<'a>,
-    /// Finding these reads every tag of the repository, so it is done at most once.
+    /// The images that cached tags fall back to. They are computed at most once, because that reads every tag.
     earlier_images: OnceCell<BTreeMap<Digest, Tag>>,
 }
 

@@ -54,8 +54,9 @@ impl Layout<'_> {
         let topology = self.topology;
         let after = topology.after_losing(lost);
         let mut holders = self.writable();
-        let outside = topology.remaining(&holders, lost);
+        let mut outside = topology.remaining(&holders, lost);
         holders.retain(|node| !outside.contains(node));
+        outside.extend(self.relayed(&topology.remaining(&self.members(), lost)));
         let is_in_bucket =
             |rule: RuleId| self.has_bucket && topology.may_hold(&[rule], NodeId::BUCKET);
         let rules = Vec::from_iter(self.rules().filter(|rule| self.takes_pushes(*rule)));
@@ -64,10 +65,7 @@ impl Layout<'_> {
         };
         let is_exposed = |group: &&BlobGroup| {
             topology.is_only_in(&group.holders, lost)
-                && group
-                    .rules
-                    .iter()
-                    .any(|rule| self.spreads(*rule, lost.kind()))
+                && group.rules.iter().any(|rule| self.spreads(*rule, lost))
         };
         Impact {
             stops_quorum: !self
@@ -94,25 +92,53 @@ impl Layout<'_> {
 
     /// Returns true if a push under the rule succeeds now, directly or through a relay.
     fn takes_pushes(&self, rule: RuleId) -> bool {
-        let mut holders = self.writable();
-        let mut relayed = self.topology.up();
-        relayed.retain(|node| {
-            !holders.contains(node) && !self.unwritable.contains(node) && self.has_relay(*node)
-        });
-        holders.extend(relayed);
+        let holders = [self.writable(), self.relayed(&self.members())].concat();
         self.topology.acknowledged(rule, &holders).is_met()
     }
 
-    /// Returns true if the node runs behind a cut link, and a present node can relay blobs to it.
-    fn has_relay(&self, node: NodeId) -> bool {
-        let is_cut = |peer: &NodeId| self.cut_pairs.contains(&(node.min(*peer), node.max(*peer)));
-        let peers = Vec::from_iter(self.topology.voters_and_spares().map(|(id, _)| *id));
-        peers.iter().any(is_cut) && !self.topology.present(&peers).iter().all(is_cut)
+    fn members(&self) -> Vec<NodeId> {
+        self.topology
+            .voters_and_spares()
+            .map(|(id, _)| *id)
+            .collect()
     }
 
-    /// Returns true if repair should give the rule's blobs a copy in a second domain of this kind.
-    fn spreads(&self, rule: RuleId, kind: DomainKind) -> bool {
-        (kind == DomainKind::Zone || self.home(rule).is_none())
+    /// Returns the holders among `members` that count as absent because one of their links is cut, although another of
+    /// these members still reaches them and can relay blobs.
+    fn relayed(&self, members: &[NodeId]) -> Vec<NodeId> {
+        let (all, relays) = (self.members(), self.topology.present(members));
+        let has_relay = |node: &NodeId| {
+            let is_cut =
+                |peer: &NodeId| self.cut_pairs.contains(&(*node.min(peer), *node.max(peer)));
+            all.iter().any(is_cut) && !relays.iter().all(is_cut)
+        };
+        let mut holders = self.topology.up();
+        holders.retain(|node| {
+            members.contains(node)
+                && !relays.contains(node)
+                && !self.unwritable.contains(node)
+                && has_relay(node)
+        });
+        holders
+    }
+
+    /// Returns true if the rule allows only one region, and no holder there is outside `domain`.
+    fn is_confined(&self, rule: RuleId, domain: Domain<'_>) -> bool {
+        let mut allowed = self.members();
+        allowed.retain(|node| self.topology.may_hold(&[rule], *node));
+        self.home(rule).is_some_and(|home| match domain {
+            Domain::Region(region) => region == home,
+            _ => !allowed.is_empty() && self.topology.remaining(&allowed, domain).is_empty(),
+        })
+    }
+
+    /// Returns true if repair should give the rule's blobs a copy outside `domain`.
+    fn spreads(&self, rule: RuleId, domain: Domain<'_>) -> bool {
+        let may_leave = match domain.kind() {
+            DomainKind::Region => self.home(rule).is_none(),
+            DomainKind::Zone => !self.is_confined(rule, domain),
+        };
+        may_leave
             && self
                 .topology
                 .terms(rule)

@@ -10,7 +10,7 @@ use crate::lock;
 use crate::plan::{Role, TEAMS};
 use crate::stock::Stock;
 
-/// The share of a disk's live images of which one corruption damages a blob.
+/// The chance, in percent, that a `Corrupt` step damages one blob of each live image.
 const CORRUPTED_PERCENT: u64 = 40;
 
 impl Cluster {

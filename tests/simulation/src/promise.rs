@@ -7,8 +7,8 @@ use crate::cluster::Cluster;
 use crate::facts::{Facts, Member, count_regions};
 use crate::plan::{Goal, REGIONS, TEAMS};
 
-/// A weaker promise still applies for this many seconds in which the log has advanced. In that time a request ends, and
-/// the leader notices new voters or a zone that has returned.
+/// A weaker promise still applies for this long, so that a request can end and the leader can notice new voters or a
+/// zone that has returned. Only seconds in which the log advances count.
 const MEMORY_SECONDS: u64 = 60;
 
 /// The least that a blob must have when its upload is acknowledged.

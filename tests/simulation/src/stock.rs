@@ -13,12 +13,12 @@ use crate::ledger::Fate;
 use crate::lock;
 use crate::plan::Goal;
 
-/// The copies that the plan has destroyed since the cluster last healed, by machine.
+/// The copies that the plan has destroyed, each as its machine and its digest.
 #[derive(Default)]
 pub(crate) struct Losses {
-    /// The copies that were wiped or corrupted.
+    /// The copies that were wiped or corrupted since the cluster last healed.
     pub(crate) destroyed: BTreeSet<(usize, Digest)>,
-    /// The copies that were corrupted. Only these need to be hashed to see whether they are intact.
+    /// The copies that were ever corrupted. Only these need to be hashed to see whether they are intact.
     pub(crate) corrupted: BTreeSet<(usize, Digest)>,
 }
 

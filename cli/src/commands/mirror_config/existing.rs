@@ -80,8 +80,8 @@ pub(super) fn append(settings: &mut Table, key: &str, values: impl IntoIterator<
 /// Writes a value as TOML on one line.
 pub(super) fn inline(value: &Value) -> String {
     match value {
-        // A JSON string is also a basic string of TOML, and never takes several lines. Only TOML also requires the
-        // character DEL to be escaped.
+        // A JSON string is also a basic string of TOML, and never takes several lines. Unlike JSON, TOML also
+        // requires DEL to be escaped.
         Value::String(text) => serde_json::Value::from(text.as_str())
             .to_string()
             .replace('\x7f', "\\u007F"),

@@ -111,7 +111,8 @@ fn count(cluster: &Cluster, candidates: &[&Node]) -> usize {
     }
 }
 
-/// Returns the node's domain of this kind. All nodes without a region are treated as one region.
+/// Returns the node's domain of this kind. It is `None` for a node without a region, so callers treat all such nodes as
+/// one region.
 fn domain_of(kind: DomainKind, node: &Node) -> Option<Domain<'_>> {
     kind.domain_of(node.id, &node.profile)
 }

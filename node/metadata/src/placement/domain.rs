@@ -139,12 +139,14 @@ impl Lost<'_> {
         }
     }
 
-    /// Returns true if the node's region or zone is lost.
+    /// Returns true if the node's region is lost, or if the node is a holder in a lost zone. A zone is lost as soon as
+    /// its holders are unreachable, which says nothing about a witness or an edge there.
     pub(super) fn contains(self, node: &Standing) -> bool {
-        let kinds = [DomainKind::Region, DomainKind::Zone].into_iter();
-        kinds
-            .filter_map(|kind| kind.named(&node.profile))
-            .any(|domain| self.has(domain))
+        let is_in_lost = |kind: DomainKind| {
+            kind.named(&node.profile)
+                .is_some_and(|domain| self.has(domain))
+        };
+        is_in_lost(DomainKind::Region) || (node.holds() && is_in_lost(DomainKind::Zone))
     }
 }
 

@@ -110,7 +110,7 @@ impl Layout<'_> {
         })
     }
 
-    /// Returns a warning if the cluster would tolerate the failure of any one node, but for a drain in progress.
+    /// Returns a warning if a drain is the reason why one more node failure would stop pushes.
     pub fn drain_warning(&self) -> Option<String> {
         let nodes = &self.topology.nodes;
         let (draining, _) = nodes
@@ -159,7 +159,7 @@ impl Layout<'_> {
             ))];
         }
         let mut impact = self.impact(domain);
-        let is_resident = |rule: &RuleId| self.home(*rule).map(Domain::Region) == Some(domain);
+        let is_resident = |rule: &RuleId| self.is_confined(*rule, domain);
         let resident = Vec::from_iter(self.rules().filter(is_resident));
         impact
             .stops_pushes
@@ -183,7 +183,7 @@ impl Layout<'_> {
         }
         let kind = domain.kind().name();
         let (stops, loses) = ("stops pushes to", "can lose the latest pushes to");
-        let keep_backups = "a placement rule allows no other region, so keep backups".to_owned();
+        let keep_backups = format!("a placement rule allows no other {kind}, so keep backups");
         let single_copy = "these pushes wait for a single copy".to_owned();
         let elsewhere = self.remedy(domain, format!("add storage nodes in another {kind}"));
         for (effect, rules, remedy, is_chosen) in [
@@ -252,7 +252,8 @@ impl Layout<'_> {
         )
     }
 
-    /// Returns what the cluster lacks to spread over this kind of domain at all, or `otherwise` if it lacks nothing.
+    /// Returns the step that would enable spreading over this kind of domain, such as adding a third zone. Returns
+    /// `otherwise` if no such step is needed.
     fn remedy(&self, domain: Domain<'_>, otherwise: String) -> String {
         let (topology, kind) = (self.topology, domain.kind());
         if topology.domains(kind).len() < REGIONS_FOR_QUORUM {
@@ -264,7 +265,12 @@ impl Layout<'_> {
              level 7"
                 .to_owned()
         } else if kind == DomainKind::Zone && self.is_whole_region(domain) {
-            format!("add a storage node in a second zone of that region, or {CHOOSE_REGION}")
+            format!(
+                "this zone is the only one in its region, so add a storage node in a second zone \
+                 there, or {CHOOSE_REGION}"
+            )
+        } else if topology.remaining(&topology.up(), domain).is_empty() {
+            format!("add a storage node in a second {}", kind.name())
         } else {
             otherwise
         }

@@ -1,5 +1,7 @@
 use super::*;
-use crate::placement::{Goal, Standing};
+use crate::pattern::RepositoryPattern;
+use crate::placement::{Goal, PlacementRule, Standing};
+use crate::profile::BlobDuty;
 
 /// Each word is a node, written as `region/zone`. R is 3 and W is 2.
 fn topology(words: &str) -> Topology {
@@ -59,6 +61,13 @@ fn a_fatal_zone_is_named_with_its_remedy() {
     };
     for (topology, expected) in [
         (
+            changed("/a /a /b /c", |topology| {
+                let witnesses = topology.nodes.values_mut().skip(2);
+                witnesses.for_each(|node| node.profile.blobs = BlobDuty::None);
+            }),
+            "losing zone a stops the quorum; add a storage node in a second zone",
+        ),
+        (
             topology("/a /a /b"),
             "losing zone a stops the quorum; add a node or a witness in a third zone",
         ),
@@ -76,7 +85,7 @@ fn a_fatal_zone_is_named_with_its_remedy() {
             changed("eu/a eu/a us/a asia/a", |topology| {
                 topology.goal = Some(Goal::Zone)
             }),
-            "losing zone eu/a stops the quorum; add a storage node in a second zone of that region",
+            "losing zone eu/a stops the quorum; this zone is the only one in its region",
         ),
         (
             changed("/a /b /c", |topology| {
@@ -111,7 +120,7 @@ fn a_zone_that_is_a_whole_region_repeats_the_words_of_the_region() {
 #[test]
 fn a_holder_that_is_reached_through_another_node_still_takes_pushes() {
     let mut topology = topology("eu/a us/a asia/a");
-    topology.nodes.get_mut(&NodeId(3)).unwrap().profile.blobs = crate::profile::BlobDuty::None;
+    topology.nodes.get_mut(&NodeId(3)).unwrap().profile.blobs = BlobDuty::None;
     topology.lost_regions = vec!["us".to_owned()];
     let risks = |topology: &Topology, cut| look(topology, cut, |layout| layout.risks().join("\n"));
     assert!(risks(&topology, &[]).contains("fail now"));
@@ -121,6 +130,39 @@ fn a_holder_that_is_reached_through_another_node_still_takes_pushes() {
     assert!(
         detour.contains("asia stops the quorum; repair the link between nodes 1 and 2"),
         "{detour}"
+    );
+}
+
+#[test]
+fn a_cut_link_does_not_blame_a_zone_that_the_detour_avoids() {
+    let mut topology = topology("/a /b /c /d");
+    topology.write_copies = 3;
+    let topology = topology.seen_by(|node| node != NodeId(2));
+    let impact = look(&topology, &[(1, 2)], |layout| {
+        layout.impact(Domain::Zone("", "d"))
+    });
+    assert_eq!(impact.stops_pushes, []);
+}
+
+#[test]
+fn a_rule_that_allows_only_one_zone_is_a_chosen_risk() {
+    let mut topology = topology("eu/a us/a asia/a eu/a");
+    topology.goal = Some(Goal::Zone);
+    topology.rules.rules.push(PlacementRule {
+        id: RuleId(1),
+        repositories: RepositoryPattern::parse("shop/*").unwrap(),
+        terms: crate::testing::only_in(&["eu"]),
+    });
+    let mut risks = look(&topology, &[], |layout| layout.assess_zones());
+    risks.retain(|risk| risk.text.contains("shop/*"));
+    let text =
+        "losing zone eu/a loses shop/*; a placement rule allows no other zone, so keep backups";
+    assert_eq!(
+        risks,
+        [Risk {
+            text: text.to_owned(),
+            is_chosen: true
+        }]
     );
 }
 

@@ -76,7 +76,7 @@ impl Division<'_> {
             let inner = self.parts(&nodes, inner_kinds);
             let sum = |of: fn(&Part) -> f64| inner.iter().map(of).sum::<f64>();
             let (mut least, mut most) = (sum(|part| part.least), sum(|part| part.most));
-            // A domain gets a second copy only when every other domain has one.
+            // A domain gets a second copy only when every other domain has its first.
             if domain.is_some() && self.copies >= domains {
                 least = least.max(1.0);
             } else if domain.is_some() {

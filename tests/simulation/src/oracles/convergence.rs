@@ -139,7 +139,7 @@ async fn is_healed(cluster: &Cluster) -> anyhow::Result<()> {
     if let Some(first) = shortages.first() {
         let warnings = &verdict.warnings;
         anyhow::bail!(
-            "{first}, as the first of {} shortages; health warns of {warnings:?}",
+            "{first} ({} shortages in total); health warns of {warnings:?}",
             shortages.len()
         );
     }

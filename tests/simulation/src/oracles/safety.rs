@@ -96,7 +96,8 @@ fn check_recorded_copies(cluster: &Cluster, stock: &Stock) -> anyhow::Result<()>
         return Ok(());
     };
     for member in facts.members.iter().filter(|member| member.is_holder) {
-        // A node may have dropped a copy because of an entry that no running node has applied again since a crash.
+        // Skip a node that has ever applied more of the log than `facts` has. One of those entries may have dropped the
+        // copy.
         let is_comparable = |machine: &usize| {
             let parts = cluster.machines[*machine].parts();
             let applied = parts.state.applied().unwrap_or_default().index.0;

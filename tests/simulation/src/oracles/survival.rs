@@ -95,5 +95,5 @@ async fn serve_anywhere(
         }
         first.get_or_insert(failure?);
     }
-    first
+    first.or_else(|| Some("no node remains".to_owned()))
 }

@@ -76,6 +76,9 @@ fn two_zones_and_a_witness_take_pushes_without_one_zone_but_drop_no_copy() {
     assert!(!accepts(&topology, &[3, 4]));
     topology.lost_zones = vec!["eu/a".to_owned()];
     assert!(accepts(&topology, &[3, 4]));
+    topology.nodes.get_mut(&NodeId(5)).unwrap().profile.zone = "a".to_owned();
+    assert!(topology.is_lost(NodeId(1)) && !topology.is_lost(NodeId(5)));
+    topology.nodes.get_mut(&NodeId(5)).unwrap().profile.zone = "c".to_owned();
     assert!(!accepts(&topology, &[3]) && !accepts(&topology, &[1, 2]));
     assert_eq!(topology.present(&topology.up()), ids([3, 4]));
     assert!(!topology.durable(RuleId::DEFAULT, &ids([3, 4])).is_met());
