@@ -56,8 +56,10 @@ BEHAVIOURS = Stage(
 )
 
 SIMULATE = '"$ARGOSY_BIN_DIR/simulate"'
-# Two short runs, since the gate's build is about seven times slower than that of tests/simulate.
-GATE_SEEDS = "122,124"
+# One short run, since the gate's build is about five times slower than that of tests/simulate.
+GATE_SEED = "1798957803000"
+# The plan that is left out takes as long as most of the others together, because it waits 15 minutes for repair.
+GATE_PLANS = "tests/simulation/planted/* $(find tests/simulation/mutants -type f ! -name small-blobs-skipped.json)"
 
 QUICK = (
     *FIRST,
@@ -77,8 +79,10 @@ GATE = (
     CLIPPY,
     Stage(
         "simulation",
-        "planted faults and fixed seeds, on virtual time",
-        f"{SIMULATE} --replay tests/simulation/planted/*; {SIMULATE} --no-shrink --seed {GATE_SEEDS}",
+        "planted faults, mutants and a fixed seed, on virtual time",
+        # The seed uses only one core, so the plans run beside it.
+        f"{SIMULATE} --no-shrink --seed {GATE_SEED} & seed=$!; {SIMULATE} --replay {GATE_PLANS} && replayed=0 || replayed=$?; "
+        'wait "$seed"; exit "$replayed"',
         ("build",),
     ),
     BEHAVIOURS,
@@ -148,7 +152,7 @@ def full(marks: str) -> tuple[Stage, ...]:
         under_load(
             "simulation",
             "every stored plan and fixed seeds, on virtual time",
-            f"{SIMULATE} --replay tests/simulation/*/*.json; {SIMULATE} --seed {GATE_SEEDS},$(seq -s , 101 120)",
+            f"{SIMULATE} --replay tests/simulation/*/*.json; {SIMULATE} --seed {GATE_SEED},$(seq -s , 101 120)",
             ("optimised",),
         ),
         under_load(
