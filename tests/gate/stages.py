@@ -81,7 +81,8 @@ GATE = (
         "simulation",
         "planted faults, mutants and a fixed seed, on virtual time",
         # The seed uses only one core, so the plans run beside it.
-        f"{SIMULATE} --no-shrink --seed {GATE_SEED} & seed=$!; {SIMULATE} --replay {GATE_PLANS} && replayed=0 || replayed=$?; "
+        f"{SIMULATE} --no-shrink --seed {GATE_SEED} & seed=$!; "
+        f"{SIMULATE} --replay {GATE_PLANS} && replayed=0 || replayed=$?; "
         'wait "$seed"; exit "$replayed"',
         ("build",),
     ),

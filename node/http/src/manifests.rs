@@ -245,14 +245,7 @@ impl Front {
         head.caller.source_time = time.map(|time| {
             metadata::ids::Timestamp(time.to_str().unwrap_or_default().parse().unwrap_or(0))
         });
-        if !matches!(self.options.locations, Locations::External(_)) {
-            let origin = Locations::OfRequest.origin(&head.parts).unwrap_or_default();
-            origin
-                .split_once("://")
-                .unwrap_or_default()
-                .1
-                .clone_into(&mut head.caller.host);
-        }
+        self.note_host(head);
         let put = self
             .registry
             .put_manifest(
@@ -283,6 +276,15 @@ impl Front {
             builder = builder.header(OCI_TAG, value(tag.as_str()));
         }
         finish(with_revision(builder, put.revision), Body::empty())
+    }
+
+    /// Records the host that the client used, for the event of its push, unless the registry has a configured URL.
+    fn note_host(&self, head: &mut Head) {
+        if !matches!(self.options.locations, Locations::External(_)) {
+            let origin = Locations::OfRequest.origin(&head.parts).unwrap_or_default();
+            let (_, host) = origin.split_once("://").unwrap_or_default();
+            host.clone_into(&mut head.caller.host);
+        }
     }
 
     /// The whole body, within the memory budget.

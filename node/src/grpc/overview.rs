@@ -105,8 +105,8 @@ impl Facts {
 /// Everything `clusterctl status` asks one node for.
 pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> {
     let raft = parts.raft.status();
-    let facts = log::read(parts.raft.as_ref(), |view| Facts::read(view, raft.node))
-        .map_err(|error| status::of_view(&error))?;
+    let unreadable = |error| status::of_view(&error);
+    let facts = log::read(&*parts.raft, |view| Facts::read(view, raft.node)).map_err(unreadable)?;
     // A disk that does not even tell its size, or how it is, is named by the reason. Whoever asks waits for it once.
     let (damaged, disk, repair, findings, survival, zone_survival, not_ready, full) = tokio::join!(
         BlobStore::damaged(parts.blobs.as_ref()),
@@ -122,8 +122,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
     let not_ready = parts.checks.not_ready(not_ready.or(full));
     let credentials = parts.keeper.credentials().get();
     let cluster = facts.cluster.as_ref();
-    let configured = parts.raft.wanted_copies();
-    let configured = configured.map_err(|error| status::of_view(&error))?;
+    let configured = parts.raft.wanted_copies().map_err(unreadable)?;
     let members = raft.members.iter();
     let members = members.map(|member| facts.member(member, repair.as_ref()));
     Ok(wire::StatusReply {

@@ -46,7 +46,11 @@ def test_a_cluster_that_grows_in_one_zone_survives_its_loss(world):
     assert risks(world, first)["unexpected"]
 
     _, *later = world.grow("eu/c eu/a eu/a")
-    wait_for(lambda: {node["health"] for node in first.admin("autopilot", "status")["nodes"]} == {"stable"}, "all are stable", 30)
+    wait_for(
+        lambda: {node["health"] for node in first.admin("autopilot", "status")["nodes"]} == {"stable"},
+        "all are stable",
+        30,
+    )
     wait_for(lambda: health(first)["zone_survival"]["can_lose_any_zone"], "any zone can be lost", 30)
     first.admin("autopilot", "enable", "--replace-after=10m")
     assert (votes(first), first.admin("status")["copies"], health(first)["survival"]) == ("a b c", 3, None)
@@ -67,7 +71,9 @@ def test_a_cluster_that_grows_in_one_zone_survives_its_loss(world):
 def test_two_zones_and_a_witness_take_pushes_without_one_zone(world):
     first, contents = found(world)
     second, third, _, _ = world.grow("eu/a eu/b eu/b eu/c?")
-    wait_for(lambda: votes(first) == "a a b b c" and health(first)["zone_survival"]["can_lose_any_zone"], "five voters", 40)
+    wait_for(
+        lambda: votes(first) == "a a b b c" and health(first)["zone_survival"]["can_lose_any_zone"], "five voters", 40
+    )
     first.admin("autopilot", "enable", "--replace-after=10m")
     contents.push(first, "before")
     for node in (first, second):

@@ -124,7 +124,7 @@ fn bad_input_is_no_finding() -> Result<()> {
             &[],
             "the mutants are unstored-copy, ",
         ),
-        (misspelt.to_owned(), &[], "expected one of `cut`"),
+        (misspelt.to_owned(), &[], "expected one of `corrupt`, `cut`"),
         (ruled("home", "0"), &["--log", "a=b=c"], "--log"),
     ] {
         let (code, text) = replay(&stored, arguments)?;

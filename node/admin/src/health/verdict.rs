@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use input::plural;
 use metadata::mutant::Mutant;
-use proto::admin::{HealthVerdict, Member, StatusReply};
+use proto::admin::{HealthVerdict, JobStatus, Member, StatusReply};
 use proto::status::{absent_line, differing, differing_replication};
 
 use super::edges;
@@ -66,17 +66,7 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
         }
     }
     jobs.sort_by(|a, b| a.name.cmp(&b.name));
-    for job in jobs.iter().filter(|job| job.failures > 0) {
-        let lines = if job.is_failing {
-            &mut problems
-        } else {
-            &mut warnings
-        };
-        lines.push(format!(
-            "job {} is {} on node {}: {}",
-            job.name, job.state, job.node_id, job.last_error
-        ));
-    }
+    note_failed_jobs(&jobs, &mut problems, &mut warnings);
     // Missing copies are only a warning, because every push leaves a blob under-replicated for a moment.
     let missing = speaker.totals.unwrap_or_default().missing_copies;
     warnings.extend((missing > 0).then(|| {
@@ -94,6 +84,21 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
         problems,
         warnings,
         jobs,
+    }
+}
+
+/// Adds a warning for each job that is retrying, and a problem for each job that counts as failing.
+fn note_failed_jobs(jobs: &[JobStatus], problems: &mut Vec<String>, warnings: &mut Vec<String>) {
+    for job in jobs.iter().filter(|job| job.failures > 0) {
+        let lines = if job.is_failing {
+            &mut *problems
+        } else {
+            &mut *warnings
+        };
+        lines.push(format!(
+            "job {} is {} on node {}: {}",
+            job.name, job.state, job.node_id, job.last_error
+        ));
     }
 }
 
@@ -228,7 +233,7 @@ fn differing_settings(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use proto::admin::{Findings, JobStatus};
+    use proto::admin::Findings;
 
     use super::*;
 

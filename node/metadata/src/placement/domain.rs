@@ -252,15 +252,31 @@ impl Topology {
         self.lost().has(domain)
     }
 
-    /// Returns the topology as the leader would record it after losing the domain.
-    pub(crate) fn after_losing(&self, domain: Domain<'_>) -> Topology {
+    /// Returns the topology as the leader would record it after losing `lost`. Every region and zone whose holders are
+    /// all in that domain counts as lost.
+    pub(crate) fn after_losing(&self, lost: Domain<'_>) -> Topology {
+        let labels = |kind: DomainKind| {
+            let mut domains = BTreeSet::new();
+            if self.records_losses(kind) {
+                let holders = self.nodes.iter().filter(|(_, node)| node.holds());
+                let (inside, outside): (Vec<_>, Vec<_>) =
+                    holders.partition(|(id, node)| lost.contains(**id, &node.profile));
+                domains.extend(
+                    inside
+                        .into_iter()
+                        .filter_map(|(_, node)| kind.named(&node.profile)),
+                );
+                domains.retain(|domain| {
+                    outside
+                        .iter()
+                        .all(|(id, node)| !domain.contains(**id, &node.profile))
+                });
+            }
+            domains.into_iter().map(Domain::label)
+        };
         let mut after = self.clone();
-        match domain {
-            _ if !self.records_losses(domain.kind()) => {}
-            Domain::Region(_) => after.lost_regions.push(domain.label()),
-            Domain::Zone(..) => after.lost_zones.push(domain.label()),
-            Domain::Node(_) => {}
-        }
+        after.lost_regions.extend(labels(DomainKind::Region));
+        after.lost_zones.extend(labels(DomainKind::Zone));
         after
     }
 

@@ -243,13 +243,21 @@ impl Layout<'_> {
             return format!("voter {voter} does not respond, so start or replace it");
         }
         let kind = domain.kind().name();
-        self.remedy(
-            domain,
+        let members = self.topology.voters_and_spares();
+        let staying = members.filter(|(_, node)| node.state.is_up());
+        let usable = staying.filter_map(|(_, node)| domain.kind().named(&node.profile));
+        let advice = if BTreeSet::from_iter(usable).len() < REGIONS_FOR_QUORUM {
+            format!(
+                "fewer than three {kind}s have a node that is neither down nor draining, so start \
+                 or add a node in a third {kind}, or cancel the drain"
+            )
+        } else {
             format!(
                 "autopilot spreads the voters over the {kind}s. Check that autopilot is enabled, \
                  and that each {kind} has a node that all other nodes can reach"
-            ),
-        )
+            )
+        };
+        self.remedy(domain, advice)
     }
 
     /// Returns the step that would enable spreading over this kind of domain, such as adding a third zone. Returns
@@ -265,10 +273,12 @@ impl Layout<'_> {
              level 7"
                 .to_owned()
         } else if kind == DomainKind::Zone && self.is_whole_region(domain) {
-            format!(
-                "this zone is the only one in its region, so add a storage node in a second zone \
-                 there, or {CHOOSE_REGION}"
-            )
+            let advice = "this zone is the only one in its region, so add a storage node in a second zone there";
+            if topology.regions().len() < REGIONS_FOR_QUORUM {
+                advice.to_owned()
+            } else {
+                format!("{advice}, or {CHOOSE_REGION}")
+            }
         } else if topology.remaining(&topology.up(), domain).is_empty() {
             format!("add a storage node in a second {}", kind.name())
         } else {

@@ -62,6 +62,17 @@ fn a_fatal_zone_is_named_with_its_remedy() {
     for (topology, expected) in [
         (
             changed("/a /a /b /c", |topology| {
+                topology
+                    .nodes
+                    .get_mut(&NodeId(4))
+                    .unwrap()
+                    .state
+                    .is_draining = true
+            }),
+            "losing zone a stops the quorum; fewer than three zones have a node that is neither down nor draining",
+        ),
+        (
+            changed("/a /a /b /c", |topology| {
                 let witnesses = topology.nodes.values_mut().skip(2);
                 witnesses.for_each(|node| node.profile.blobs = BlobDuty::None);
             }),
@@ -96,6 +107,24 @@ fn a_fatal_zone_is_named_with_its_remedy() {
     ] {
         let found = unexpected(&topology);
         assert!(found[0].starts_with(expected), "{expected}: {found:?}");
+    }
+}
+
+#[test]
+fn the_goal_region_is_advised_only_where_there_are_three_regions() {
+    for (words, is_advised) in [
+        ("us/a us/a eu/a eu/b", false),
+        ("us/a us/a eu/a asia/a", true),
+    ] {
+        let mut topology = topology(words);
+        topology.goal = Some(Goal::Zone);
+        let risks = unexpected(&topology).join("\n");
+        assert!(risks.contains("only one in its region"), "{risks}");
+        assert_eq!(
+            risks.contains("placement goal region"),
+            is_advised,
+            "{risks}"
+        );
     }
 }
 
@@ -169,7 +198,7 @@ fn a_rule_that_allows_only_one_zone_is_a_chosen_risk() {
 #[test]
 fn a_cluster_without_rules_is_not_advised_to_relax_one() {
     let mut topology = topology("/a /b /c");
-    topology.write_copies = 3;
+    topology.nodes.get_mut(&NodeId(3)).unwrap().profile.blobs = BlobDuty::None;
     assert!(
         unexpected(&topology)[0].ends_with("add storage nodes with free space in the other zones")
     );
@@ -194,4 +223,9 @@ fn a_drain_warns_only_if_it_takes_the_last_spare_copy() {
             .starts_with("node 3 is draining, so pushes to all repositories stop")
     );
     assert_eq!(warning("/ / / /"), None);
+    assert_eq!(
+        warning("/a /a /b /c"),
+        None,
+        "pushes go on in zone a once zone c is lost"
+    );
 }

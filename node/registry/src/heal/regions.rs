@@ -76,7 +76,12 @@ impl Registry {
             zones: lost(DomainKind::Zone, &topology, &before.zones, heard),
         };
         if now != before && last.as_ref() == Some(&now) {
-            tracing::warn!(lost = ?now.regions, before = ?before.regions, lost_zones = ?now.zones, "updating the list of lost (unreachable) regions and zones");
+            tracing::warn!(
+                lost = ?now.regions,
+                before = ?before.regions,
+                lost_zones = ?now.zones,
+                "updating the list of lost (unreachable) regions and zones"
+            );
             let command = placement::set_lost_domains(now);
             self.upkeep(command.map_err(|error| RegistryError::Internal(error.to_string()))?)
                 .await?;
