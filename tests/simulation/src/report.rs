@@ -48,7 +48,7 @@ pub enum Rule {
     /// A new image can be pushed, but not one on an old base.
     #[serde(rename = "availability/old-base")]
     OldBase,
-    /// Pushes have failed for more than 30 s since the moment from which they had to work.
+    /// Pushes have failed for too long since the moment from which they had to work.
     #[serde(rename = "availability/stall")]
     Stall,
     /// A ready node does not serve an image whose copies it can reach.

@@ -13,10 +13,14 @@ use crate::cluster::Cluster;
 use crate::facts::Facts;
 use crate::images::Image;
 use crate::lock;
+use crate::plan::LinkFault;
 use crate::report::Rule;
 
 /// The longest stall that is allowed.
 const LIMIT: Duration = Duration::from_secs(30);
+/// The extra time that is allowed while a link passes only small packets. Such a link looks healthy until two probes
+/// have timed out, and only then can the usual failover begin (decision 63).
+const BLACK_HOLE_DETECTION: Duration = Duration::from_secs(30);
 /// A new attempt starts this often while the earlier ones continue, so that a request that hangs hides no recovery.
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(4);
 /// Without new faults, each node is probed this often, because the cluster's own reactions can stall pushes too.
@@ -86,6 +90,12 @@ async fn measure(
     let mut pushes = FuturesUnordered::new();
     let mut reason = "no request has been answered".to_owned();
     let mut is_reported = false;
+    let mut faults = cluster.site.net.faults().into_values();
+    let limit = if faults.any(|fault| fault == LinkFault::SmallOnly) {
+        LIMIT + BLACK_HOLE_DETECTION
+    } else {
+        LIMIT
+    };
     loop {
         let has_succeeded = tokio::select! {
             biased;
@@ -104,8 +114,8 @@ async fn measure(
             return false;
         }
         cluster.site.findings.note_stall(start.elapsed());
-        if start.elapsed() > LIMIT && !std::mem::replace(&mut is_reported, true) {
-            let seconds = LIMIT.as_secs();
+        if start.elapsed() > limit && !std::mem::replace(&mut is_reported, true) {
+            let seconds = limit.as_secs();
             cluster.found(
                 Rule::Stall,
                 format!("pushes to {team}/app on machine {machine} have failed for {seconds} s: {reason}"),
