@@ -183,11 +183,16 @@ impl Topology {
         if topology.regions().len() > 1 {
             topology.goal = Goal::load(view)?;
         }
-        if topology.records_losses(DomainKind::Region) {
-            topology.lost_regions = lost_regions(view)?;
-        }
-        if topology.records_losses(DomainKind::Zone) {
-            topology.lost_zones = lost_domains(view)?.zones;
+        let records_regions = topology.records_losses(DomainKind::Region);
+        let records_zones = topology.records_losses(DomainKind::Zone);
+        if records_regions || records_zones {
+            let lost = lost_domains(view)?;
+            if records_regions {
+                topology.lost_regions = lost.regions;
+            }
+            if records_zones {
+                topology.lost_zones = lost.zones;
+            }
         }
         Ok(topology)
     }

@@ -108,8 +108,7 @@ impl Layout<'_> {
     fn relayed(&self, members: &[NodeId]) -> Vec<NodeId> {
         let (all, relays) = (self.members(), self.topology.present(members));
         let has_relay = |node: &NodeId| {
-            let is_cut =
-                |peer: &NodeId| self.cut_pairs.contains(&(*node.min(peer), *node.max(peer)));
+            let is_cut = |peer: &NodeId| self.is_cut(*node, *peer);
             all.iter().any(is_cut) && !relays.iter().all(is_cut)
         };
         let mut holders = self.topology.up();
@@ -124,12 +123,15 @@ impl Layout<'_> {
 
     /// Returns true if the rule allows only one region, and no holder there is outside `domain`.
     fn is_confined(&self, rule: RuleId, domain: Domain<'_>) -> bool {
+        let Some(home) = self.home(rule) else {
+            return false;
+        };
+        if let Domain::Region(region) = domain {
+            return region == home;
+        }
         let mut allowed = self.members();
         allowed.retain(|node| self.topology.may_hold(&[rule], *node));
-        self.home(rule).is_some_and(|home| match domain {
-            Domain::Region(region) => region == home,
-            _ => !allowed.is_empty() && self.topology.remaining(&allowed, domain).is_empty(),
-        })
+        !allowed.is_empty() && self.topology.remaining(&allowed, domain).is_empty()
     }
 
     /// Returns true if repair should give the rule's blobs a copy outside `domain`.
@@ -147,13 +149,13 @@ impl Layout<'_> {
 
     fn has_quorum(&self, left: &[NodeId]) -> bool {
         left.iter().any(|&leader| {
-            let reached = left.iter().filter(|&&peer| {
-                !self
-                    .cut_pairs
-                    .contains(&(leader.min(peer), leader.max(peer)))
-            });
+            let reached = left.iter().filter(|&&peer| !self.is_cut(leader, peer));
             reached.count() > self.voters.len() / 2
         })
+    }
+
+    fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
+        self.cut_pairs.contains(&(one.min(other), one.max(other)))
     }
 
     fn rules(&self) -> impl Iterator<Item = RuleId> {

@@ -9,21 +9,29 @@ use sha2::{Digest as _, Sha256};
 /// Every node computes the same order from the same key and nodes, and a node that joins or leaves moves only
 /// the blobs it wins or loses. The hash is part of no format: nodes that disagree merely choose other holders.
 pub fn order(key: &[u8], topology: &Topology, nodes: &[NodeId]) -> Vec<NodeId> {
-    let capacity = |node: &NodeId| {
-        let known = topology.nodes.get(node);
-        known.map_or(0, |known| known.profile.capacity_bytes)
-    };
-    // Next to one that does not tell how much it can hold, all are alike.
-    let is_weighted = nodes.iter().all(|node| capacity(node) > 0);
-    let weight = |node: &NodeId| match is_weighted {
-        true => capacity(node) as f64,
-        false => 1.0,
-    };
+    let weight = weights(topology, nodes);
     let distance = |node: &NodeId| -score(key, *node).ln() / weight(node);
     let mut scored: Vec<(f64, NodeId)> = nodes.iter().map(|node| (distance(node), *node)).collect();
     scored.sort_unstable_by(|left, right| left.0.total_cmp(&right.0).then(right.1.cmp(&left.1)));
     scored.dedup_by_key(|(_, node)| *node);
     scored.into_iter().map(|(_, node)| node).collect()
+}
+
+/// Returns a function that gives the weight of each of `nodes`, which is its capacity. If the capacity of any of them is
+/// unknown, all have the same weight.
+pub fn weights<'a>(topology: &'a Topology, nodes: &[NodeId]) -> impl Fn(&NodeId) -> f64 + use<'a> {
+    let capacity = |node: &NodeId| {
+        let known = topology.nodes.get(node);
+        known.map_or(0, |known| known.profile.capacity_bytes)
+    };
+    let is_weighted = nodes.iter().all(|node| capacity(node) > 0);
+    move |node| {
+        if is_weighted {
+            capacity(node) as f64
+        } else {
+            1.0
+        }
+    }
 }
 
 /// Between 0 and 1, both excluded, the same for all who ask.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Layout, Risk};
 use crate::ids::{NodeId, RuleId};
-use crate::placement::{Acknowledgement, Domain, DomainKind, Goal, REGIONS_FOR_QUORUM};
+use crate::placement::{Acknowledgement, Domain, DomainKind, Goal, REGIONS_FOR_QUORUM, Topology};
 
 const CHOOSE_REGION: &str = "run `clusterctl placement goal region`";
 
@@ -77,8 +77,9 @@ impl Layout<'_> {
                 risks.push(risk);
             }
         }
+        let has_few_zones = topology.domains(DomainKind::Zone).len() < 2;
         for risk in &mut risks {
-            risk.is_chosen |= topology.domains(DomainKind::Zone).len() < 2;
+            risk.is_chosen |= has_few_zones;
         }
         risks
     }
@@ -120,16 +121,21 @@ impl Layout<'_> {
         for node in undrained.nodes.values_mut() {
             node.state.is_draining &= node.state.is_down;
         }
-        let undrained = Layout {
-            topology: &undrained,
-            ..*self
+        let fragile_rules = |topology: &Topology| {
+            // The stored blobs do not affect whether pushes stop.
+            let layout = Layout {
+                topology,
+                groups: &[],
+                ..*self
+            };
+            let members = layout.members().into_iter();
+            BTreeSet::from_iter(
+                members.flat_map(|node| layout.impact(Domain::Node(node)).stops_pushes),
+            )
         };
-        let is_fragile = |layout: &Layout<'_>, rule: &RuleId| {
-            let mut impacts = nodes.keys().map(|node| layout.impact(Domain::Node(*node)));
-            impacts.any(|impact| impact.stops_pushes.contains(rule))
-        };
+        let (now, without_drain) = (fragile_rules(self.topology), fragile_rules(&undrained));
         let mut rules = Vec::from_iter(self.rules());
-        rules.retain(|rule| is_fragile(self, rule) && !is_fragile(&undrained, rule));
+        rules.retain(|rule| now.contains(rule) && !without_drain.contains(rule));
         (!rules.is_empty()).then(|| {
             format!(
                 "node {draining} is draining, so pushes to {} stop if another node fails; add a \

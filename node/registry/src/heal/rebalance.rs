@@ -4,6 +4,7 @@
 //! copy too many, which the trim job drops from another node. A blob therefore never has fewer copies than before. A
 //! blob that is stored only once is not moved, because the new node has not yet proved reliable.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,7 +84,7 @@ impl Registry {
             Ok(RebalanceStatus {
                 is_running,
                 held_bytes: query::copies_on(view, me)?.bytes,
-                share_bytes: groups.iter().map(|group| share(&topology, group, me)).sum(),
+                share_bytes: share(&topology, &groups, me),
                 surplus_copies: groups.iter().map(surplus).sum(),
                 counts,
             })
@@ -174,21 +175,28 @@ impl Registry {
     }
 }
 
-/// Returns how many bytes of `group` belong on `node`.
+/// Returns how many bytes of `groups` belong on `node`.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
     reason = "the fraction is between 0 and 1"
 )]
-fn share(topology: &Topology, group: &BlobGroup, node: NodeId) -> u64 {
-    if !topology.is_lasting(&group.rules, node) {
-        0
-    } else if has_one_copy(topology, group) {
-        group.held.bytes * u64::from(group.holders.contains(&node))
-    } else {
-        let fraction = super::share::fraction(topology, &group.rules, node);
-        (group.held.bytes as f64 * fraction).round() as u64
-    }
+fn share(topology: &Topology, groups: &[BlobGroup], node: NodeId) -> u64 {
+    // Many groups have the same rules, and therefore the same fraction.
+    let mut fractions = BTreeMap::new();
+    let share_of = |group: &BlobGroup| {
+        if !topology.is_lasting(&group.rules, node) {
+            0
+        } else if has_one_copy(topology, group) {
+            group.held.bytes * u64::from(group.holders.contains(&node))
+        } else {
+            let fraction = fractions
+                .entry(group.rules.clone())
+                .or_insert_with(|| super::share::fraction(topology, &group.rules, node));
+            (group.held.bytes as f64 * *fraction).round() as u64
+        }
+    };
+    groups.iter().map(share_of).sum()
 }
 
 fn has_one_copy(topology: &Topology, group: &BlobGroup) -> bool {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use metadata::ids::{NodeId, RuleId};
 use metadata::placement::{Domain, DomainKind, Topology};
+use replication::placement;
 
 /// The number of bisection steps, which exhausts the precision of an `f64`.
 const STEPS: usize = 64;
@@ -16,23 +17,11 @@ const STEPS: usize = 64;
 pub(super) fn fraction(topology: &Topology, rules: &[RuleId], node: NodeId) -> f64 {
     let nodes = topology.lasting(rules, &topology.up());
     let copies = topology.choose(rules, &[], &nodes).len() as f64;
-    let capacity = |node: &NodeId| {
-        let known = topology.nodes.get(node);
-        known.map_or(0, |known| known.profile.capacity_bytes)
-    };
-    // If any node's capacity is unknown, all nodes get the same weight, as in `placement::order`.
-    let is_weighted = nodes.iter().all(|node| capacity(node) > 0);
     let division = Division {
         topology,
         all: &nodes,
         copies,
-        weight: &|node| {
-            if is_weighted {
-                capacity(node) as f64
-            } else {
-                1.0
-            }
-        },
+        weight: &placement::weights(topology, &nodes),
     };
     let parts = division.parts(&nodes, topology.spread_over(rules));
     share_of(node, copies, &parts)
@@ -135,7 +124,6 @@ fn share_of(node: NodeId, copies: f64, parts: &[Part]) -> f64 {
 #[cfg(test)]
 mod tests {
     use metadata::placement::{Goal, Standing};
-    use replication::placement;
 
     use super::*;
 
