@@ -1,6 +1,6 @@
 //! Interprets node statuses, so that `clusterctl health` and `clusterctl status` report them in the same way.
 
-use crate::admin::StatusReply;
+use crate::admin::{Member, StatusReply};
 
 impl StatusReply {
     /// Whether the node is in contact with a quorum. Version 0.1.0 only reports whether it is ready.
@@ -14,6 +14,40 @@ impl StatusReply {
             node_id, reason, ..
         } = self;
         (!self.ready).then(|| format!("node {node_id} is not ready: {reason}"))
+    }
+
+    /// Withdraws the claims that any one region or zone can be lost, if they count on a voter or spare that has not
+    /// responded to the caller. A node needs a few seconds to notice that another node has failed.
+    #[must_use]
+    pub fn confirmed_by(mut self, has_responded: impl Fn(u64) -> bool) -> StatusReply {
+        let mut members = self.members.iter();
+        let silent = members.find(|member| {
+            !member.is_edge() && self.heard_nodes.contains(&member.id) && !has_responded(member.id)
+        });
+        let Some(Member { id, .. }) = silent else {
+            return self;
+        };
+        let risk = vec![format!(
+            "node {id} did not respond to this check, so Argosy cannot confirm that the cluster would survive \
+             another failure"
+        )];
+        if let Some(regions) = self
+            .survival
+            .as_mut()
+            .filter(|regions| regions.can_lose_any_region)
+        {
+            regions.can_lose_any_region = false;
+            (regions.risks, regions.unexpected_risks) = (risk.clone(), risk.clone());
+        }
+        if let Some(zones) = self
+            .zone_survival
+            .as_mut()
+            .filter(|zones| zones.can_lose_any_zone)
+        {
+            zones.can_lose_any_zone = false;
+            (zones.risks, zones.unexpected_risks) = (risk.clone(), risk);
+        }
+        self
     }
 }
 

@@ -2,15 +2,19 @@
 
 import asyncio
 import contextlib
+import json
 import os
+import re
 import socket
 import struct
 from pathlib import Path
 from typing import Any
 
 from .cluster import wait_for
+from .contents import Contents
 from .fleet import Fleet, Member
 from .network import Network
+from .shell import run
 
 ROUND_TRIPS = {"eu us": 0.09, "asia us": 0.15, "asia eu": 0.25}
 # The caller when it is no machine. Its link is never cut.
@@ -99,6 +103,18 @@ class World(Fleet):
             node.wait_ready()
         return self.nodes[-len(regions.split()) :]
 
+    def found(self, place: str, replace_after: str = "2s") -> tuple[Member, Contents]:
+        """Starts the cluster's first node. Returns it with a client that may push."""
+        (first,) = self.grow(place)
+        first.admin("autopilot", "enable", f"--replace-after={replace_after}")
+        return first, Contents(self.ca, first.admin("token", "create", "admin")["token"])
+
+    def risks(self, node: Member, domain: str) -> dict[str, int]:
+        """Returns the node's metric of the risks of losing a `region` or a `zone`, by kind."""
+        page = run("curl", "-sS", "--cacert", self.ca, f"https://{node.host}/metrics")
+        samples = re.findall(rf'^argosy_{domain}_risks.kind="(\w+)". (\d+)', page, re.M)
+        return {kind: int(count) for kind, count in samples}
+
     def of(self, region: str) -> list[Member]:
         return [node for node in self.nodes if self.regions.get(node.id) == region]
 
@@ -114,6 +130,11 @@ class World(Fleet):
             ends = [self.regions.get(number) for number in pair]
             total += count if None not in ends and ends.count(region) == 1 else 0
         return int(total)
+
+
+def health(node: Member) -> Any:
+    """Returns the report of `clusterctl health`, whether it passes or not."""
+    return json.loads(node.attempt("--output=json", "health").stdout)
 
 
 def wait_votes(asked: Member, regions: str) -> Any:

@@ -90,7 +90,8 @@ async fn is_enabled(endpoints: &Endpoints) -> bool {
 /// autopilot makes the number odd.
 pub(crate) async fn advise_on_voters(endpoints: &Endpoints, ids: &[u64]) {
     if ids.len() <= 2 || (ids.len().is_multiple_of(2) && !is_enabled(endpoints).await) {
-        voters::advise(endpoints, ids);
+        let status = client::status(endpoints).await.unwrap_or_default();
+        voters::advise(endpoints, ids, &status.members);
     }
 }
 

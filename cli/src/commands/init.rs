@@ -35,6 +35,7 @@ pub(crate) async fn run(
         Format::Json => println!("{:#}", json!({ "initialised": ids })),
         Format::Table => println!("the cluster is initialised"),
     }
-    voters::advise(endpoints, &ids);
+    // The nodes have not registered their regions and zones yet.
+    voters::advise(endpoints, &ids, &[]);
     Ok(())
 }

@@ -92,9 +92,11 @@ pub(crate) async fn run(
         Command::Token { node, valid } => token(endpoints, format, node, valid).await,
         Command::List => status::list_members(endpoints, format).await,
         Command::Drain(drain) => {
+            removal::note_lost_domains(endpoints).await;
             removal::warn_of_risks(endpoints, removal::drain(endpoints, format, drain)).await
         }
         Command::Remove(remove) => {
+            removal::note_lost_domains(endpoints).await;
             removal::warn_of_risks(endpoints, removal::remove(endpoints, format, remove)).await
         }
         Command::Add {
@@ -115,9 +117,13 @@ pub(crate) async fn run(
             autopilot::advise_on_voters(endpoints, &added.voters).await;
             Ok(())
         }
-        Command::Promote { node } => change_vote(endpoints, format, node, true, false).await,
+        Command::Promote { node } => {
+            removal::warn_of_risks(endpoints, change_vote(endpoints, format, node, true, false))
+                .await
+        }
         Command::Demote { node, allow_few } => {
-            change_vote(endpoints, format, node, false, allow_few).await
+            let demote = change_vote(endpoints, format, node, false, allow_few);
+            removal::warn_of_risks(endpoints, demote).await
         }
         Command::Replace { old, new, timeout } => {
             let deadline = Instant::now() + Duration::from_secs(timeout);

@@ -52,18 +52,14 @@ pub(crate) struct RemoveArguments {
     allow_few: bool,
 }
 
-/// Runs `change`, and warns of each risk that it adds to the loss of a node, a zone or a region.
-pub(super) async fn warn_of_risks(
-    endpoints: &Endpoints,
-    change: impl Future<Output = Result<(), CommandError>>,
-) -> Result<(), CommandError> {
-    let status = async || client::status(endpoints).await.unwrap_or_default();
-    let before = status().await;
-    let regions = before
+/// Explains why a drain or a removal will wait, if a region or a zone is lost.
+pub(super) async fn note_lost_domains(endpoints: &Endpoints) {
+    let status = client::status(endpoints).await.unwrap_or_default();
+    let regions = status
         .survival
         .iter()
         .flat_map(|regions| &regions.lost_regions);
-    let zones = before
+    let zones = status
         .zone_survival
         .iter()
         .flat_map(|zones| &zones.lost_zones);
@@ -77,6 +73,15 @@ pub(super) async fn warn_of_risks(
             crate::output::printable(name)
         );
     }
+}
+
+/// Runs `change`, and warns of each risk that it adds to the loss of a node, a zone or a region.
+pub(super) async fn warn_of_risks(
+    endpoints: &Endpoints,
+    change: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
+    let status = async || client::status(endpoints).await.unwrap_or_default();
+    let before = status().await;
     Box::pin(change).await?;
     let now = status().await;
     let risks = |status: &StatusReply| {

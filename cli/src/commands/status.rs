@@ -87,6 +87,10 @@ async fn look_with_loss(
 ) -> Result<(StatusReply, Vec<Row>, BrokenImages), CommandError> {
     let (first, mut rows) = look(endpoints).await?;
     let first = overview::prefer_quorum(first, &mut rows);
+    let first = first.confirmed_by(|id| {
+        rows.iter()
+            .any(|row| row.member.id == id && row.reply.is_some())
+    });
     let broken = overview::broken_images(endpoints, &first, &rows).await;
     Ok((first, rows, broken))
 }
@@ -289,17 +293,20 @@ fn print_tables(endpoints: &Endpoints, first: &StatusReply, rows: &[Row], broken
         }
     }
     let mut settings = overview::differing_settings(rows);
-    settings.extend(overview::survival_lines(
-        first.survival.as_ref(),
-        first.zone_survival.as_ref(),
-    ));
+    // Without a quorum, the effects of further losses would only bury the cause of the outage.
+    if first.reaches_quorum() {
+        settings.extend(overview::survival_lines(
+            first.survival.as_ref(),
+            first.zone_survival.as_ref(),
+        ));
+    }
     for line in overview::broken_lines(endpoints, broken)
         .iter()
         .chain(&settings)
     {
         println!("{line}");
     }
-    if let Some(advice) = voters::advice(endpoints, &voter_ids(rows)) {
+    if let Some(advice) = voters::advice(endpoints, &voter_ids(rows), &first.members) {
         println!("{advice}");
     }
 }

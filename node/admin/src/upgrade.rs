@@ -68,9 +68,9 @@ impl Admin {
         if !before.older_nodes.is_empty() {
             let nodes = Vec::from_iter(before.older_nodes.iter().map(u64::to_string));
             return Err(AdminError::Precondition(format!(
-                "nodes {} do not support feature level {}; upgrade or remove them first",
-                nodes.join(", "),
-                before.newest_level
+                "feature level {} is not supported by these nodes: {}; upgrade or remove them first",
+                before.newest_level,
+                nodes.join(", ")
             )));
         }
         self.end_hold(principal).await?;

@@ -107,6 +107,12 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
     let raft = parts.raft.status();
     let unreadable = |error| status::of_view(&error);
     let facts = log::read(&*parts.raft, |view| Facts::read(view, raft.node)).map_err(unreadable)?;
+    // The list is taken first, so that it includes every node that the survival checks may count on.
+    let heard = raft.members.iter().map(|member| member.node);
+    let heard_nodes = heard
+        .filter(|node| parts.registry.reaches(*node))
+        .map(|node| node.0)
+        .collect();
     // A disk that does not even tell its size, or how it is, is named by the reason. Whoever asks waits for it once.
     let (damaged, disk, repair, findings, survival, zone_survival, not_ready, full) = tokio::join!(
         BlobStore::damaged(parts.blobs.as_ref()),
@@ -164,6 +170,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         findings: Some(findings),
         survival,
         zone_survival,
+        heard_nodes,
         raft_timeouts: parts.checks.raft_timeouts.clone(),
         cache: rpc::edge_cache(&parts.registry),
         voter_sets: raft.voter_sets.iter().map(|set| voter_set(set)).collect(),

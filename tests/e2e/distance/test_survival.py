@@ -2,18 +2,16 @@
 
 import json
 import random
-import re
 import threading
 
 import pytest
 
 from harness.cluster import wait_for
-from harness.contents import Contents
 from harness.engine import isolated_machine
 from harness.images import root_file_system
 from harness.registry import sha256
 from harness.shell import run
-from harness.world import World, wait_survives, wait_votes
+from harness.world import World, health, wait_survives, wait_votes
 
 LAYER = 1 << 20
 
@@ -22,16 +20,6 @@ LAYER = 1 << 20
 def world(tmp_path, fleet_settings):
     with World(tmp_path) as world:
         yield world
-
-
-def found(world, region, replace_after):
-    (first,) = world.grow(region)
-    first.admin("autopilot", "enable", f"--replace-after={replace_after}")
-    return first, Contents(world.ca, first.admin("token", "create", "admin")["token"])
-
-
-def health(node):
-    return json.loads(node.attempt("--output=json", "health").stdout)
 
 
 def push_layers(contents, node, count):
@@ -47,13 +35,9 @@ def pull_layers(contents, node, layers):
 
 
 def test_two_sites_and_a_witness_go_on_without_one_site(world, tmp_path):
-    def risks(node):
-        page = run("curl", "-sS", "--cacert", world.ca, f"https://{node.host}/metrics")
-        return {kind: int(count) for kind, count in re.findall(r'^argosy_region_risks.kind="(\w+)". (\d+)', page, re.M)}
-
-    first, contents = found(world, "eu", "2s")
+    first, contents = world.found("eu", "2s")
     assert health(first)["survival"] is None
-    assert risks(first) == {"chosen": 1, "unexpected": 0}
+    assert world.risks(first, "region") == {"chosen": 1, "unexpected": 0}
     _, us, _ = world.grow("eu us us")
     first.says("add a node or a witness in a third region", "health")
     assert first.admin("placement", "goal", "ZONE") == {"goal": "zone"}
@@ -68,14 +52,14 @@ def test_two_sites_and_a_witness_go_on_without_one_site(world, tmp_path):
     page = ["curl", "-sS", "--cacert", world.ca, "-u", f"admin:{world.password}", f"https://{first.host}/ui/cluster"]
     assert "The cluster can survive the loss of any one region" in run(*page)
 
-    assert risks(us) == {"chosen": 0, "unexpected": 0}
+    assert world.risks(us, "region") == {"chosen": 0, "unexpected": 0}
     contents.push(first, "before")
     for node in world.of("eu"):
         node.kill()
     wait_for(lambda: contents.push(us, "during"), "a push without eu", 40)
     assert not contents.failures(us)
     assert health(us)["survival"]["lost_regions"] == ["eu"]
-    assert risks(us)["unexpected"]
+    assert world.risks(us, "region")["unexpected"]
     refused = us.attempt("member", "drain", world.of("us")[1].id, "--no-wait")
     assert (refused.returncode, "region eu is lost" in refused.stderr) == (1, True)
     for node in world.of("eu"):
@@ -86,7 +70,7 @@ def test_two_sites_and_a_witness_go_on_without_one_site(world, tmp_path):
     us.admin("placement", "set", tmp_path / "rules.toml")
     contents.push(us, "resident")
     us.says("losing region us loses app", "health")
-    wait_for(lambda: risks(us) == {"chosen": 1, "unexpected": 0}, "the rule is the only risk", 20)
+    wait_for(lambda: world.risks(us, "region") == {"chosen": 1, "unexpected": 0}, "the rule is the only risk", 20)
     (tmp_path / "rules.toml").write_text("")
     us.admin("placement", "set", tmp_path / "rules.toml")
     wait_survives(us)
@@ -96,7 +80,7 @@ def test_two_sites_and_a_witness_go_on_without_one_site(world, tmp_path):
 
 @pytest.mark.full
 def test_a_cut_link_moves_the_leader_and_a_removed_node_returns_with_its_blobs(world):
-    eu, contents = found(world, "eu", "3s")
+    eu, contents = world.found("eu", "3s")
     us, asia, _ = world.grow("us asia eu")
     eu.admin("autopilot", "enable", "--leader-region=eu")
     wait_votes(eu, "eu us asia")
@@ -131,7 +115,7 @@ def test_a_cut_link_moves_the_leader_and_a_removed_node_returns_with_its_blobs(w
 @pytest.mark.full
 @pytest.mark.parametrize("goal", ["zone", "region"])
 def test_a_layer_crosses_to_a_region_of_holders_once(world, goal):
-    first, contents = found(world, "eu", "2s")
+    first, contents = world.found("eu", "2s")
     first.admin("placement", "goal", goal)
     first.admin("autopilot", "enable", "--max-voters=3")
     *_, one, other = world.grow("us africa asia asia")
@@ -167,7 +151,7 @@ def test_a_layer_crosses_to_a_region_of_holders_once(world, goal):
 @pytest.mark.full
 @pytest.mark.timeout(1200)
 def test_docker_pushes_while_each_region_in_turn_is_lost(world, tmp_path):
-    first, _ = found(world, "eu", "10m")
+    first, _ = world.found("eu", "10m")
     world.grow("eu eu us us asia asia")
     world.routes.is_far = True
     wait_survives(first)

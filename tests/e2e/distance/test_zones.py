@@ -1,14 +1,10 @@
 """Clusters of `init` and `join` in the zones of one region, under the default goal."""
 
-import json
-import re
-
 import pytest
 
 from harness.cluster import wait_for
-from harness.contents import Contents
 from harness.shell import run
-from harness.world import World
+from harness.world import World, health
 
 
 @pytest.fixture
@@ -17,33 +13,18 @@ def world(tmp_path, fleet_settings):
         yield world
 
 
-def health(node):
-    return json.loads(node.attempt("--output=json", "health").stdout)
-
-
 def votes(node):
     voters = [one for one in node.admin("autopilot", "status")["nodes"] if one["role"] != "spare"]
     return " ".join(sorted(voter["zone"] for voter in voters))
 
 
-def risks(world, node):
-    page = run("curl", "-sS", "--cacert", world.ca, f"https://{node.host}/metrics")
-    return {kind: int(count) for kind, count in re.findall(r'^argosy_zone_risks.kind="(\w+)". (\d+)', page, re.M)}
-
-
-def found(world):
-    (first,) = world.grow("eu/a")
-    first.admin("autopilot", "enable", "--replace-after=2s")
-    return first, Contents(world.ca, first.admin("token", "create", "admin")["token"])
-
-
 def test_a_cluster_that_grows_in_one_zone_survives_its_loss(world):
-    first, contents = found(world)
+    first, contents = world.found("eu/a")
     assert health(first)["zone_survival"]["unexpected_risks"] == []
-    assert risks(world, first) == {"chosen": 1, "unexpected": 0}
+    assert world.risks(first, "zone") == {"chosen": 1, "unexpected": 0}
     (second,) = world.grow("eu/b")
     first.says("warning: losing zone eu/a stops the quorum; add a node or a witness in a third zone", "health")
-    assert risks(world, first)["unexpected"]
+    assert world.risks(first, "zone")["unexpected"]
 
     _, *later = world.grow("eu/c eu/a eu/a")
     wait_for(
@@ -54,7 +35,7 @@ def test_a_cluster_that_grows_in_one_zone_survives_its_loss(world):
     wait_for(lambda: health(first)["zone_survival"]["can_lose_any_zone"], "any zone can be lost", 30)
     first.admin("autopilot", "enable", "--replace-after=10m")
     assert (votes(first), first.admin("status")["copies"], health(first)["survival"]) == ("a b c", 3, None)
-    assert risks(world, first) == {"chosen": 0, "unexpected": 0}
+    assert world.risks(first, "zone") == {"chosen": 0, "unexpected": 0}
     for words in (["health"], ["status"], ["autopilot", "status"]):
         first.says("any one zone can be lost", *words)
     page = ["curl", "-sS", "--cacert", world.ca, "-u", f"admin:{world.password}", f"https://{first.host}/ui/cluster"]
@@ -63,13 +44,15 @@ def test_a_cluster_that_grows_in_one_zone_survives_its_loss(world):
     contents.push(first, "before")
     for node in (first, *later):
         node.kill()
+    assert not health(second)["zone_survival"]["can_lose_any_zone"]
+    assert not second.admin("status")["zone_survival"]["can_lose_any_zone"]
     wait_for(lambda: contents.push(second, "during"), "a push without zone a", 40)
     assert not contents.failures(second)
 
 
 @pytest.mark.full
 def test_two_zones_and_a_witness_take_pushes_without_one_zone(world):
-    first, contents = found(world)
+    first, contents = world.found("eu/a")
     second, third, _, _ = world.grow("eu/a eu/b eu/b eu/c?")
     wait_for(
         lambda: votes(first) == "a a b b c" and health(first)["zone_survival"]["can_lose_any_zone"], "five voters", 40
@@ -84,3 +67,22 @@ def test_two_zones_and_a_witness_take_pushes_without_one_zone(world):
     for node in (first, second):
         node.start()
     wait_for(lambda: health(third)["zone_survival"]["can_lose_any_zone"], "zone a is back", 60)
+
+
+@pytest.mark.full
+def test_manual_votes_keep_zones_in_mind(world):
+    first, _ = world.found("eu/a")
+    first.admin("autopilot", "disable")
+    second, third, fourth = world.grow("eu/a eu/b eu/c")
+    for node in (3, 4):
+        first.admin("member", "promote", str(node))
+    wait_for(lambda: health(first)["zone_survival"]["can_lose_any_zone"], "any zone can be lost", 30)
+    promoted = first.attempt("member", "promote", "2")
+    assert promoted.returncode == 0, promoted.stderr
+    assert "member demote 2" in promoted.stderr
+    assert "warning: losing zone eu/a stops the quorum" in promoted.stderr
+
+    for node in (second, third, fourth):
+        node.kill()
+    wait_for(lambda: not first.admin("status")["has_quorum"], "the quorum is lost", 30)
+    assert "losing zone" not in first.attempt("status").stdout

@@ -28,7 +28,8 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     let mut all = Vec::from_iter(others.iter().chain([own]));
     all.sort_by_key(|status| status.node_id);
     let has_quorum = same_cluster(own, others).any(StatusReply::reaches_quorum);
-    let speaker = speaker(own, others);
+    let has_responded = |id| same_cluster(own, others).any(|status| status.node_id == id);
+    let speaker = &speaker(own, others).clone().confirmed_by(has_responded);
     let mut problems =
         Vec::from_iter((!has_quorum).then(|| "the cluster has no quorum".to_owned()));
     problems.extend(absent_members(own, &all));
@@ -363,6 +364,29 @@ mod tests {
         };
         assert_eq!(warnings(true), ["both", "zone"]);
         assert_eq!(warnings(false), [""; 0]);
+    }
+
+    #[test]
+    fn survival_is_not_claimed_while_it_counts_on_a_node_that_did_not_respond() {
+        let claims = |heard_nodes: &[u64], duty: &str, others: &[StatusReply]| {
+            let mut own = status(3, Findings::default());
+            own.members[1].duty = duty.to_owned();
+            own.heard_nodes = heard_nodes.to_vec();
+            own.survival.get_or_insert_default().can_lose_any_region = true;
+            own.zone_survival.get_or_insert_default().can_lose_any_zone = true;
+            let verdict = verdict(&own, others);
+            let (regions, zones) = (verdict.survival.unwrap(), verdict.zone_survival.unwrap());
+            assert_eq!(regions.can_lose_any_region, regions.risks.is_empty());
+            assert_eq!(zones.can_lose_any_zone, zones.risks.is_empty());
+            [regions.can_lose_any_region, zones.can_lose_any_zone]
+        };
+        let both = [1, 2].map(|id| status(id, Findings::default()));
+        let first = &both[..1];
+        assert_eq!(claims(&[1, 2], "hold", first), [false; 2]);
+        assert_eq!(claims(&[1, 2], "none", first), [false; 2]);
+        assert_eq!(claims(&[1, 2], "hold", &both), [true; 2]);
+        assert_eq!(claims(&[1], "hold", first), [true; 2]);
+        assert_eq!(claims(&[1, 2], "cache", first), [true; 2]);
     }
 
     #[test]
