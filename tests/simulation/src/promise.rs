@@ -7,9 +7,12 @@ use crate::cluster::Cluster;
 use crate::facts::{Facts, Member, count_regions};
 use crate::plan::{Goal, REGIONS, TEAMS};
 
-/// A weaker promise still applies for this long, so that a request can end and the leader can notice new voters or a
-/// zone that has returned. Only seconds in which the log advances count.
+/// A weaker promise still applies for this long, so that a request can end and the leader can notice new voters. Only
+/// seconds in which the log advances count.
 const MEMORY_SECONDS: u64 = 60;
+/// A zone or region that has returned may stay recorded as lost for this long, and another one may be lost meanwhile.
+/// Only seconds in which the log advances count.
+const RETURN_SECONDS: u64 = 15;
 
 /// The least that a blob must have when its upload is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,7 +24,8 @@ pub(crate) struct Promise {
 }
 
 impl Promise {
-    fn of(cluster: &Cluster, facts: &Facts, team: &str) -> Promise {
+    /// `may_be_lost` tells whether the leader may have recorded a node's region or zone as lost.
+    fn of(facts: &Facts, team: &str, may_be_lost: impl Fn(&Member) -> bool) -> Promise {
         let (allowed, rule) = (facts.holders_for(team), facts.rule(team));
         let mut copies = facts.write_copies().min().unwrap_or(1);
         if rule.is_some() {
@@ -30,7 +34,6 @@ impl Promise {
                 .filter(|member| member.machine.is_some() && !member.is_draining);
             copies = copies.min(staying.count().max(2));
         }
-        let may_be_lost = |member: &Member| may_be_lost(cluster, facts, member);
         let mut available = allowed.clone();
         available.retain(|member| member.takes_copies() && !may_be_lost(member));
         if allowed.iter().any(|member| may_be_lost(member)) {
@@ -96,6 +99,8 @@ pub(crate) struct Promises {
     applied: u64,
     /// The last time at which each promise was in force for a team.
     last_seen: BTreeMap<(&'static str, Promise), u64>,
+    /// The last time at which each node, by its ID, was in a region or zone that the leader could declare lost.
+    last_lost: BTreeMap<u64, u64>,
 }
 
 impl Promises {
@@ -103,11 +108,20 @@ impl Promises {
     pub(crate) fn sample(&mut self, cluster: &Cluster, facts: &Facts) {
         self.clock += u64::from(facts.applied > self.applied);
         self.applied = self.applied.max(facts.applied);
-        for team in TEAMS {
-            let promise = Promise::of(cluster, facts, team);
-            self.last_seen.insert((team, promise), self.clock);
-        }
         let now = self.clock;
+        let lost = facts
+            .members
+            .iter()
+            .filter(|member| may_be_lost(cluster, facts, member));
+        self.last_lost.extend(lost.map(|member| (member.id, now)));
+        self.last_lost
+            .retain(|_, seen| now - *seen <= RETURN_SECONDS);
+        for team in TEAMS {
+            let promise = Promise::of(facts, team, |member| {
+                self.last_lost.contains_key(&member.id)
+            });
+            self.last_seen.insert((team, promise), now);
+        }
         self.last_seen
             .retain(|_, seen| now - *seen <= MEMORY_SECONDS);
     }

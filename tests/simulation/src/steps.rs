@@ -150,6 +150,8 @@ impl Cluster {
         let Some(facts) = Facts::gather(self) else {
             return Ok(());
         };
+        // A test that drives a `Cluster` by hand has no task that samples the promises.
+        lock(&self.promises).sample(self, &facts);
         self.review_redundancy(&facts).await?;
         let removed = lock(&self.history).removed.clone();
         for (machine, id) in removed {
