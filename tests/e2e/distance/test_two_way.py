@@ -3,6 +3,7 @@
 import pytest
 
 from harness.cluster import wait_for
+from harness.remotes import tap
 from harness.sites import site
 from harness.thin_link import thin_link
 
@@ -88,3 +89,15 @@ def test_a_rule_that_has_never_run_counts_as_the_opposite_direction():
         first.admin("sync", "run", "from")
         assert [digest(one) for one in sites] == [image.digest for image in images]
         assert len(warnings(first)) == 1
+
+
+def test_a_peer_that_did_not_identify_itself_is_asked_again():
+    with site(1) as source, site(1) as copy, tap(copy.cluster.nodes[0].url) as link:
+        link.fail(404, lambda exchange: exchange.path == "/v2/")
+        source.admin("sync", "add", "to", "--to", link.url, "--repos", "team/*")
+        source.admin("sync", "run", "to")
+        assert not source.admin("sync", "status")[0]["progress"]["peer_fingerprint"]
+        link.before = None
+        image = source.registry.image(NAME, "latest")
+        wait_for(lambda: digest(copy) == image.digest, "the event is handled", 30)
+        assert source.admin("sync", "status")[0]["progress"]["peer_fingerprint"]

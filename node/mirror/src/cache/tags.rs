@@ -91,6 +91,16 @@ fn ttl(target: &Target) -> Duration {
     Duration::from_millis(target.upstream.settings.ttl_ms)
 }
 
+/// Returns how long the result of a check that outlasted its pull stays valid. Even with a TTL of zero, the next pull
+/// must be able to use it.
+fn validity_of_late_check(ttl: Duration, freshness: TagFreshness) -> Duration {
+    let time = match freshness {
+        TagFreshness::Current => ttl,
+        _ => ttl.min(RETRY_INTERVAL),
+    };
+    time.max(CHECK_TIMEOUT)
+}
+
 /// Returns the result for a digest that is served without another check until the upstream's TTL expires.
 fn current(target: &Target, digest: Digest) -> Checked {
     Checked::valid_for(ttl(target), digest, TagFreshness::Current)
@@ -314,11 +324,7 @@ impl Cache {
         let (cache, target, tag) = (self.clone(), target.clone(), tag.clone());
         self.work.background("check a tag", async move {
             if let Err(Ok(late)) = sender.send(cache.ask_upstream(&target, &tag).await) {
-                let time = match late.freshness {
-                    TagFreshness::Current => ttl(&target),
-                    _ => ttl(&target).min(RETRY_INTERVAL),
-                };
-                let time = time.max(CHECK_TIMEOUT);
+                let time = validity_of_late_check(ttl(&target), late.freshness);
                 let checked = Checked::valid_for(time, late.digest, late.freshness);
                 cache.tags.checked.insert(key(&target, &tag), checked);
             }
@@ -369,5 +375,23 @@ impl Cache {
                 tracing::warn!(%repository, %tag, %error, "failed to delete a cached tag that the upstream no longer has");
             }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_check_gets_the_full_ttl_only_if_the_tag_is_current() {
+        let day = Duration::from_secs(86_400);
+        for (ttl, freshness, expected) in [
+            (day, TagFreshness::Current, day),
+            (day, TagFreshness::Stale, RETRY_INTERVAL),
+            (Duration::ZERO, TagFreshness::Current, CHECK_TIMEOUT),
+            (Duration::ZERO, TagFreshness::Stale, CHECK_TIMEOUT),
+        ] {
+            assert_eq!(validity_of_late_check(ttl, freshness), expected);
+        }
     }
 }
