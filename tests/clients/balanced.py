@@ -233,7 +233,8 @@ def balanced_kill():
 
 
 def killed_under_load(cluster, front):
-    """Kills each node behind a balancer in turn: work that was not in flight then must not notice."""
+    """Kills each node behind a balancer in turn: work that was not in flight then must not notice. Returns the time span of each kill."""
+    kills = []
     for node in cluster.nodes:
         with Traffic(front.url, threads=6) as traffic:
             traffic.advance("before the kill")
@@ -251,3 +252,5 @@ def killed_under_load(cluster, front):
         late = [failure for failure in traffic.failures if failure[1] > dead or failure[2] < alive]
         check(not late, f"node {node.id}: {len(late)} failures of work that was not in flight: {late[:3]}")
         check(len(traffic.failures) <= 6, f"{len(traffic.failures)} failures for 6 threads")
+        kills.append((alive, dead))
+    return kills
