@@ -9,20 +9,26 @@ from benches.table import ACCEPT, MIB, settle
 from benches.tending import argosy, ask, say
 
 
+def compare_cost(bench: Any, servers: list[Any], scenario: str, **keys: object) -> tuple[float, str]:
+    """Loads both servers at once. Returns the first one's CPU time divided by the second's, and the pushed digest."""
+
+    def cost(server: Any) -> tuple[float, str]:
+        before = server.cpu_seconds()
+        result = bench.load(server, scenario, seed=1, **keys)
+        settle(server)
+        return server.cpu_seconds() - before, result["digest"]
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        (old, digest), (new, _) = pool.map(cost, servers)
+    return old / new, digest
+
+
 def one_round(bench: Any, servers: list[Any], origin: Any) -> dict[str, float]:
     """The first server's CPU time for each operation, divided by the second's."""
     ratios = {}
 
     def compare(title: str, scenario: str, **keys: object) -> str:
-        def cost(server: Any) -> tuple[float, str]:
-            before = server.cpu_seconds()
-            result = bench.load(server, scenario, seed=1, **keys)
-            settle(server)
-            return server.cpu_seconds() - before, result["digest"]
-
-        with concurrent.futures.ThreadPoolExecutor() as pool:
-            (old, digest), (new, _) = pool.map(cost, servers)
-        ratios[title] = old / new
+        ratios[title], digest = compare_cost(bench, servers, scenario, **keys)
         return digest
 
     digest = compare("push 128 MiB", "push", count=1, size=128 * MIB, repository="bench/large")
@@ -58,6 +64,12 @@ def previous(bench: Any) -> None:
             argosy(bench, 1) as origin,
         ):
             rounds.append(one_round(bench, [old, new], origin))
+        with (
+            argosy(bench, 3, program=bench.options.previous, zones="abc") as old,
+            argosy(bench, 3, zones="abc") as new,
+        ):
+            ratio, _ = compare_cost(bench, [old, new], "images", clients=8, count=360, repository="bench/images")
+            rounds[-1]["push small images in three zones"] = ratio
     for title in rounds[0]:
         ratios = [one[title] for one in rounds]
         say(title, f"{statistics.median(ratios):.2f}x the last release ({min(ratios):.2f} to {max(ratios):.2f})")

@@ -113,14 +113,15 @@ class Place:
     grpc: str
 
 
-def argosy_config(home, number, http, grpc, blobs=None):
+def argosy_config(home, number, http, grpc, blobs=None, zone=None):
     """The sections of a node that stand before those of its cluster."""
     duty = f'blobs = "{blobs}"\n' if blobs else ""
-    return (f'[node]\n{duty}id = {number}\ndata_dir = "{home}/data-{number}"\n'
+    label = f'zone = "{zone}"\n' if zone else ""
+    return (f'[node]\n{duty}{label}id = {number}\ndata_dir = "{home}/data-{number}"\n'
             f'[http]\nlisten = "{http}"\n[grpc]\nlisten = "{grpc}"\n')
 
 
-def start_argosy(home, binary, nodes, settings="", network=None, ca=None):
+def start_argosy(home, binary, nodes, settings="", network=None, ca=None, zones=None):
     """`settings` is TOML for every node; with a `network` they reach each other through its proxies."""
     server = Server(f"argosy x{nodes}", home)
     ports = free_ports(2 * nodes)
@@ -135,7 +136,7 @@ def start_argosy(home, binary, nodes, settings="", network=None, ca=None):
         members = ",".join(f'{{id={place.id},grpc="{way(places[i], place)}"}}' for place in places)
         config = os.path.join(home, f"node-{i + 1}.toml")
         with open(config, "w") as file:
-            file.write(argosy_config(home, i + 1, server.endpoints[i], server.grpc[i]))
+            file.write(argosy_config(home, i + 1, server.endpoints[i], server.grpc[i], zone=zones and zones[i]))
             if nodes > 1:
                 file.write(f"[cluster]\nmembers = [{members}]\n")
             file.write(settings)

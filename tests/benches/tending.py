@@ -42,10 +42,10 @@ int fdatasync(int file) { return slowly("fdatasync", file); }
 
 
 @contextlib.contextmanager
-def argosy(bench, nodes, settings="", network=None, program=None):
+def argosy(bench, nodes, settings="", network=None, program=None, zones=None):
     home = tempfile.mkdtemp(prefix="argosy-bench-", dir=bench.options.dir)
     program = program or os.path.join(bench.options.binaries, "argosy")
-    server = start_argosy(os.path.join(home, "nodes"), program, nodes, settings, network)
+    server = start_argosy(os.path.join(home, "nodes"), program, nodes, settings, network, zones=zones)
     try:
         time.sleep(2)
         yield server
