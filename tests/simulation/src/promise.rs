@@ -104,7 +104,7 @@ pub(crate) struct Promises {
 }
 
 impl Promises {
-    /// Records the current promises. It must be called every second.
+    /// Records the current promises. It must be called every second, and may be called in between.
     pub(crate) fn sample(&mut self, cluster: &Cluster, facts: &Facts) {
         self.clock += u64::from(facts.applied > self.applied);
         self.applied = self.applied.max(facts.applied);

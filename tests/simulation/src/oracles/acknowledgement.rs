@@ -11,6 +11,7 @@ use crate::facts::Facts;
 use crate::images::Image;
 use crate::lock;
 use crate::plan::Side;
+use crate::promise::Promise;
 use crate::report::Rule;
 
 /// Returns the holders that have the blob on their disks, or had it until the plan destroyed it.
@@ -29,9 +30,23 @@ async fn holders(cluster: &Cluster, digest: &Digest) -> Vec<usize> {
     holders
 }
 
+/// Returns what `shortage` finds lacking under the team's promise. The promise is sampled again before a shortage
+/// counts, because a change of rules, voters or regions may have lowered it since the last sample.
+fn confirmed<T>(
+    cluster: &Cluster,
+    team: &str,
+    shortage: impl Fn(Promise) -> Option<T>,
+) -> Option<T> {
+    let weakest = || lock(&cluster.promises).weakest(team);
+    shortage(weakest())?;
+    if let Some(facts) = Facts::gather(cluster) {
+        lock(&cluster.promises).sample(cluster, &facts);
+    }
+    shortage(weakest())
+}
+
 /// An uploaded blob must have its write copies, in as many regions and zones as the manual promises.
 pub(crate) async fn check_blob(cluster: &Cluster, image: &Image, digest: &Digest) {
-    let promise = lock(&cluster.promises).weakest(image.team());
     let holders = holders(cluster, digest).await;
     // The cluster may still know a relabelled machine by its old region, so such a machine is a domain of its own.
     let domains = |domain_of: &dyn Fn(usize) -> Side| {
@@ -46,15 +61,18 @@ pub(crate) async fn check_blob(cluster: &Cluster, image: &Image, digest: &Digest
     };
     let regions = domains(&|machine| Side::Region(cluster.region(machine))).len();
     let zones = Vec::from_iter(domains(&|machine| cluster.zone(machine)));
-    let lacks_zone =
-        matches!(zones[..], [Side::Zone(region, _)] if promise.needs_two_zones[region]);
-    let promised = if holders.len() < promise.copies {
-        format!("{} copies", promise.copies)
-    } else if regions < promise.regions {
-        format!("copies in {} regions", promise.regions)
-    } else if lacks_zone {
-        "copies in 2 zones".to_owned()
-    } else {
+    let shortage = |promise: Promise| {
+        if holders.len() < promise.copies {
+            Some(format!("{} copies", promise.copies))
+        } else if regions < promise.regions {
+            Some(format!("copies in {} regions", promise.regions))
+        } else {
+            let lacks_zone =
+                matches!(zones[..], [Side::Zone(region, _)] if promise.needs_two_zones[region]);
+            lacks_zone.then(|| "copies in 2 zones".to_owned())
+        }
+    };
+    let Some(promised) = confirmed(cluster, image.team(), shortage) else {
         return cluster.count("judged: acknowledged blobs");
     };
     cluster.found(
@@ -68,10 +86,11 @@ pub(crate) async fn check_blob(cluster: &Cluster, image: &Image, digest: &Digest
 
 /// Every blob of an acknowledged image must have its write copies, including those that the client did not upload.
 pub(crate) async fn check_image(cluster: &Cluster, image: &Image) {
-    let copies = lock(&cluster.promises).weakest(image.team()).copies;
     for blob in &image.blobs {
         let holders = holders(cluster, &blob.digest).await;
-        if holders.len() < copies {
+        let shortage =
+            |promise: Promise| (holders.len() < promise.copies).then_some(promise.copies);
+        if let Some(copies) = confirmed(cluster, image.team(), shortage) {
             cluster.found(
                 Rule::TooFewCopies,
                 format!(
