@@ -139,15 +139,6 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         tls_hosts: Some(parts.checks.tls_hosts.clone()),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         commit: crate::commit::get().to_owned(),
-        role: role_name(raft.role).to_owned(),
-        leader_id: raft.leader.map(|leader| leader.0),
-        term: raft.term,
-        last_log_index: index(raft.last_log_index),
-        last_log_term: raft.last_log_term,
-        last_log_leader: raft.last_log_leader.map_or(0, |leader| leader.0),
-        committed_index: raft.committed_index(),
-        applied_index: raft.applied.0,
-        received_bytes: raft.received_bytes,
         members: members.collect(),
         ready: not_ready.is_none(),
         reason: not_ready.unwrap_or_default(),
@@ -165,7 +156,6 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         certificate_not_after_ms: credentials.not_after_ms(),
         repairs_running: repair.map_or(0, |repair| repair.running.len() as u64),
         feature_level: cluster.map_or(0, |cluster| cluster.feature_level),
-        has_quorum: Some(raft.has_quorum),
         is_lagging: matches!(parts.raft.behind(), Some(Behind::Stalled(_))),
         findings: Some(findings),
         survival,
@@ -173,12 +163,30 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         heard_nodes,
         raft_timeouts: parts.checks.raft_timeouts.clone(),
         cache: rpc::edge_cache(&parts.registry),
-        voter_sets: raft.voter_sets.iter().map(|set| voter_set(set)).collect(),
         configured_copies: configured.0,
         configured_write_copies: configured.1,
         max_edge_absence_ms: facts.max_absence_ms,
         damaged_blobs: damaged.map_or(0, |damaged| damaged.len() as u64),
+        ..raft_fields(&raft)
     })
+}
+
+/// Returns a status in which only the fields about Raft are set.
+fn raft_fields(raft: &consensus::Status) -> wire::StatusReply {
+    wire::StatusReply {
+        role: role_name(raft.role).to_owned(),
+        leader_id: raft.leader.map(|leader| leader.0),
+        term: raft.term,
+        last_log_index: index(raft.last_log_index),
+        last_log_term: raft.last_log_term,
+        last_log_leader: raft.last_log_leader.map_or(0, |leader| leader.0),
+        committed_index: raft.committed_index(),
+        applied_index: raft.applied.0,
+        received_bytes: raft.received_bytes,
+        has_quorum: Some(raft.has_quorum),
+        voter_sets: raft.voter_sets.iter().map(|set| voter_set(set)).collect(),
+        ..wire::StatusReply::default()
+    }
 }
 
 fn voter_set(voters: &[NodeId]) -> wire::VoterSet {
