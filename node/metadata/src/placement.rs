@@ -385,8 +385,8 @@ impl Topology {
         let held: Vec<_> = held.filter(|(node, _)| holders.contains(node)).collect();
         let copies = places.len().min(self.copies_of(terms) as usize);
         let missing_domains = self.spread_of(terms).iter().map(|kind| {
-            let wanted = kind.count(places.iter().copied()).min(copies);
-            wanted.saturating_sub(kind.count(held.iter().copied()))
+            let wanted = kind.count(places.iter().copied(), copies);
+            wanted - kind.count(held.iter().copied(), wanted)
         });
         copies.saturating_sub(held.len()) + missing_domains.sum::<usize>()
     }

@@ -1,8 +1,6 @@
 //! Decides which copies of a blob must exist before a push is acknowledged (invariant I2).
 
-use std::collections::BTreeSet;
-
-use super::domain::{Lost, Place};
+use super::domain::{Lost, Place, count_distinct};
 use super::{
     Acknowledgement, DomainKind, PlacementTerms, Standing, Tally, Topology, count, is_in_bucket,
 };
@@ -110,7 +108,8 @@ impl Topology {
             }
             Acknowledgement::PerRegion => (
                 least,
-                terms.regions.len() - DomainKind::Region.count(live.iter().copied()),
+                terms.regions.len()
+                    - DomainKind::Region.count(live.iter().copied(), terms.regions.len()),
             ),
         };
         // A copy in another region is also in another zone, so the two needs do not add up.
@@ -169,16 +168,13 @@ impl Topology {
                 || copies.any(|(_, copy)| copy.profile.region == node.profile.region)
         };
         let available = self.available(terms, lost).filter(is_near);
-        let wanted = BTreeSet::from_iter(available.filter_map(|node| kind.named(&node.profile)))
-            .len()
-            .min(2);
-        let readable = kind.count(
-            live.iter()
-                .copied()
-                .filter(|(_, node)| !lost.contains(node)),
-        );
-        let missing = wanted.saturating_sub(kind.count(live.iter().copied()));
-        missing.max(wanted.min(1).saturating_sub(readable))
+        let wanted = count_distinct(available.filter_map(|node| kind.named(&node.profile)), 2);
+        let readable = live
+            .iter()
+            .copied()
+            .filter(|(_, node)| !lost.contains(node));
+        let missing = wanted - kind.count(live.iter().copied(), wanted);
+        missing.max(wanted.min(1).saturating_sub(kind.count(readable, 1)))
     }
 
     /// Returns the down nodes that a push under this rule needs, because copies on all running nodes would not be
@@ -258,7 +254,7 @@ impl Topology {
             nodes.filter(|(_, node)| node.serves(terms) && !node.state.is_draining)
         };
         count(staying().count()) >= terms.copies
-            && DomainKind::Region.count(staying()) >= terms.regions.len()
+            && DomainKind::Region.count(staying(), terms.regions.len()) == terms.regions.len()
     }
 
     /// Returns the reason why the registered nodes cannot satisfy a rule even when all are up, or `None` if they can.

@@ -40,11 +40,16 @@ impl DomainKind {
         }
     }
 
-    /// Counts the distinct domains that these nodes are in, according to [`DomainKind::domain_of`].
-    pub(super) fn count<'a>(self, nodes: impl IntoIterator<Item = Place<'a>>) -> usize {
+    /// Counts the distinct domains that these nodes are in, according to [`DomainKind::domain_of`], but stops at
+    /// `limit`.
+    pub(super) fn count<'a>(
+        self,
+        nodes: impl IntoIterator<Item = Place<'a>>,
+        limit: usize,
+    ) -> usize {
         let nodes = nodes.into_iter();
         let domains = nodes.filter_map(|(id, node)| self.domain_of(*id, &node.profile));
-        BTreeSet::from_iter(domains).len()
+        count_distinct(domains, limit)
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -53,6 +58,24 @@ impl DomainKind {
             DomainKind::Zone => "zone",
         }
     }
+}
+
+/// Counts the distinct domains, but stops at `limit`. Every push counts several times, and for so few domains a list is
+/// cheaper than a set.
+pub(super) fn count_distinct<'a>(
+    domains: impl IntoIterator<Item = Domain<'a>>,
+    limit: usize,
+) -> usize {
+    let mut seen = Vec::new();
+    for domain in domains {
+        if seen.len() == limit {
+            break;
+        }
+        if !seen.contains(&domain) {
+            seen.push(domain);
+        }
+    }
+    seen.len()
 }
 
 /// A node with its ID.
@@ -210,7 +233,9 @@ impl Topology {
             DomainKind::Region => self.goal == Some(Goal::Region),
             DomainKind::Zone => self.spreads_over_zones,
         };
-        is_wanted && self.domains(kind).len() >= REGIONS_FOR_QUORUM
+        let members = self.voters_and_spares();
+        let domains = members.filter_map(|(_, node)| kind.named(&node.profile));
+        is_wanted && count_distinct(domains, REGIONS_FOR_QUORUM) == REGIONS_FOR_QUORUM
     }
 
     /// Returns [`Topology::spans`] for regions.
