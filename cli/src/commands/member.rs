@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::{self, CommandError, Endpoints};
-use crate::commands::{autopilot, removal, status};
+use crate::commands::{autopilot, removal, risks, status};
 use crate::output::{self, Format};
 
 /// How often the new node is asked how far it is.
@@ -92,12 +92,10 @@ pub(crate) async fn run(
         Command::Token { node, valid } => token(endpoints, format, node, valid).await,
         Command::List => status::list_members(endpoints, format).await,
         Command::Drain(drain) => {
-            removal::note_lost_domains(endpoints).await;
-            removal::warn_of_risks(endpoints, removal::drain(endpoints, format, drain)).await
+            risks::around_removal(endpoints, removal::drain(endpoints, format, drain)).await
         }
         Command::Remove(remove) => {
-            removal::note_lost_domains(endpoints).await;
-            removal::warn_of_risks(endpoints, removal::remove(endpoints, format, remove)).await
+            risks::around_removal(endpoints, removal::remove(endpoints, format, remove)).await
         }
         Command::Add {
             member,
@@ -118,12 +116,12 @@ pub(crate) async fn run(
             Ok(())
         }
         Command::Promote { node } => {
-            removal::warn_of_risks(endpoints, change_vote(endpoints, format, node, true, false))
-                .await
+            let promote = change_vote(endpoints, format, node, true, false);
+            risks::around_vote_change(endpoints, promote).await
         }
         Command::Demote { node, allow_few } => {
             let demote = change_vote(endpoints, format, node, false, allow_few);
-            removal::warn_of_risks(endpoints, demote).await
+            risks::around_vote_change(endpoints, demote).await
         }
         Command::Replace { old, new, timeout } => {
             let deadline = Instant::now() + Duration::from_secs(timeout);

@@ -30,6 +30,7 @@ mod removal;
 pub(crate) mod repair;
 pub(crate) mod repo;
 pub(crate) mod requests;
+mod risks;
 pub(crate) mod route;
 pub(crate) mod scrub;
 pub(crate) mod skipped;

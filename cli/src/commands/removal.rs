@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 use input::counted;
-use proto::admin::{DrainReply, DrainRequest, Member, RemoveMemberRequest, StatusReply};
+use proto::admin::{DrainReply, DrainRequest, RemoveMemberRequest};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use super::risks::is_holder;
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::Format;
 
@@ -50,77 +51,6 @@ pub(crate) struct RemoveArguments {
     /// Allow fewer than three voters to remain; the cluster then tolerates no voter failure.
     #[arg(long)]
     allow_few: bool,
-}
-
-/// Explains why a drain or a removal will wait, if a region or a zone is lost.
-pub(super) async fn note_lost_domains(endpoints: &Endpoints) {
-    let status = client::status(endpoints).await.unwrap_or_default();
-    let regions = status
-        .survival
-        .iter()
-        .flat_map(|regions| &regions.lost_regions);
-    let zones = status
-        .zone_survival
-        .iter()
-        .flat_map(|zones| &zones.lost_zones);
-    let lost = regions
-        .map(|name| ("region", name))
-        .chain(zones.map(|name| ("zone", name)));
-    for (kind, name) in lost {
-        eprintln!(
-            "clusterctl: {kind} {} is lost; drains and removals wait until its storage nodes are \
-             reachable again, are marked down, or are all draining",
-            crate::output::printable(name)
-        );
-    }
-}
-
-/// Runs `change`, and warns of each risk that it adds to the loss of a node, a zone or a region.
-pub(super) async fn warn_of_risks(
-    endpoints: &Endpoints,
-    change: impl Future<Output = Result<(), CommandError>>,
-) -> Result<(), CommandError> {
-    let status = async || client::status(endpoints).await.unwrap_or_default();
-    let before = status().await;
-    Box::pin(change).await?;
-    let now = status().await;
-    let risks = |status: &StatusReply| {
-        let mut risks = status.survival.clone().unwrap_or_default().risks;
-        let mut zones = status
-            .zone_survival
-            .clone()
-            .unwrap_or_default()
-            .unexpected_risks;
-        zones.retain(|risk| !risks.contains(risk));
-        risks.append(&mut zones);
-        risks
-    };
-    let known = risks(&before);
-    for risk in risks(&now).iter().filter(|risk| !known.contains(risk)) {
-        eprintln!("clusterctl: warning: {}", crate::output::printable(risk));
-    }
-    let has_bucket = async || {
-        super::bucket::status(endpoints)
-            .await
-            .is_ok_and(|bucket| bucket.is_in_use)
-    };
-    if needs_every_holder(&now) && !needs_every_holder(&before) && !has_bucket().await {
-        eprintln!(
-            "clusterctl: warning: a push needs all {} remaining nodes that store blobs, so pushes stop if one fails",
-            now.write_copies
-        );
-    }
-    Ok(())
-}
-
-/// A witness keeps the quorum safe, but takes no copies.
-fn needs_every_holder(status: &StatusReply) -> bool {
-    let holders = status.members.iter().filter(|member| is_holder(member));
-    status.write_copies > 1 && holders.count() == status.write_copies as usize
-}
-
-fn is_holder(member: &Member) -> bool {
-    member.duty == "hold" && member.state == "up"
 }
 
 /// Lets a node drain, or takes that back.
@@ -405,30 +335,6 @@ mod tests {
             left,
             "6 blobs with 600 bytes must be copied, about 1 min 30 s more"
         );
-    }
-
-    #[test]
-    fn it_is_a_risk_if_a_push_needs_every_holder() {
-        for (members, write_copies, expected) in [
-            ("hold/up hold/up none/up hold/draining", 2, true),
-            ("hold/up hold/up hold/up hold/draining", 2, false),
-            ("hold/up cache/up", 1, false),
-        ] {
-            let member = |word: &str| {
-                let (duty, state) = word.split_once('/').unwrap();
-                Member {
-                    duty: duty.to_owned(),
-                    state: state.to_owned(),
-                    ..Default::default()
-                }
-            };
-            let status = StatusReply {
-                members: members.split(' ').map(member).collect(),
-                write_copies,
-                ..StatusReply::default()
-            };
-            assert_eq!(needs_every_holder(&status), expected, "{members}");
-        }
     }
 
     #[test]
