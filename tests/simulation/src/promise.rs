@@ -1,10 +1,14 @@
 //! The copies that the manual promises for an acknowledged push, derived from `placement.md`, `regions.md` and
 //! `zones.md`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::sleep;
 
 use crate::cluster::Cluster;
 use crate::facts::{Facts, Member, count_regions};
+use crate::lock;
 use crate::plan::{Goal, REGIONS, TEAMS};
 
 /// A weaker promise still applies for this long, so that a request can end and the leader can notice new voters. Only
@@ -93,7 +97,7 @@ fn may_be_lost(cluster: &Cluster, facts: &Facts, member: &Member) -> bool {
 /// The promises that were in force recently.
 #[derive(Default)]
 pub(crate) struct Promises {
-    /// The number of samples in which the log had advanced. Without a quorum the cluster cannot adapt, so that time
+    /// The number of seconds in which the log had advanced. Without a quorum the cluster cannot adapt, so that time
     /// does not count.
     clock: u64,
     applied: u64,
@@ -104,26 +108,33 @@ pub(crate) struct Promises {
 }
 
 impl Promises {
-    /// Records the current promises. It must be called every second, and may be called in between.
-    pub(crate) fn sample(&mut self, cluster: &Cluster, facts: &Facts) {
-        self.clock += u64::from(facts.applied > self.applied);
-        self.applied = self.applied.max(facts.applied);
+    /// Counts a second if the log has advanced since the last call.
+    fn tick(&mut self, applied: u64) {
+        self.clock += u64::from(applied > self.applied);
+        self.applied = self.applied.max(applied);
         let now = self.clock;
-        let lost = facts
-            .members
-            .iter()
-            .filter(|member| may_be_lost(cluster, facts, member));
-        self.last_lost.extend(lost.map(|member| (member.id, now)));
         self.last_lost
             .retain(|_, seen| now - *seen <= RETURN_SECONDS);
-        for team in TEAMS {
-            let promise = Promise::of(facts, team, |member| {
-                self.last_lost.contains_key(&member.id)
-            });
-            self.last_seen.insert((team, promise), now);
-        }
         self.last_seen
             .retain(|_, seen| now - *seen <= MEMORY_SECONDS);
+    }
+
+    fn record(&mut self, cluster: &Cluster, facts: &Facts) {
+        for member in &facts.members {
+            if may_be_lost(cluster, facts, member) {
+                self.last_lost.insert(member.id, self.clock);
+            }
+        }
+        // A promise that rests on a returned domain dates from the loss, so that the two allowances do not add up.
+        let losses = self.last_lost.values().copied();
+        for time in BTreeSet::from_iter(losses.chain([self.clock])) {
+            let was_lost = |member: &Member| self.last_lost.get(&member.id) >= Some(&time);
+            for team in TEAMS {
+                let promise = Promise::of(facts, team, was_lost);
+                let seen = self.last_seen.entry((team, promise)).or_default();
+                *seen = time.max(*seen);
+            }
+        }
     }
 
     /// Returns what every recent promise for the team has in common. It is empty before the first sample.
@@ -131,5 +142,23 @@ impl Promises {
         let recent = self.last_seen.keys().filter(|(known, _)| *known == team);
         let promises = recent.map(|(_, promise)| *promise);
         promises.reduce(Promise::weaker).unwrap_or_default()
+    }
+}
+
+impl Cluster {
+    /// Records the promises that are in force now.
+    pub(crate) fn record_promises(&self, facts: &Facts) {
+        lock(&self.promises).record(self, facts);
+    }
+
+    /// Records the promises every second, and forgets old ones. It runs until it is dropped.
+    pub(crate) async fn watch_promises(&self) {
+        loop {
+            if let Some(facts) = Facts::gather(self) {
+                lock(&self.promises).tick(facts.applied);
+                self.record_promises(&facts);
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
     }
 }

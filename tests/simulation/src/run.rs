@@ -9,7 +9,6 @@ use anyhow::anyhow;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, START_UNIX_SECONDS};
-use crate::facts::Facts;
 use crate::oracles::safety::Safety;
 use crate::oracles::{self, convergence, stall, votes};
 use crate::plan::{Action, Plan, Planted, Step};
@@ -123,7 +122,7 @@ pub fn run(plan: &Plan, stop: &Stop) -> anyhow::Result<Report> {
         match cluster.form(plan).await {
             Ok(()) => tokio::select! {
                 biased;
-                () = sample_promises(&cluster) => {}
+                () = cluster.watch_promises() => {}
                 done = run.steps(&plan.steps) => done?,
             },
             Err(error) => cluster.found(Rule::Healing, format!("{error:#}")),
@@ -150,16 +149,6 @@ pub fn run(plan: &Plan, stop: &Stop) -> anyhow::Result<Report> {
         report.counts.insert("bytes sent".to_owned(), sent_bytes);
         Ok(report)
     })
-}
-
-/// Runs until it is dropped.
-async fn sample_promises(cluster: &Cluster) {
-    loop {
-        if let Some(facts) = Facts::gather(cluster) {
-            lock(&cluster.promises).sample(cluster, &facts);
-        }
-        sleep(Duration::from_secs(1)).await;
-    }
 }
 
 struct Run<'a> {

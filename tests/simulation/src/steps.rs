@@ -151,7 +151,7 @@ impl Cluster {
             return Ok(());
         };
         // A test that drives a `Cluster` by hand has no task that samples the promises.
-        lock(&self.promises).sample(self, &facts);
+        self.record_promises(&facts);
         self.review_redundancy(&facts).await?;
         let removed = lock(&self.history).removed.clone();
         for (machine, id) in removed {

@@ -40,7 +40,7 @@ fn confirmed<T>(
     let weakest = || lock(&cluster.promises).weakest(team);
     shortage(weakest())?;
     if let Some(facts) = Facts::gather(cluster) {
-        lock(&cluster.promises).sample(cluster, &facts);
+        cluster.record_promises(&facts);
     }
     shortage(weakest())
 }
