@@ -11,15 +11,9 @@ from harness.engine import isolated_machine
 from harness.images import root_file_system
 from harness.registry import sha256
 from harness.shell import run
-from harness.world import World, health, wait_survives, wait_votes
+from harness.world import health, wait_survives, wait_votes
 
 LAYER = 1 << 20
-
-
-@pytest.fixture
-def world(tmp_path, fleet_settings):
-    with World(tmp_path) as world:
-        yield world
 
 
 def push_layers(contents, node, count):

@@ -15,18 +15,12 @@ from harness.images import layout_digest, root_file_system, tar_of, write_layout
 from harness.registry import sha256
 from harness.remotes import distribution
 from harness.shell import run
-from harness.world import World, wait_survives
+from harness.world import wait_survives
 
 pytestmark = pytest.mark.full
 
 # Repair makes no copy while a test runs.
 STALLED_REPAIR = "\n[repair]\nbytes_per_second = 1024\ndown_after_ms = 45000\nsuspect_after_ms = 5000\n"
-
-
-@pytest.fixture
-def world(tmp_path, fleet_settings):
-    with World(tmp_path) as world:
-        yield world
 
 
 def health(node):

@@ -4,13 +4,7 @@ import pytest
 
 from harness.cluster import wait_for
 from harness.shell import run
-from harness.world import World, health
-
-
-@pytest.fixture
-def world(tmp_path, fleet_settings):
-    with World(tmp_path) as world:
-        yield world
+from harness.world import health
 
 
 def votes(node):
