@@ -66,6 +66,8 @@ impl Cluster {
         let is_allowed = exists && (machine.role == Role::Edge || self.take_allowed_loss());
         if is_allowed {
             self.count("wipes");
+            // The machine joins again under a new ID, so it must keep running when its old ID is removed.
+            lock(&self.history).removed.remove(&index);
             self.erase(index).await?;
             machine.start()?;
         }

@@ -26,7 +26,7 @@ pub(crate) struct History {
     /// The node IDs that the operator has drained, by machine.
     pub(crate) drained: BTreeMap<usize, u64>,
     /// The same for `member remove`.
-    removed: BTreeMap<usize, u64>,
+    pub(crate) removed: BTreeMap<usize, u64>,
     joined: BTreeSet<usize>,
 }
 
