@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use proto::admin::Member;
 
 use super::Stage;
@@ -34,7 +34,8 @@ pub(super) fn lose_node(stage: &Stage<'_>, rng: &mut Rng) -> Result<String> {
     } else {
         stage.any(rng)
     });
-    let (old, address) = (cluster.number(node.id), node.grpc.to_string());
+    let old = cluster.number(node.id);
+    let known = Vec::from_iter(cluster.nodes.iter().map(|node| cluster.number(node.id)));
     let is_removed = |members: &[Member]| members.iter().all(|member| member.id != old);
     let (how, stays_dead, is_wiped) = *rng.pick(&[
         ("is wiped", false, true),
@@ -52,10 +53,11 @@ pub(super) fn lose_node(stage: &Stage<'_>, rng: &mut Rng) -> Result<String> {
     let members = wait(cluster, |members| {
         is_removed(members) && members.len() == cluster.nodes.len()
     })?;
-    let new = members
-        .iter()
-        .find(|member| member.grpc_address == address)
-        .map_or(0, |member| member.id);
+    // The address does not identify the new member, because the leader may reach it directly or through a proxy.
+    let mut ids = members.iter().map(|member| member.id);
+    let new = ids
+        .find(|id| !known.contains(id))
+        .context("autopilot has admitted no new member")?;
     cluster.renumber(node.id, new)?;
     Ok(format!("member {old} {how}, autopilot admits {new}"))
 }
