@@ -1,7 +1,6 @@
 """Pushes while a region goes and returns, and while its link passes only small packets."""
 
 import contextlib
-import json
 import random
 import threading
 import time
@@ -15,16 +14,12 @@ from harness.images import layout_digest, root_file_system, tar_of, write_layout
 from harness.registry import sha256
 from harness.remotes import distribution
 from harness.shell import run
-from harness.world import wait_survives
+from harness.world import health, wait_survives
 
 pytestmark = pytest.mark.full
 
 # Repair makes no copy while a test runs.
 STALLED_REPAIR = "\n[repair]\nbytes_per_second = 1024\ndown_after_ms = 45000\nsuspect_after_ms = 5000\n"
-
-
-def health(node):
-    return json.loads(node.attempt("--output=json", "health").stdout)
 
 
 class Builder:
