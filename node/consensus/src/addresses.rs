@@ -83,7 +83,7 @@ impl RaftNode {
                     node: known.node,
                     grpc_address: known.grpc_address,
                 });
-                join_all(registered.map(|member| self.look_for(member))).await;
+                join_all(registered.map(|member| self.move_if_there(member))).await;
             }
             Err(error) => tracing::debug!(%error, "failed to read member addresses"),
         }
@@ -128,8 +128,24 @@ impl RaftNode {
         join_all(leaders.map(|leader| self.look_for(leader))).await;
     }
 
-    /// Reaches a member at another address from now on, if it answers there.
+    /// Switches to an address that a third node has reported for a member, if the member responds there and not at its
+    /// current address. A member may have several addresses, so one that still works must not be replaced.
     pub async fn look_for(&self, member: Member) {
+        if !self.is_elsewhere(&member) {
+            return;
+        }
+        let current = Member {
+            node: member.node,
+            grpc_address: self.address_of(member.node).unwrap_or_default(),
+        };
+        let (here, there) = tokio::join!(self.probe(&current), self.probe(&member));
+        if here.is_none() && there.is_some() {
+            self.found(&member);
+        }
+    }
+
+    /// Switches to an address that a member has stated itself, if it responds there.
+    async fn move_if_there(&self, member: Member) {
         if self.is_elsewhere(&member) && self.probe(&member).await.is_some() {
             self.found(&member);
         }
@@ -140,7 +156,7 @@ impl RaftNode {
         if self.is_elsewhere(&caller) {
             let node = self.clone();
             self.tasks.spawn("raft address", async move {
-                node.look_for(caller).await;
+                node.move_if_there(caller).await;
             });
         }
     }

@@ -98,3 +98,19 @@ async fn an_operator_says_where_a_member_is_and_is_refused_when_it_is_not_there(
     cluster.settled().await;
     put(cluster.node(3), "found").await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reported_address_replaces_only_one_that_does_not_respond() {
+    let cluster = grown().await;
+    let (node, third) = (cluster.node(1), cluster.seat(3));
+    let registered = address_of(node, 3);
+    let reported = Member {
+        node: NodeId(3),
+        grpc_address: third.listening.borrow().unwrap().to_string(),
+    };
+    node.look_for(reported.clone()).await;
+    assert_eq!(address_of(node, 3), registered);
+    third.set_front_cut(true);
+    node.look_for(reported.clone()).await;
+    assert_eq!(address_of(node, 3), reported.grpc_address);
+}
