@@ -184,6 +184,11 @@ impl BlobError {
         }
     }
 
+    /// Returns true if the file system did not respond in time.
+    pub fn is_timeout(&self) -> bool {
+        matches!(self, BlobError::Io { source, .. } if source.kind() == ErrorKind::TimedOut)
+    }
+
     /// For `map_err` on file operations: names the action and the path. A full disk, an exhausted quota and
     /// exhausted inodes are all [`BlobError::NoSpace`].
     pub(crate) fn io(

@@ -1,23 +1,26 @@
 //! Blobs on disk: large ones as files, small ones in the local index.
 
-use std::io;
+mod changes;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use async_trait::async_trait;
 use metadata::ids::TicketId;
-use metadata::log::{self, MetadataLog};
+use metadata::log::MetadataLog;
 use oci::Digest;
-use tokio::sync::Semaphore;
 
 use super::budget::Budget;
 use super::follow::Feed;
 use super::index::Edit;
 use super::names::Names;
 use super::options::BlobOptions;
+use super::probe::Prober;
+use super::questions::Questions;
 use super::reader::BlobReader;
+use super::shelf::{Disposal, Shelf};
 use super::spool::{Spool, SpoolTarget};
 use super::staged::StagedBlob;
 use super::verify::{Scan, Step};
@@ -25,15 +28,9 @@ use super::walk::Walker;
 use super::{
     BlobHealth, BlobStat, BlobStore, Comparison, Damage, DiskUsage, Pace, QuarantineUsage,
     Quarantined, ScrubProgress, TrashUsage, Unlink, Verified, Walk, WalkCursor, direct, files,
-    shelf::Shelf, threads, unlink,
+    threads,
 };
 use crate::error::{BlobError, StorageError};
-
-/// A file system that takes longer to say how it is hangs.
-const ANSWER_TIME: Duration = Duration::from_secs(10);
-
-/// Questions to the file system at the same time. Each that it does not answer keeps a thread.
-const QUESTIONS: usize = 16;
 
 /// The blobs of a node in its data directory: `blobs/` and `local/` (the index). Cheap to clone.
 ///
@@ -46,7 +43,8 @@ pub struct DirectoryBlobs {
     memory: Arc<Budget>,
     /// The same for the batches of those that are files.
     batches: Arc<Budget>,
-    questions: Arc<Semaphore>,
+    questions: Arc<Questions>,
+    prober: Arc<Prober>,
     options: BlobOptions,
     started: SystemTime,
     /// False while the list of damaged copies, which every HEAD and push asks for, is known to be empty.
@@ -71,7 +69,8 @@ impl DirectoryBlobs {
             names: Names::default(),
             memory: Budget::new(options.inline_memory_bytes),
             batches: Budget::new(options.inline_memory_bytes),
-            questions: Arc::new(Semaphore::new(QUESTIONS)),
+            questions: Arc::default(),
+            prober: Arc::default(),
             options,
             started: super::files::now(),
         })
@@ -122,22 +121,7 @@ impl DirectoryBlobs {
         &self,
         question: impl FnOnce(&Shelf) -> Result<T, BlobError> + Send + 'static,
     ) -> Result<T, BlobError> {
-        let answer = async {
-            let turn = Arc::clone(&self.questions).acquire_owned().await;
-            self.blocking(move |shelf| {
-                let _turn = turn;
-                question(shelf)
-            })
-            .await
-        };
-        let late = |_| {
-            let error =
-                io::Error::new(io::ErrorKind::TimedOut, "the file system is not responding");
-            Err(BlobError::io("stat", self.shelf.files.blobs())(error))
-        };
-        tokio::time::timeout(ANSWER_TIME, answer)
-            .await
-            .unwrap_or_else(late)
+        self.questions.ask(&self.shelf, question).await
     }
 
     /// Runs on a blocking thread under the lock of a digest.
@@ -181,46 +165,6 @@ impl DirectoryBlobs {
             .batches
             .share(self.options.batch_bytes as u64 * direct::BATCHES);
         Ok(StagedBlob::spilling(target, feed, memory, batches, resumed))
-    }
-
-    /// Makes bytes in memory durable with one synced batch; see `Shelf::commit_file` for large blobs.
-    async fn commit_inline(
-        &self,
-        staged: &StagedBlob,
-        digest: Digest,
-        ticket: TicketId,
-    ) -> Result<(), BlobError> {
-        let body = staged.in_memory().ok_or(BlobError::Gone)?;
-        let guard = self.shelf.locks.lock(&digest).await;
-        self.shelf.disk.check_writable()?;
-        if self.shelf.index.record(&digest)?.is_none() {
-            return self
-                .shelf
-                .index
-                .write(Shelf::inline_edit(&digest, ticket, body))
-                .await;
-        }
-        self.blocking(move |shelf| {
-            let _guard = guard;
-            shelf.commit_again(&digest, ticket, body)
-        })
-        .await
-    }
-
-    /// Makes a staged file durable under its digest.
-    async fn commit_file(
-        &self,
-        staged: &mut StagedBlob,
-        digest: Digest,
-        ticket: TicketId,
-    ) -> Result<(), BlobError> {
-        let guard = self.shelf.locks.lock(&digest).await;
-        let shelf = Arc::clone(&self.shelf);
-        let commit = move |spool: &mut Spool| {
-            let _guard = guard;
-            shelf.commit_file(spool, &digest, ticket)
-        };
-        staged.run(commit).await
     }
 }
 
@@ -323,19 +267,12 @@ impl BlobStore for DirectoryBlobs {
         digest: &Digest,
         log: &dyn MetadataLog,
     ) -> Result<Unlink, BlobError> {
-        let digest = *digest;
-        let guard = self.shelf.locks.lock(&digest).await;
-        let (record, pins) = self
-            .blocking(move |shelf| Ok((shelf.index.record(&digest)?, shelf.index.pins(&digest)?)))
-            .await?;
-        let verdict = log::read(log, |view| {
-            unlink::judge(view, log.node_id(), &digest, &pins)
-        })?;
-        self.blocking(move |shelf| {
-            let _guard = guard;
-            shelf.carry_out(&digest, record.as_ref(), &verdict)
-        })
-        .await
+        self.remove_if_unneeded(*digest, log, Disposal::Trash).await
+    }
+
+    async fn evict(&self, digest: &Digest, log: &dyn MetadataLog) -> Result<Unlink, BlobError> {
+        self.remove_if_unneeded(*digest, log, Disposal::Delete)
+            .await
     }
 
     async fn list(&self, after: Option<&Digest>, limit: usize) -> Result<Vec<BlobStat>, BlobError> {
@@ -356,6 +293,21 @@ impl BlobStore for DirectoryBlobs {
 
     async fn health(&self) -> Result<BlobHealth, BlobError> {
         self.ask(|shelf| shelf.disk.health()).await
+    }
+
+    fn probe(&self) {
+        for (_, stalls) in self.shelf.disk.file_systems() {
+            stalls.sample_device();
+        }
+        self.prober.start_if_due(&self.shelf.disk);
+    }
+
+    fn stalled_directory(&self) -> Option<std::path::PathBuf> {
+        self.shelf.disk.stalled_directory().map(Path::to_owned)
+    }
+
+    fn has_ample_room(&self, size_bytes: u64) -> bool {
+        self.shelf.disk.has_ample_room(size_bytes)
     }
 
     async fn trouble(&self) -> Option<String> {

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -11,11 +12,12 @@ use metadata::ids::TicketId;
 use metadata::log::{self, MetadataLog};
 use oci::Digest;
 use parking_lot::{Mutex, MutexGuard};
-use runtime::Clock;
+use runtime::{Age as _, Clock};
 
 use super::checksum::checksums;
 use super::reader::BlobReader;
 use super::staged::StagedBlob;
+use super::stall::STALLED_AFTER;
 use super::{
     BlobHealth, BlobStat, BlobStore, Comparison, Damage, DiskUsage, Pace, QuarantineUsage,
     Quarantined, ScrubProgress, TrashUsage, Unlink, Verified, Walk, WalkCursor, care, unlink,
@@ -37,6 +39,8 @@ struct Contents {
     notes: BTreeMap<String, Vec<u8>>,
     /// The size of the disk, and what uploads must leave of it; `None`: there is no end to it.
     disk: Option<(u64, u64)>,
+    /// The time since which reads and writes of blobs hang.
+    hung_since: Option<Instant>,
 }
 
 /// How long a removed blob can be adopted again.
@@ -86,6 +90,18 @@ impl MemoryBlobs {
     /// From now on these blobs take up a disk of so many bytes, of which uploads must leave `min_free_bytes`.
     pub fn limit(&self, total_bytes: u64, min_free_bytes: u64) {
         self.lock().disk = Some((total_bytes, min_free_bytes));
+    }
+
+    /// Makes reads and writes of blobs wait, as on a hung disk, or lets them continue.
+    pub fn set_hung(&self, is_hung: bool) {
+        let since = &mut self.lock().hung_since;
+        *since = is_hung.then(|| since.unwrap_or_else(runtime::now));
+    }
+
+    async fn wait_while_hung(&self) {
+        while self.lock().hung_since.is_some() {
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Contents> {
@@ -151,6 +167,7 @@ fn usage_of<'a>(blobs: impl Iterator<Item = &'a StoredBlob>) -> (u64, u64) {
 #[async_trait]
 impl BlobStore for MemoryBlobs {
     async fn stage(&self, _name: &str) -> Result<StagedBlob, BlobError> {
+        self.wait_while_hung().await;
         self.lock().check_room()?;
         Ok(StagedBlob::in_memory_only())
     }
@@ -161,6 +178,7 @@ impl BlobStore for MemoryBlobs {
         digest: &Digest,
         ticket: TicketId,
     ) -> Result<BlobStat, (BlobError, Option<StagedBlob>)> {
+        self.wait_while_hung().await;
         let (actual, bytes) = match (staged.digest(digest.algorithm()).await, staged.in_memory()) {
             (Ok(actual), Some(bytes)) => (actual, bytes),
             (Err(error), _) => return Err((error, None)),
@@ -188,6 +206,7 @@ impl BlobStore for MemoryBlobs {
     }
 
     async fn pin(&self, digest: &Digest, ticket: TicketId) -> Result<Option<BlobStat>, BlobError> {
+        self.wait_while_hung().await;
         let mut contents = self.lock();
         let stat = contents.stat(digest);
         if stat.is_some() {
@@ -214,6 +233,7 @@ impl BlobStore for MemoryBlobs {
     }
 
     async fn open(&self, digest: &Digest) -> Result<Option<BlobReader>, BlobError> {
+        self.wait_while_hung().await;
         let blob = self.lock().blobs.get(digest).cloned();
         Ok(blob.map(|blob| BlobReader::memory(*digest, blob.bytes, blob.checksums)))
     }
@@ -223,6 +243,7 @@ impl BlobStore for MemoryBlobs {
         digest: &Digest,
         log: &dyn MetadataLog,
     ) -> Result<Unlink, BlobError> {
+        self.wait_while_hung().await;
         // One lock for all digests also holds that of this one.
         let mut contents = self.lock();
         let pins: Vec<TicketId> = contents
@@ -284,6 +305,11 @@ impl BlobStore for MemoryBlobs {
         Ok(room.map_or(BlobHealth::Full, |()| BlobHealth::Healthy))
     }
 
+    fn stalled_directory(&self) -> Option<PathBuf> {
+        let since = self.lock().hung_since?;
+        (since.age() >= STALLED_AFTER).then(|| "blobs".into())
+    }
+
     async fn check_room(&self) -> Result<(), BlobError> {
         self.lock().check_room()
     }
@@ -298,6 +324,7 @@ impl BlobStore for MemoryBlobs {
         digest: &Digest,
         ticket: TicketId,
     ) -> Result<Option<BlobStat>, BlobError> {
+        self.wait_while_hung().await;
         let mut contents = self.lock();
         match contents.verify(digest) {
             Verified::Damaged(_) => return Ok(None),

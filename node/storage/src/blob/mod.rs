@@ -20,7 +20,9 @@ mod names;
 pub mod offline;
 mod options;
 mod page_cache;
+mod probe;
 mod quarantine;
+mod questions;
 pub mod reader;
 mod recent_checks;
 pub mod salvage;
@@ -28,6 +30,7 @@ mod shelf;
 mod space;
 mod spool;
 pub mod staged;
+mod stall;
 mod tending;
 mod threads;
 mod trash;
@@ -151,6 +154,11 @@ pub trait BlobStore: Send + Sync + 'static {
         log: &dyn MetadataLog,
     ) -> Result<Unlink, BlobError>;
 
+    /// Like [`BlobStore::unlink_if_unneeded`], but the file skips the trash, so its space is free at once.
+    async fn evict(&self, digest: &Digest, log: &dyn MetadataLog) -> Result<Unlink, BlobError> {
+        self.unlink_if_unneeded(digest, log).await
+    }
+
     /// Committed blobs after `after`, ordered, at most `limit`.
     async fn list(&self, after: Option<&Digest>, limit: usize) -> Result<Vec<BlobStat>, BlobError>;
 
@@ -162,6 +170,19 @@ pub trait BlobStore: Send + Sync + 'static {
 
     /// How well the directory is. Not `is_writable` takes this node out of placement.
     async fn health(&self) -> Result<BlobHealth, BlobError>;
+
+    /// Keeps testing the disk in the background. Call this about once a second. It never waits for the disk.
+    fn probe(&self) {}
+
+    /// Returns the directory whose disk hangs, if there is one. It never waits for the disk.
+    fn stalled_directory(&self) -> Option<PathBuf> {
+        None
+    }
+
+    /// Returns true if a recent look at the disk showed ample room for this many bytes. It never waits for the disk.
+    fn has_ample_room(&self, _size_bytes: u64) -> bool {
+        false
+    }
 
     /// Why nothing can be written; `None` when it can, or the disk is only full.
     async fn trouble(&self) -> Option<String> {

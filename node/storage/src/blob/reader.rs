@@ -13,6 +13,7 @@ use oci::Digest;
 use super::CHUNK_BYTES;
 use super::checksum::{Crc, chunk_len};
 use super::recent_checks::Check;
+use super::stall::{Direction, StallDetector};
 use super::{page_cache, threads};
 use crate::error::BlobError;
 use crate::failpoints;
@@ -36,6 +37,8 @@ pub struct BlobReader {
     size_bytes: u64,
     checksums: Arc<[u32]>,
     source: Source,
+    /// The detector that is told about reads of the file.
+    stalls: Option<Arc<StallDetector>>,
 }
 
 impl BlobReader {
@@ -46,6 +49,7 @@ impl BlobReader {
             size_bytes: bytes.len() as u64,
             checksums,
             source: Source::Memory(bytes),
+            stalls: None,
         }
     }
 
@@ -61,6 +65,15 @@ impl BlobReader {
             size_bytes,
             checksums,
             source: Source::File(Arc::new(file)),
+            stalls: None,
+        }
+    }
+
+    /// Makes a read that hangs count as a stall of the disk.
+    pub(super) fn watched_by(self, stalls: &Arc<StallDetector>) -> Self {
+        BlobReader {
+            stalls: Some(Arc::clone(stalls)),
+            ..self
         }
     }
 
@@ -244,7 +257,11 @@ impl BlobReader {
         offset: u64,
         piece: &mut [u8],
     ) -> Result<(), BlobError> {
-        match read_blob(file, offset, piece) {
+        let read = match &self.stalls {
+            Some(stalls) => stalls.track(Direction::Read, || read_blob(file, offset, piece)),
+            None => read_blob(file, offset, piece),
+        };
+        match read {
             Ok(len) if len == piece.len() => Ok(()),
             Ok(_) => Err(self.corrupt(chunk)),
             Err(error) => {

@@ -33,6 +33,13 @@ const TRIAL: &str = "trial";
 /// Files that leave the trash when an upload finds too little room.
 const MADE_ROOM_FILES: usize = 1000;
 
+/// What happens to the file of a blob that is removed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Disposal {
+    Trash,
+    Delete,
+}
+
 /// Files, index and locks of one blob directory. Whoever changes a digest holds its lock.
 pub(super) struct Shelf {
     pub files: Files,
@@ -261,6 +268,7 @@ impl Shelf {
         let reader = match record.place {
             Place::File => self.files.open_blob(digest)?.map(|file| {
                 BlobReader::file_of(*digest, record.size_bytes, file, record.checksums)
+                    .watched_by(&self.disk.file_stalls)
             }),
             Place::Inline => self
                 .index
@@ -285,12 +293,13 @@ impl Shelf {
         digest: &Digest,
         record: Option<&Record>,
         verdict: &Verdict,
+        disposal: Disposal,
     ) -> Result<Unlink, BlobError> {
         self.disk.check_writable()?;
         // A closed ticket never opens again, so its pin protects nothing whatever else holds.
         let unpin = Edit::default().unpin(digest, &verdict.closed);
         if let Some(record) = record.filter(|_| verdict.is_unneeded()) {
-            self.remove(digest, record, unpin)?;
+            self.remove(digest, record, unpin, disposal)?;
             return Ok(Unlink::Removed);
         }
         if !verdict.closed.is_empty() {
@@ -303,7 +312,13 @@ impl Shelf {
         })
     }
 
-    fn remove(&self, digest: &Digest, record: &Record, unpin: Edit) -> Result<(), BlobError> {
+    fn remove(
+        &self,
+        digest: &Digest,
+        record: &Record,
+        unpin: Edit,
+        disposal: Disposal,
+    ) -> Result<(), BlobError> {
         let edit = unpin.remove_record(digest);
         match record.place {
             Place::Inline => self
@@ -311,6 +326,9 @@ impl Shelf {
                 .write_blocking(edit.remove_body(digest, record.size_bytes)),
             Place::File => {
                 self.index.write_blocking(edit.put_stray(digest))?;
+                if disposal == Disposal::Delete {
+                    files::remove(&self.files.blob(digest))?;
+                }
                 self.clear_stray(digest)
             }
         }

@@ -3,6 +3,7 @@
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,7 @@ use runtime::Age as _;
 use rustix::fs::{StatVfs, StatVfsMountFlags};
 use rustix::io::Errno;
 
+use super::stall::StallDetector;
 use super::{BlobHealth, DiskUsage};
 use crate::error::BlobError;
 
@@ -20,7 +22,7 @@ const MIN_FREE_INODES: u64 = 64;
 /// The floor nobody configured.
 const DEFAULT_MIN_FREE_BYTES: u64 = 256 << 20;
 
-/// How long a look at the free space is believed. The blob server looks every second.
+/// How long a look at the free space is believed. The monitor looks every second.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(2);
 /// Nearer to the floor, every upload asks the disk. Other programs may write this much within a sample's lifetime.
 const SAMPLE_MARGIN_BYTES: u64 = 1 << 30;
@@ -70,6 +72,9 @@ pub(super) struct Disk {
     refusing: Mutex<Option<PathBuf>>,
     /// When the disk last had plenty of room, and how many more uploads that admits.
     sample: Mutex<Option<(Instant, u64)>>,
+    pub(super) file_stalls: Arc<StallDetector>,
+    /// The same detector as `file_stalls`, unless the index is on another file system.
+    pub(super) index_stalls: Arc<StallDetector>,
 }
 
 impl Disk {
@@ -84,15 +89,37 @@ impl Disk {
             let total_bytes = total_bytes(&statvfs(directory)?);
             Ok(min_free_bytes.unwrap_or_else(|| default_floor(total_bytes, reserve_bytes)))
         };
+        let (blobs_place, (index_device, _)) = (place(directory)?, place(index)?);
+        let file_stalls = Arc::new(StallDetector::of_device(blobs_place.0));
+        let index_stalls = if index_device == blobs_place.0 {
+            Arc::clone(&file_stalls)
+        } else {
+            Arc::new(StallDetector::of_device(index_device))
+        };
         Ok(Disk {
             directory: directory.to_owned(),
-            place: place(directory)?,
+            place: blobs_place,
+            file_stalls,
+            index_stalls,
             min_free_bytes: floor(directory)?,
             index: (index.to_owned(), floor(index)?),
             failed: AtomicBool::new(false),
             refusing: Mutex::default(),
             sample: Mutex::default(),
         })
+    }
+
+    /// Returns a directory on each file system that the store uses, with the stall detector of that file system.
+    pub(super) fn file_systems(&self) -> impl Iterator<Item = (&Path, &StallDetector)> {
+        let is_separate = !Arc::ptr_eq(&self.file_stalls, &self.index_stalls);
+        let index = is_separate.then_some((&*self.index.0, &*self.index_stalls));
+        std::iter::once((&*self.directory, &*self.file_stalls)).chain(index)
+    }
+
+    pub(super) fn stalled_directory(&self) -> Option<&Path> {
+        self.file_systems()
+            .find(|(_, stalls)| stalls.is_stalled(runtime::now()))
+            .map(|(directory, _)| directory)
     }
 
     pub(super) fn usage(&self) -> Result<DiskUsage, BlobError> {
@@ -237,6 +264,13 @@ impl Disk {
             }
             _ => false,
         }
+    }
+
+    /// Returns true if a recent sample of the free space shows room for this many bytes, plus a safety margin.
+    pub(super) fn has_ample_room(&self, size_bytes: u64) -> bool {
+        self.sample().is_some_and(|(at, uploads)| {
+            at.age() < SAMPLE_LIFETIME && uploads > size_bytes / ADMITTED_BYTES
+        })
     }
 
     fn sample(&self) -> MutexGuard<'_, Option<(Instant, u64)>> {

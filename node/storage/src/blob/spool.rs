@@ -19,6 +19,7 @@ use super::hashing::{Batch, Hashing, Sums};
 use super::names::NameClaim;
 use super::reader::read_full;
 use super::space::Disk;
+use super::stall::Direction;
 use crate::error::BlobError;
 use crate::failpoints;
 
@@ -215,8 +216,10 @@ impl Spool {
             return Ok(());
         };
         if self.synced_bytes < self.written_bytes {
-            let synced = failpoints::hit("tmp_before_fsync")
-                .and_then(|()| crate::fsync::timed("blob", || file.sync_data()));
+            let synced = self.target.disk.file_stalls.track(Direction::Write, || {
+                failpoints::hit("tmp_before_fsync")
+                    .and_then(|()| crate::fsync::timed("blob", || file.sync_data()))
+            });
             if let Err(error) = synced {
                 self.is_lost = true;
                 return Err(self.target.disk.sync_failed(self.path(), error));

@@ -130,7 +130,7 @@ impl Trash {
         if let Err(error) = file.set_modified(super::files::now()) {
             tracing::debug!(path = %path.display(), %error, "failed to set the modification time of a file before moving it to the trash");
         }
-        match std::fs::rename(path, &place).map_err(BlobError::io("rename", path)) {
+        match self.move_in(path, &place) {
             Ok(()) => {}
             Err(BlobError::NoSpace) => return Ok(false),
             Err(error) => return Err(error),
@@ -141,6 +141,32 @@ impl Trash {
         self.count(size_bytes);
         self.arrivals.lock().insert(place, runtime::now());
         Ok(true)
+    }
+
+    /// Renames a file into the trash. If an operator has deleted the trash directory to free space, it is created again.
+    fn move_in(&self, path: &Path, place: &Path) -> Result<(), BlobError> {
+        let renamed = match std::fs::rename(path, place) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                std::fs::create_dir_all(&self.directory)
+                    .map_err(BlobError::io("create", &self.directory))?;
+                std::fs::rename(path, place)
+            }
+            renamed => renamed,
+        };
+        renamed.map_err(BlobError::io("rename", path))
+    }
+
+    /// Counts the files again if some were deleted from outside. Otherwise their space would count as reclaimable.
+    fn recount(&self) -> Result<(), BlobError> {
+        let before = self.usage();
+        let entries = self.entries()?;
+        // A file that arrives during the listing changes the count. The next call then corrects it.
+        if self.usage() == before {
+            let bytes = entries.iter().map(|entry| entry.size_bytes).sum();
+            self.files.store(entries.len() as u64, Ordering::Relaxed);
+            self.bytes.store(bytes, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// The file of a blob in the trash, if it is there.
@@ -174,7 +200,10 @@ impl Trash {
             } else if listed.is_empty() && !is_fresh {
                 (listed, is_fresh) = (self.oldest_last()?, true);
             }
-            let Some(entry) = listed.pop() else { break };
+            let Some(entry) = listed.pop() else {
+                self.recount()?;
+                break;
+            };
             if Entry::of(entry.path.clone()).as_ref() != Some(&entry) {
                 continue;
             }

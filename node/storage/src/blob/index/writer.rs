@@ -17,6 +17,7 @@ use super::mark::IndexMark;
 use super::reclaim::Reclaimer;
 use crate::blob::options::BlobOptions;
 use crate::blob::space::Disk;
+use crate::blob::stall::Direction;
 use crate::error::{BlobError, StorageError};
 use crate::failpoints;
 use crate::rocks::owner::Owner;
@@ -168,7 +169,8 @@ impl Target {
                     None
                 };
             }
-            let outcome = self.write(batch);
+            let stalls = &self.disk.index_stalls;
+            let outcome = stalls.track(Direction::Write, || self.write(batch));
             if outcome.is_ok() {
                 self.reclaimer.add_garbage(removed_bytes);
             }

@@ -1,5 +1,7 @@
 //! Blobs that are large enough for direct writes.
 
+use std::time::Duration;
+
 use super::*;
 
 const LARGE: usize = 12_345_678;

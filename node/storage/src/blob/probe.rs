@@ -1,0 +1,76 @@
+//! Tests the disks of the blobs with a small write and read, so that an idle node also notices a disk that hangs.
+
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use runtime::Age as _;
+use rustix::fs::Advice;
+
+use super::reader::read_full;
+use super::space::Disk;
+use super::stall::{Direction, StallDetector};
+
+const INTERVAL: Duration = Duration::from_secs(3);
+const BLOCK: [u8; 4096] = [0x5a; 4096];
+
+/// Runs at most one probe at a time, so a hung disk blocks only one thread.
+#[derive(Default)]
+pub(super) struct Prober(Mutex<Option<(Instant, Arc<()>)>>);
+
+impl Prober {
+    /// Starts a probe on a blocking thread if one is due. It does not wait for the result.
+    pub(super) fn start_if_due(&self, disk: &Arc<Disk>) {
+        let mut latest = self.0.lock();
+        let is_due = latest.as_ref().is_none_or(|(started, running)| {
+            started.age() >= INTERVAL && Arc::strong_count(running) == 1
+        });
+        if !is_due {
+            return;
+        }
+        let (disk, running) = (Arc::clone(disk), Arc::new(()));
+        *latest = Some((runtime::now(), Arc::clone(&running)));
+        // The probe does not queue for the store's threads, because hung requests may hold all of them.
+        drop(runtime::blocking(move || {
+            for (directory, stalls) in disk.file_systems() {
+                if let Err(error) = write_and_read(directory, stalls) {
+                    // Only an I/O error disables the disk. Other checks report a disk that is full or read-only.
+                    drop(disk.write_failed("probe", directory, error));
+                }
+            }
+            drop(running);
+        }));
+    }
+}
+
+/// Uses a file without a name, so that a crash leaves nothing behind.
+fn write_and_read(directory: &Path, stalls: &StallDetector) -> io::Result<()> {
+    let file = stalls.track(Direction::Write, || {
+        let mut file = tempfile::tempfile_in(directory)?;
+        file.write_all(&BLOCK)?;
+        file.sync_data().map(|()| file)
+    })?;
+    // Drop the block from the page cache, so that the read reaches the disk.
+    rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
+    let mut block = [0; BLOCK.len()];
+    stalls.track(Direction::Read, || read_full(&file, 0, &mut block))?;
+    // Closing the file frees its block, which waits for a frozen file system like any other write.
+    stalls.track(Direction::Write, || drop(file));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_leaves_no_file_and_reports_a_directory_that_takes_none() {
+        let (directory, stalls) = (tempfile::tempdir().unwrap(), StallDetector::default());
+        write_and_read(directory.path(), &stalls).unwrap();
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
+        write_and_read(&directory.path().join("missing"), &stalls).unwrap_err();
+        assert!(!stalls.is_stalled(runtime::now() + Duration::from_secs(3600)));
+    }
+}
