@@ -25,6 +25,7 @@ pub mod assigned;
 mod check;
 mod copies;
 pub mod fence;
+pub mod permissions;
 pub mod rollback;
 pub mod unfinished;
 
@@ -81,6 +82,7 @@ impl DataDir {
     pub fn open(path: impl AsRef<Path>, node_id: NodeId) -> Result<DataDir, StorageError> {
         let root = path.as_ref().to_path_buf();
         durable::create_dir(&root)?;
+        permissions::require_access(&root)?;
         let lock = lock(&root)?;
         let is_new = !has_format(&root)?;
         if is_new {
@@ -227,12 +229,9 @@ fn check_place(root: &Path) -> Result<(), StorageError> {
         Placed::Copy(original) => {
             let why = format!(
                 "{} is a copy of the data directory that was created at {}. Running nodes on both \
-                 directories loses acknowledged writes. If the original will never be started \
-                 again, run `argosy accept-copy --data {}`. Add --moved if the original has not \
-                 run since the copy was made",
+                 directories loses acknowledged writes",
                 root.display(),
-                original.display(),
-                root.display()
+                original.display()
             );
             Err(StorageError::Refused {
                 path: raft.join(place::FILE),

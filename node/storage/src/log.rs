@@ -48,7 +48,7 @@ pub trait LogStore: Send + Sync + 'static {
     /// Sets a named value. Durable on return when `sync`.
     fn set_hard_state(&self, name: &str, value: Bytes, sync: bool) -> Result<(), StorageError>;
 
-    /// How long the sync that runs now has taken; zero when none runs. A disk that hangs reports no error: it shows
+    /// How long the write or sync that runs now has taken; zero when none runs. A disk that hangs reports no error: it shows
     /// only here.
     fn sync_age(&self) -> Duration;
 }

@@ -30,6 +30,7 @@ pub fn check(root: &Path, node_id: NodeId) -> Result<(), StorageError> {
     }
     let writable = rustix::fs::access(root, Access::WRITE_OK | Access::EXEC_OK);
     writable.map_err(|error| StorageError::io("write", root)(error.into()))?;
+    super::permissions::require_access(root)?;
     if has_format(root)? {
         check_owner(root, &read_identity(root)?, node_id)?;
     }

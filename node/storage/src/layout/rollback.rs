@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::durable;
 use crate::error::StorageError;
 
-const MARK: &str = "accepted-copy";
+pub(super) const MARK: &str = "accepted-copy";
 
 pub(super) fn mark(root: &Path) -> Result<(), StorageError> {
     durable::write_file(&root.join(MARK), b"")

@@ -293,7 +293,11 @@ fn a_copy_is_refused_until_it_is_accepted() {
         Err(error) => error.to_string(),
         Ok(_) => panic!("it opened"),
     };
-    assert!(refusal(&copy).contains("accept-copy"), "{}", refusal(&copy));
+    assert!(
+        refusal(&copy).contains("is a copy of"),
+        "{}",
+        refusal(&copy)
+    );
     let running = open(&dir);
     assert!(refusal(&copy).contains("is a copy of"));
     let early = accept_copy(&copy).expect_err("the original runs");

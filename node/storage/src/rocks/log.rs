@@ -5,11 +5,12 @@ mod recent;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rocksdb::{ColumnFamilyDescriptor, ReadOptions, WriteBatch, WriteOptions};
+use runtime::Age as _;
 
 use self::recent::Recent;
 use super::hwm::{HighWater, Mark};
@@ -63,9 +64,13 @@ pub struct RocksLog {
     sync: LogSync,
     database: Arc<Database>,
     path: PathBuf,
-    /// Held while the log changes, and while a request for it enters the queue: callbacks, entries and
-    /// iterators agree on one order. The syncing thread never takes it.
+    /// Held while the log changes, and while a request for it enters the queue: callbacks and entries agree on one
+    /// order. The syncing thread never takes it.
+    changing: Mutex<()>,
+    /// Async threads read this, so an append does not hold the lock while it waits for the disk.
     tail: Mutex<Tail>,
+    /// The start time of the running write. On a frozen file system, even an unsynced write hangs, so no sync ever starts.
+    writing_since: Mutex<Option<Instant>>,
     owner: Owner,
     /// Held while a vote is written and queued, so that their count grows in the order of the queue.
     votes: Mutex<u64>,
@@ -109,7 +114,9 @@ impl RocksLog {
             sync,
             database,
             path,
+            changing: Mutex::default(),
             tail: Mutex::new(tail),
+            writing_since: Mutex::default(),
             owner,
             votes: Mutex::new(votes),
             vote: Mutex::new(vote),
@@ -132,12 +139,18 @@ impl RocksLog {
         }
     }
 
+    fn timed<T>(&self, write: impl FnOnce() -> T) -> T {
+        self.writing_since.lock().get_or_insert_with(runtime::now);
+        let written = write();
+        *self.writing_since.lock() = None;
+        written
+    }
+
     fn write_durably(&self, batch: WriteBatch, action: &'static str) -> Result<(), StorageError> {
         failpoints::hit("log_before_change").map_err(StorageError::database(action))?;
         let mut options = WriteOptions::default();
         options.set_sync(true);
-        self.database
-            .write_opt(batch, &options)
+        self.timed(|| self.database.write_opt(batch, &options))
             .map_err(StorageError::database(action))
     }
 }
@@ -204,8 +217,8 @@ impl LogStore for RocksLog {
     }
 
     fn append(&self, entries: Vec<(u64, Bytes)>, synced: Synced) -> Result<(), StorageError> {
-        let mut tail = self.tail();
-        let appended = tail.accept(&entries)?;
+        let _changing = self.changing.lock();
+        let appended = self.tail().accept(&entries)?;
         if let Some(appended) = appended {
             let entries_family = family(&self.database, ENTRIES);
             let mut batch = WriteBatch::default();
@@ -213,26 +226,32 @@ impl LogStore for RocksLog {
                 batch.put_cf(&entries_family, index.to_be_bytes(), entry);
             }
             self.owner.sign(&self.database, &mut batch);
-            failpoints::hit("raft_append_before_write")
-                .and_then(|()| self.database.write(batch).map_err(std::io::Error::other))
-                .map_err(StorageError::database("append to the log"))?;
+            let written = self.timed(|| {
+                failpoints::hit("raft_append_before_write")
+                    .and_then(|()| self.database.write(batch).map_err(std::io::Error::other))
+            });
+            written.map_err(StorageError::database("append to the log"))?;
+            let mut tail = self.tail();
             tail.entries = appended;
             entries
                 .into_iter()
                 .for_each(|(index, entry)| tail.recent.push(index, entry));
         }
-        self.sync.append(tail.end(), synced)
+        let end = self.tail().end();
+        self.sync.append(end, synced)
     }
 
     fn truncate_from(&self, index: u64) -> Result<(), StorageError> {
-        let mut tail = self.tail();
-        let removed = index.max(tail.entries.start)..tail.entries.end;
+        let _changing = self.changing.lock();
+        let entries = self.tail().entries.clone();
+        let removed = index.max(entries.start)..entries.end;
         if removed.is_empty() {
             return Ok(());
         }
         // The mark goes first: a crash in between leaves a log that is longer than its mark, which is fine.
-        // Under the tail's lock no append can slip in between and be removed.
+        // Under the lock `changing`, no append can slip in between and be removed.
         self.sync.lower(removed.start)?;
+        let mut tail = self.tail();
         let mut batch = WriteBatch::default();
         batch.delete_range_cf(
             &family(&self.database, ENTRIES),
@@ -245,6 +264,7 @@ impl LogStore for RocksLog {
     }
 
     fn purge_through(&self, index: u64, marker: Bytes) -> Result<(), StorageError> {
+        let _changing = self.changing.lock();
         let mut tail = self.tail();
         if tail
             .purged
@@ -289,7 +309,8 @@ impl LogStore for RocksLog {
     }
 
     fn sync_age(&self) -> Duration {
-        self.sync.age()
+        let writing = self.writing_since.lock().map(|since| since.age());
+        self.sync.age().max(writing.unwrap_or_default())
     }
 
     fn set_hard_state(&self, name: &str, value: Bytes, sync: bool) -> Result<(), StorageError> {
@@ -298,7 +319,7 @@ impl LogStore for RocksLog {
         batch.put_cf(&state, hard_state_key(name), &value);
         self.owner.sign(&self.database, &mut batch);
         let write = |batch| {
-            let written = self.database.write(batch);
+            let written = self.timed(|| self.database.write(batch));
             written.map_err(StorageError::database("write the hard state"))?;
             if name == VOTE {
                 *self.vote.lock() = Some(value.clone());
