@@ -22,6 +22,7 @@ use tonic::{Response, Status};
 use crate::error::{MembershipError, StartError};
 use crate::facts;
 use crate::feature_level::check_known;
+use crate::network::convert;
 use crate::network::peers::Lane;
 use crate::node::RaftNode;
 use crate::options::{Formation, Member};
@@ -260,6 +261,10 @@ impl RaftNode {
             .is_empty()
             .map_err(|error| ViewError(Box::new(error)))?;
         let cluster = facts::cluster(&*self.state)?;
+        let last_entry = self
+            .log
+            .last_id()
+            .map_err(|error| ViewError(Box::new(error)))?;
         let leader = self.cluster.leader().map(|leader| wire::ProbeMember {
             node: leader.node.0,
             grpc_address: leader.address,
@@ -278,6 +283,7 @@ impl RaftNode {
             replication: Some(self.replication_settings()),
             has_quorum: Some(self.quorum.has_quorum()),
             is_forgotten: false,
+            last_entry: last_entry.as_ref().map(convert::log_id_to_wire),
         })
     }
 }

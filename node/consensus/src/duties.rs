@@ -53,6 +53,11 @@ impl RaftNode {
             async move { node.catch_up_forever().await },
         );
         let node = self.clone();
+        self.tasks
+            .background("regain the vote of a copied node", async move {
+                node.regain_vote().await
+            });
+        let node = self.clone();
         self.tasks.background("raft addresses", async move {
             node.follow_members_forever().await
         });
@@ -98,6 +103,11 @@ impl RaftNode {
             }
             tokio::time::sleep(CHANGE_INTERVAL).await;
         }
+    }
+
+    /// Returns true if the running write or sync of the log has taken longer than `raft.sync_max_ms`.
+    pub fn disk_hangs(&self) -> bool {
+        self.log.sync_age() > self.options.sync_max
     }
 
     /// A disk that hangs fails nothing, and heartbeats need no disk: without this its node would lead on while no write

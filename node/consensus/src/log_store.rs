@@ -31,10 +31,6 @@ const READ_BYTES: usize = 4 << 20;
 /// openraft queues 1,024 entries for `apply`, whatever their size. Larger commands than this wait in the log instead.
 const QUEUED_COMMAND_BYTES: usize = 16 << 10;
 
-/// Appends below this many bytes go to the log on the caller's thread: handing them over would cost more
-/// than the copy into the memtable and the page cache.
-const INLINE_APPEND_BYTES: usize = 256 << 10;
-
 /// The commit index is written at most this often. A node that restarts learns the rest from the leader.
 const COMMITTED_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -108,7 +104,30 @@ impl LogAdapter {
         vote.map(convert::decode_vote).transpose()
     }
 
-    /// How long the sync that runs now has taken.
+    /// Remembers the commit index. Returns true if it is time to write that index to the disk.
+    fn note_committed(&self, newest: Option<LogId>) -> bool {
+        let mut known = self.committed.lock();
+        let recently = known
+            .map(|known| known.written_at)
+            .filter(|written_at| written_at.age() < COMMITTED_INTERVAL);
+        *known = Some(Committed {
+            newest,
+            written_at: recently.unwrap_or_else(runtime::now),
+        });
+        recently.is_none()
+    }
+
+    /// Returns the ID of the last entry, even if that entry was purged.
+    pub(crate) fn last_id(&self) -> io::Result<Option<LogId>> {
+        let ends = self.log.ends().map_err(io::Error::other)?;
+        match (ends.last, ends.purged) {
+            (Some((_, entry)), _) => Ok(Some(convert::decode_entry(entry)?.log_id)),
+            (None, Some((_, marker))) => convert::decode_log_id(&marker),
+            (None, None) => Ok(None),
+        }
+    }
+
+    /// How long the write or sync that runs now has taken.
     pub(crate) fn sync_age(&self) -> Duration {
         self.log.sync_age()
     }
@@ -305,14 +324,9 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
             Some((_, marker)) => convert::decode_log_id(&marker)?,
             None => None,
         };
-        let last = ends
-            .last
-            .map(|(_, bytes)| convert::decode_entry(bytes))
-            .transpose()?;
-        let last = last.map(|entry| entry.log_id);
         Ok(LogState {
             last_purged_log_id: purged,
-            last_log_id: last.or(purged),
+            last_log_id: self.last_id()?,
         })
     }
 
@@ -328,22 +342,12 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        let mut known = self.committed.lock();
-        if let Some(known) = known
-            .as_mut()
-            .filter(|known| known.written_at.age() < COMMITTED_INTERVAL)
-        {
-            known.newest = committed;
+        if !self.note_committed(committed) {
             return Ok(());
         }
-        *known = Some(Committed {
-            newest: committed,
-            written_at: runtime::now(),
-        });
         let committed = committed.map_or_else(Bytes::new, |id| convert::encode_log_id(&id));
-        self.log
-            .set_hard_state(COMMITTED, committed, false)
-            .map_err(io::Error::other)
+        let log = self.log.clone();
+        blocking(move || log.set_hard_state(COMMITTED, committed, false)).await
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
@@ -376,9 +380,7 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
         let synced = Box::new(move |result: Result<(), StorageError>| {
             callback.io_completed(result.map_err(io::Error::other));
         });
-        if size_bytes < INLINE_APPEND_BYTES {
-            return self.log.append(entries, synced).map_err(io::Error::other);
-        }
+        // Even a small write hangs on a frozen file system, and it must not block a thread that serves requests.
         let log = self.log.clone();
         blocking(move || log.append(entries, synced)).await
     }

@@ -26,6 +26,7 @@ use crate::error::{Obstacle, StartError};
 use crate::forward::{Attempt, Cluster};
 use crate::log_store::LogAdapter;
 use crate::network::client::Network;
+use crate::old_copy::Ballot;
 use crate::options::{MAX_ENTRY_BYTES, RaftOptions};
 use crate::quorum::QuorumContact;
 use crate::recent_tags::RecentTags;
@@ -88,6 +89,7 @@ pub struct RaftNode {
     pub(crate) quorum: Arc<QuorumContact>,
     pub(crate) archive: OnceLock<Weak<dyn Archive>>,
     pub(crate) held_back: AtomicBool,
+    pub(crate) ballot: parking_lot::Mutex<Ballot>,
     in_flight: Semaphore,
     boot: u64,
     sequence: AtomicU64,
@@ -138,6 +140,7 @@ impl RaftNode {
             progress: crate::catch_up::Progress::new(&options.profile),
             in_flight: Semaphore::new(kibibytes(options.proposals_in_flight_bytes) as usize),
             tasks: options.work.sibling(),
+            ballot: Ballot::at_start(options.is_old_copy).into(),
             options,
             cluster,
             state,
@@ -199,11 +202,6 @@ impl RaftNode {
             error = self.cluster.failed() => error,
             () = self.disk_was_refused() => LogError::Fatal(self.disk_replaced().to_string()),
         }
-    }
-
-    /// Whether a sync of the log has taken longer than a disk may.
-    pub fn disk_hangs(&self) -> bool {
-        self.log.sync_age() > self.options.sync_max
     }
 
     pub(crate) fn has_joined(&self) -> bool {

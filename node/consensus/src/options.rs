@@ -86,6 +86,8 @@ pub struct RaftOptions {
     pub tick: Duration,
     /// Encoded proposals of this node that may be in flight together, in bytes.
     pub proposals_in_flight_bytes: usize,
+    /// True if the node starts from a copy of its data directory that may lack entries which it has acknowledged.
+    pub is_old_copy: bool,
 }
 
 impl RaftOptions {
@@ -120,6 +122,7 @@ impl RaftOptions {
             sync_max: Duration::from_secs(3),
             tick: Duration::from_secs(10),
             proposals_in_flight_bytes: 64 << 20,
+            is_old_copy: false,
         }
     }
 
@@ -143,6 +146,7 @@ impl RaftOptions {
             election_timeout_max: millis(self.election_timeout_max),
             // A node that was cut off must not depose a healthy leader when it returns.
             enable_pre_vote: Some(true),
+            enable_elect: !self.is_old_copy,
             // A leader that restarts would campaign at once, without a pre-vote, and depose its successor.
             enable_leader_restore: Some(false),
             // By bytes, not by count: see `LogAdapter::limited_get_log_entries`.

@@ -24,7 +24,7 @@ use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
 use openraft::vote::RaftLeaderId as _;
 use storage::error::StorageError;
 use storage::log::{LogStore, VOTE};
-use storage::state::StateStore;
+use storage::state::{Applied, StateStore};
 
 use crate::error::{MembershipError, StartError};
 use crate::log_store::LogAdapter;
@@ -103,6 +103,12 @@ pub async fn take_over(
     log.set_hard_state(VOTE, convert::encode_vote(&vote), true)?;
     append(&*log, &entry)?;
     Ok(())
+}
+
+/// Returns the voters in the stored state of a stopped node, or `None` if the membership cannot be decoded.
+pub fn stored_voters(applied: Applied) -> Option<Vec<NodeId>> {
+    let stored = convert::decode_membership(applied.membership).ok()?;
+    Some(stored.membership().voter_ids().map(NodeId).collect())
 }
 
 /// Fails unless `survivor` is a voter or a spare.

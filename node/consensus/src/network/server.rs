@@ -8,7 +8,7 @@ use metadata::codec;
 use metadata::command::Command;
 use metadata::ids::NodeId;
 use metadata::view::ViewError;
-use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest};
 use proto::raft as wire;
 use proto::raft::raft_server::{Raft, RaftServer};
 use storage::failpoints::hit;
@@ -151,6 +151,23 @@ impl Service {
         Ok((request, quorum_age))
     }
 
+    /// Checks a request for a vote or a pre-vote, and converts it for Raft.
+    fn accept_vote(
+        &self,
+        request: Request<wire::VoteRequest>,
+    ) -> Result<VoteRequest<TypeConfig>, Status> {
+        self.check_joined(&request)?;
+        let bearer = Self::bearer(&request);
+        let request = convert::vote_request_from_wire(request.into_inner()).map_err(malformed)?;
+        speaks_for_itself(bearer, request.vote.leader_id.node_id)?;
+        if !self.node.ballot.lock().allows(request.last_log_id) {
+            return Err(Status::failed_precondition(
+                "this node withholds its vote, because it started from a copy that may be out of date",
+            ));
+        }
+        Ok(request)
+    }
+
     pub(super) fn conclude_append(
         &self,
         response: AppendResult<TypeConfig>,
@@ -223,10 +240,7 @@ impl Raft for Service {
     }
 
     async fn vote(&self, request: Request<wire::VoteRequest>) -> Answer<wire::VoteResponse> {
-        self.check_joined(&request)?;
-        let bearer = Self::bearer(&request);
-        let request = convert::vote_request_from_wire(request.into_inner()).map_err(malformed)?;
-        speaks_for_itself(bearer, request.vote.leader_id.node_id)?;
+        let request = self.accept_vote(request)?;
         let response = self
             .node
             .cluster
@@ -238,10 +252,7 @@ impl Raft for Service {
     }
 
     async fn pre_vote(&self, request: Request<wire::VoteRequest>) -> Answer<wire::VoteResponse> {
-        self.check_joined(&request)?;
-        let bearer = Self::bearer(&request);
-        let request = convert::vote_request_from_wire(request.into_inner()).map_err(malformed)?;
-        speaks_for_itself(bearer, request.vote.leader_id.node_id)?;
+        let request = self.accept_vote(request)?;
         let response = self
             .node
             .cluster

@@ -9,6 +9,7 @@ mod levels;
 mod links;
 mod membership;
 mod moving;
+mod old_copies;
 mod reads;
 mod recovery;
 mod removal;
