@@ -9,9 +9,10 @@
 
 mod hold;
 mod order;
+mod space;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use metadata::ids::NodeId;
@@ -32,6 +33,7 @@ use crate::state;
 pub use self::hold::{Hold, Pause};
 use self::order::Order;
 pub use self::order::Rank;
+pub use self::space::RefusedUploads;
 
 /// The note that tells in which order blobs were used.
 const NOTE: &str = "cache";
@@ -48,8 +50,6 @@ const FREE_PART: u64 = 100;
 const HOLDER_FREE_PART: u64 = 10;
 /// How often the cache looks whether others have filled the disk.
 const TEND_INTERVAL: Duration = Duration::from_secs(1);
-/// A growing blob asks for room after so many bytes.
-const APPEND_STEP_BYTES: u64 = 1 << 20;
 
 /// The cache of this node. A witness has none, nor has a holder with one region and no bucket.
 pub struct Cache {
@@ -64,6 +64,7 @@ pub struct Cache {
     order: OnceCell<Mutex<Order>>,
     /// Held by who makes room, until it is used.
     turn: tokio::sync::Mutex<()>,
+    refused_uploads: OnceLock<Weak<dyn RefusedUploads>>,
     hits: AtomicU64,
     misses: AtomicU64,
     evictions: AtomicU64,
@@ -119,6 +120,7 @@ impl Cache {
             free_part: AtomicU64::new(FREE_PART),
             order: OnceCell::new(),
             turn: tokio::sync::Mutex::default(),
+            refused_uploads: OnceLock::new(),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
             evictions: AtomicU64::new(0),
@@ -240,10 +242,14 @@ impl Cache {
     /// The state or the disk cannot be read or written.
     pub async fn unlink(&self, digest: &Digest) -> Result<Unlink, BlobError> {
         let unlink = self.blobs.unlink_if_unneeded(digest, &*self.log).await?;
+        Ok(self.note_unlink(digest, unlink))
+    }
+
+    fn note_unlink(&self, digest: &Digest, unlink: Unlink) -> Unlink {
         if let (Unlink::Removed | Unlink::Absent, Some(order)) = (unlink, self.order.get()) {
             order.lock().remove(digest);
         }
-        Ok(unlink)
+        unlink
     }
 
     /// Whether a blob that arrives is to be kept: the state knows it, it may be in this region, and it comes from far away.
@@ -282,31 +288,6 @@ impl Cache {
         has_room.then_some(Room { order, _turn: turn })
     }
 
-    /// The same on the disk, before the bytes arrive: it may be smaller than the cache may get. Who waits for the bytes does
-    /// not wait for the cluster, nor for others, while there is room.
-    pub async fn make_room_on_disk(&self, size_bytes: u64) {
-        let Some(order) = self.order.get().filter(|order| order.lock().len() > 0) else {
-            return;
-        };
-        if self.fits(order, size_bytes, Place::Disk).await {
-            return;
-        }
-        let _turn = self.turn.lock().await;
-        // What is too large with an empty cache, too, must not empty it.
-        if self.could_fit_on_disk(size_bytes).await {
-            self.evict_until_fits(order, size_bytes, Place::Disk).await;
-        }
-    }
-
-    /// The same before bytes are appended to a blob whose length is not known. It looks at the disk once for each MiB.
-    pub async fn make_room_to_append(&self, offset_bytes: u64, added_bytes: usize) {
-        let added_bytes = added_bytes as u64;
-        if offset_bytes == 0 || offset_bytes % APPEND_STEP_BYTES + added_bytes >= APPEND_STEP_BYTES
-        {
-            self.make_room_on_disk(added_bytes).await;
-        }
-    }
-
     /// Whether the disk would take so many bytes with an empty cache. True while that is not known.
     pub async fn could_fit_on_disk(&self, size_bytes: u64) -> bool {
         let Some(order) = self.order.get() else {
@@ -329,7 +310,8 @@ impl Cache {
             let Some(oldest) = order.lock().oldest() else {
                 break;
             };
-            match self.unlink(&oldest).await {
+            let evicted = self.blobs.evict(&oldest, &*self.log).await;
+            match evicted.map(|unlink| self.note_unlink(&oldest, unlink)) {
                 Ok(Unlink::Removed) => _ = self.evictions.fetch_add(1, Ordering::Relaxed),
                 Ok(Unlink::Absent) => {}
                 // Repair has made a counted copy of it.

@@ -10,6 +10,7 @@ use metadata::{log, query};
 use proto::blob::{Downloads, PingReply, RelayedOffer};
 use tokio::time::Instant;
 
+use crate::obstacles::Report;
 use crate::{Replication, convert, state};
 
 /// A peer counts as steadily reachable after it has responded for this long. A gap of the same length restarts the
@@ -84,6 +85,12 @@ impl Contact {
     /// Returns true if the peer reports that its disk has no space for uploads.
     pub fn is_full(&self) -> bool {
         self.is_current() && self.report.is_full
+    }
+
+    /// Returns the obstacles that the peer reports, or `None` if there is no current report.
+    pub(crate) fn obstacles(&self) -> Option<Report> {
+        let report = self.report.obstacles.as_ref();
+        report.filter(|_| self.is_current()).map(Report::from_wire)
     }
 
     /// Returns the peer's last ping response, regardless of its age.

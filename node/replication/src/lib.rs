@@ -21,6 +21,7 @@ mod follow;
 #[cfg(feature = "doubles")]
 pub mod memory;
 pub mod objects;
+pub mod obstacles;
 mod options;
 pub mod peers;
 pub mod placement;
@@ -74,6 +75,8 @@ pub struct Replication {
     /// Bytes of memory left for copies that go on after their commit.
     straggler_memory: Semaphore,
     downloads: parking_lot::Mutex<Option<proto::blob::Downloads>>,
+    /// This node's obstacles, or `None` until the node has published them for the first time.
+    obstacles: parking_lot::Mutex<Option<Vec<obstacles::Obstacle>>>,
 }
 
 impl Replication {
@@ -120,6 +123,7 @@ impl Replication {
             rebalance_pacer,
             straggler_memory,
             downloads: parking_lot::Mutex::default(),
+            obstacles: parking_lot::Mutex::default(),
         });
         let cleaner = replication.clone();
         replication.shutdown.spawn("fetch leftovers", async move {

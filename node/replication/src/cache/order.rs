@@ -137,6 +137,12 @@ impl Order {
         self.bytes
     }
 
+    /// Returns the size of the cached blobs that no `Hold` protects from eviction.
+    pub(super) fn evictable_bytes(&self) -> u64 {
+        let held = self.held.keys().filter_map(|digest| self.known.get(digest));
+        self.bytes - held.map(|known| known.size_bytes).sum::<u64>()
+    }
+
     /// A line for each blob, the oldest first; `None` when it is as it was the last time.
     pub(super) fn note(&mut self) -> Option<Vec<u8>> {
         if std::mem::replace(&mut self.is_noted, true) {

@@ -196,11 +196,26 @@ impl Replication {
         holders: Vec<NodeId>,
     ) -> Result<FetchReader, ReplicationError> {
         let reader = match cache::duty(self.log.as_ref())? {
-            BlobDuty::Hold | BlobDuty::Cache => {
+            BlobDuty::Hold | BlobDuty::Cache if self.blobs.stalled_directory().is_none() => {
                 self.follow(*digest, size_bytes, holders, Purpose::Read)
             }
-            BlobDuty::None => self.pass_on(*digest, size_bytes, holders),
+            _ => self.pass_on(*digest, size_bytes, holders),
         };
+        reader.connected().await?;
+        Ok(reader)
+    }
+
+    /// Like [`Replication::open_remote`], but the bytes never touch this node's disk.
+    ///
+    /// # Errors
+    /// Returns [`ReplicationError::NoSource`] if no other holder can deliver the blob.
+    pub async fn open_direct(
+        self: &Arc<Self>,
+        digest: &Digest,
+        size_bytes: u64,
+        holders: Vec<NodeId>,
+    ) -> Result<FetchReader, ReplicationError> {
+        let reader = self.pass_on(*digest, size_bytes, holders);
         reader.connected().await?;
         Ok(reader)
     }
@@ -387,7 +402,8 @@ impl Replication {
         self.fetches.suspects.remove(node, digest);
     }
 
-    /// Holders of this region, then the others, by round trip; unreachable ones and suspects last. Those that became holders meanwhile count as well.
+    /// Sorts the holders by round-trip time, with those in this region first. Holders that are unreachable, have a hung
+    /// disk or have a suspect copy come last. The list includes nodes that have become holders since `holders` was read.
     fn nearest_first(&self, digest: &Digest, holders: &[NodeId]) -> Vec<NodeId> {
         let mut nodes = holders.to_vec();
         nodes.extend(state::holders(self.log.as_ref(), digest).unwrap_or_default());
@@ -400,7 +416,9 @@ impl Replication {
             let round_trip_us = if node == NodeId::BUCKET {
                 Some(u64::MAX - 1)
             } else {
-                self.peers.round_trip_us(node)
+                self.peers
+                    .round_trip_us(node)
+                    .filter(|_| !self.is_stalled(node))
             };
             let is_near = round_trip_us.is_some() && self.is_in_region(node);
             (suspect, !is_near, round_trip_us.unwrap_or(u64::MAX))

@@ -95,7 +95,13 @@ impl Transfer {
     }
 
     pub(super) async fn run(mut self) {
-        let mut staged = match self.stage().await {
+        let replication = self.replication.clone();
+        let staged = tokio::select! {
+            biased;
+            () = replication.disk_stalls() => Err(Failure::NoSpace),
+            staged = self.stage() => staged,
+        };
+        let mut staged = match staged {
             Ok(staged) => staged,
             Err(failure) => return self.fail(failure),
         };
@@ -170,8 +176,11 @@ impl Transfer {
     async fn receive(&mut self, staged: &mut StagedBlob) -> Result<(), Failure> {
         let stop = self.replication.shutdown.token();
         let unread = unread(self.replication.clone(), self.digest, self.state.clone());
+        let replication = self.replication.clone();
         tokio::select! {
             result = self.receive_all(staged) => result,
+            // Each reader then streams the blob directly from a holder, as it does when the disk is full.
+            () = replication.disk_stalls() => Err(Failure::NoSpace),
             () = unread => Err(Failure::Unread),
             () = stop.cancelled() => Err(Failure::ShuttingDown),
         }

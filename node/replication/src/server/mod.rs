@@ -8,7 +8,6 @@ mod tests;
 mod upload;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -22,26 +21,22 @@ use proto::blob::blob_service_server::{BlobService, BlobServiceServer};
 use proto::blob::push_blob_request::Part;
 use runtime::Job;
 use runtime::{Clients, Shutdown};
-use storage::blob::{BlobHealth, BlobStore};
+use storage::blob::BlobStore;
 use storage::error::BlobError;
 use storage::failpoints::blob_hit;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::push::Push;
-use crate::Replication;
 use crate::convert::{self, malformed};
 use crate::peers::{UploadAnswer, UploadRequest};
 use crate::transport::MESSAGE_MAX_BYTES;
 pub use crate::transport::tune;
+use crate::{Replication, obstacles};
 
-/// How often this node looks whether it can take copies.
-const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A file system that takes longer to say how it is hangs.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the contacts in a ping's response are updated.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 const PADDING_MAX_BYTES: u32 = 64 << 10;
 
@@ -92,9 +87,7 @@ struct Shared {
     objects: OnceLock<Arc<dyn crate::objects::ObjectHolder>>,
     options: ServerOptions,
     clients: Clients,
-    /// The blobs here could not be written when that was last looked at.
-    refuses_copies: AtomicBool,
-    /// The other parts of a ping's response that take a read, as last looked at.
+    /// The cached fields of a ping's response. They are refreshed in the background, because they require a read.
     report: Mutex<wire::PingReply>,
     shutdown: Shutdown,
     pushes: Mutex<HashMap<String, push::Running>>,
@@ -126,7 +119,6 @@ impl BlobServer {
             objects: OnceLock::new(),
             options,
             clients,
-            refuses_copies: AtomicBool::new(false),
             report: Mutex::default(),
             shutdown,
         }));
@@ -135,11 +127,6 @@ impl BlobServer {
             .0
             .shutdown
             .spawn("push leftovers", push::discard_leftovers(shared));
-        let shared = server.0.clone();
-        server
-            .0
-            .shutdown
-            .background("blob health", shared.watch_health());
         server
             .0
             .shutdown
@@ -186,7 +173,7 @@ impl Shared {
             &self.shutdown,
             "peer-report",
             "report contacts",
-            HEALTH_INTERVAL,
+            REPORT_INTERVAL,
         );
         let mut awaits_offer = true;
         loop {
@@ -218,34 +205,6 @@ impl Shared {
         if let Some(handler) = self.damage.get() {
             handler(*digest);
         }
-    }
-
-    /// Looks again and again whether the blobs here can be written. Pings only tell: they measure the network, and each would
-    /// hold a thread of its own while the file system hangs.
-    async fn watch_health(self: Arc<Self>) {
-        let mut job = Job::new(
-            &self.shutdown,
-            "disk-health",
-            "check the blob directory",
-            HEALTH_INTERVAL,
-        );
-        loop {
-            job.observe(self.check_health()).await;
-        }
-    }
-
-    async fn check_health(&self) {
-        let mut answer = self.blobs.health();
-        let health = loop {
-            tokio::select! {
-                health = &mut answer => break health,
-                // An answer that does not come counts as no. To ask again would take one more thread each time.
-                () = sleep(HEALTH_TIMEOUT) => self.refuses_copies.store(true, Ordering::Relaxed),
-            }
-        };
-        self.report().is_full = matches!(health, Ok(BlobHealth::Full));
-        let is_writable = health.is_ok_and(BlobHealth::is_writable);
-        self.refuses_copies.store(!is_writable, Ordering::Relaxed);
     }
 }
 
@@ -423,7 +382,7 @@ impl BlobService for BlobServer {
             _ => Vec::new(),
         };
         let offering = self.0.replication().filter(|_| !request.is_brief);
-        Ok(Response::new(wire::PingReply {
+        let mut reply = wire::PingReply {
             offers,
             relays_calls: true,
             lacks_quorum: self
@@ -433,8 +392,13 @@ impl BlobService for BlobServer {
             padding: vec![0; padding_bytes as usize].into(),
             serves_clients: self.0.clients.are_here(),
             downloads: offering.and_then(|own| own.current_downloads()),
-            refuses_copies: self.0.refuses_copies.load(Ordering::Relaxed),
             ..self.0.report().clone()
-        }))
+        };
+        if let Some(own) = self.0.replication()
+            && let Some(published) = &*own.obstacles.lock()
+        {
+            obstacles::describe(published, &mut reply);
+        }
+        Ok(Response::new(reply))
     }
 }

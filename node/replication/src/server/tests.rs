@@ -1,6 +1,5 @@
 //! Both ends of the wire, over real connections on loopback and real blob directories.
 
-mod hanging;
 mod link;
 mod stalled;
 mod uploads;
@@ -42,7 +41,7 @@ struct Wire {
     clients: Clients,
     address: SocketAddr,
     shutdown: Shutdown,
-    data: TempDir,
+    _data: TempDir,
 }
 
 async fn wire(options: ServerOptions, uploads: UploadHandler) -> Wire {
@@ -70,7 +69,7 @@ async fn wire(options: ServerOptions, uploads: UploadHandler) -> Wire {
         clients,
         address,
         shutdown,
-        data,
+        _data: data,
     }
 }
 
@@ -452,24 +451,6 @@ async fn a_peer_says_whether_it_serves_clients() {
     );
     drop(visit);
     eventually("they have left", async || !wire.peers.serves_clients(PEER)).await;
-}
-
-#[tokio::test]
-async fn a_peer_says_whether_its_blobs_can_be_written() {
-    let wire = default_wire().await;
-    let data = wire.data.path();
-    let (blobs, away) = (data.join("blobs"), data.join("away"));
-    let refuses = || wire.peers.refuses_copies(PEER);
-    eventually("it answers", async || {
-        wire.peers.round_trip_us(PEER).is_some()
-    })
-    .await;
-    eventually("it is well", async || !refuses()).await;
-    std::fs::rename(&blobs, &away).unwrap();
-    eventually("its trouble is known", async || refuses()).await;
-    std::fs::rename(&away, &blobs).unwrap();
-    eventually("it is well again", async || !refuses()).await;
-    stop(wire).await;
 }
 
 /// It reads all of a blob before it pins it, and that takes minutes for a large one.
