@@ -39,11 +39,11 @@ impl Registry {
         if let Writer::Stored(stored) = writer {
             return expect_nothing(chunk, stored.size_bytes).await;
         }
-        let length_bytes = chunk.length_bytes.unwrap_or(0);
-        let cache = self.replication.cache();
-        cache.make_room_on_disk(length_bytes).await;
         let receiving = self.open_writer(session, writer).await?;
         let room = self.room_for(&chunk, receiving.staged.len_bytes())?;
+        if let Room::Exactly(length_bytes) = room {
+            self.require_room_for(length_bytes).await?;
+        }
         let outcome = self.pump(session, receiving, chunk, room).await;
         match outcome {
             Err(Stop::Store(error)) => Err(keep(session, writer, error)),

@@ -53,6 +53,7 @@ mod finish;
 mod freshness;
 pub mod gc;
 pub mod heal;
+mod hedge;
 mod jobs;
 pub mod lists;
 pub mod manifests;
@@ -60,6 +61,7 @@ mod memory;
 mod objects;
 pub mod open_blob;
 pub mod options;
+mod overload;
 mod pages;
 mod permit;
 pub mod placement;
@@ -72,9 +74,11 @@ pub mod referrers;
 pub mod routes;
 mod seen_state;
 mod sessions;
+mod space;
 mod staging;
 mod tend;
 mod tickets;
+mod upload_owner;
 pub mod uploads;
 mod whole_list;
 
@@ -91,6 +95,7 @@ pub use manifests::{ManifestInfo, ManifestPut};
 pub use memory::{MemoryBudget, Reservation, SMALL_BODY_BYTES};
 pub use open_blob::{BlobSource, OpenBlob, Piece, Segment};
 pub use options::{GcOptions, HealOptions, PrefetchOptions, RegistryOptions};
+pub use overload::Refusals;
 pub use pages::ListPage;
 pub use permit::Permit;
 pub use prefetch::{EdgeImage, WarmProgress, WarmState};
@@ -225,6 +230,8 @@ impl Registry {
             proxied: routes::Proxied::default(),
             started: runtime::now(),
         });
+        let refused_uploads = Arc::<Registry>::downgrade(&registry);
+        registry.replication.cache().displace(refused_uploads);
         tend::start(&registry);
         confirmed::start(&registry);
         heal::start(&registry);

@@ -6,8 +6,9 @@
 mod chunks;
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use oci::Digest;
@@ -19,6 +20,7 @@ use self::chunks::Chunks;
 pub(crate) use self::chunks::Reader as ChunkReader;
 use crate::Result;
 use crate::error::RegistryError;
+use crate::overload::Refusals;
 
 /// The maximum size of a body that is charged to the pools for small requests and responses.
 pub const SMALL_BODY_BYTES: usize = 64 << 10;
@@ -26,20 +28,31 @@ pub const SMALL_BODY_BYTES: usize = 64 << 10;
 /// Parsing, proposing and applying a manifest take about this many times its size.
 const PROCESSING_FACTOR: usize = 4;
 
+/// A request that waits for memory counts as refused each time it has waited this long.
+const LONG_WAIT: Duration = Duration::from_secs(3);
+
 /// A part of the memory budget. Each semaphore permit stands for one KiB.
 #[derive(Clone)]
 struct Pool {
     free: Arc<Semaphore>,
     total: u32,
+    /// The refusals of all pools.
+    refusals: Refusals,
 }
 
 impl Pool {
-    fn new(bytes: usize) -> Pool {
+    fn new(bytes: usize, refusals: &Refusals) -> Pool {
         let total = u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX);
         Pool {
             free: Arc::new(Semaphore::new(total as usize)),
             total,
+            refusals: refusals.clone(),
         }
+    }
+
+    fn refuse(&self) -> RegistryError {
+        self.refusals.note();
+        RegistryError::Overloaded
     }
 
     /// Returns the number of permits needed for `bytes`. A request larger than the whole pool takes all permits, so
@@ -57,10 +70,14 @@ impl Pool {
         if let Some(permit) = self.try_reserve(bytes) {
             return Ok(permit);
         }
-        let waiting = self.free.clone().acquire_many_owned(self.permits(bytes));
-        match tokio::time::timeout_at(deadline.into(), waiting).await {
-            Ok(Ok(permit)) => Ok(permit),
-            Ok(Err(_)) | Err(_) => Err(RegistryError::Overloaded),
+        let mut waiting = pin!(self.free.clone().acquire_many_owned(self.permits(bytes)));
+        loop {
+            let until = deadline.min(runtime::now() + LONG_WAIT);
+            match tokio::time::timeout_at(until.into(), &mut waiting).await {
+                Ok(Ok(permit)) => return Ok(permit),
+                Err(_) if until < deadline => self.refusals.note(),
+                Ok(Err(_)) | Err(_) => return Err(self.refuse()),
+            }
         }
     }
 
@@ -122,11 +139,12 @@ pub struct MemoryBudget {
 impl MemoryBudget {
     /// Divides `total_bytes` among the pools, leaving [`MemoryBudget::read_buffer_bytes`] for the HTTP server.
     pub fn new(total_bytes: usize) -> MemoryBudget {
-        let sixteenths = |count| Pool::new(total_bytes / 16 * count);
+        let refusals = Refusals::default();
+        let sixteenths = |count| Pool::new(total_bytes / 16 * count, &refusals);
         let transfers = sixteenths(6);
         MemoryBudget {
-            small: Pool::new(total_bytes / 32),
-            small_responses: Pool::new(total_bytes / 32),
+            small: Pool::new(total_bytes / 32, &refusals),
+            small_responses: Pool::new(total_bytes / 32, &refusals),
             documents: sixteenths(4),
             processing: sixteenths(3),
             chunks: Chunks::new(transfers.clone()),
@@ -138,6 +156,10 @@ impl MemoryBudget {
     /// The share of `total_bytes` for the large read buffers of connections.
     pub fn read_buffer_bytes(total_bytes: usize) -> usize {
         total_bytes / 16 * 2
+    }
+
+    pub(crate) fn refusals(&self) -> &Refusals {
+        &self.small.refusals
     }
 
     /// Returns the number of bytes currently reserved in all pools.
@@ -181,7 +203,7 @@ impl MemoryBudget {
             // Fail instead of waiting. Requests that hold some memory while they wait for more could deadlock.
             Some(permit) => {
                 let more = self.small.try_reserve(more);
-                permit.merge(more.ok_or(RegistryError::Overloaded)?);
+                permit.merge(more.ok_or_else(|| self.small.refuse())?);
             }
             none => *none = Some(self.small.reserve(more, deadline).await?),
         }
@@ -201,7 +223,7 @@ impl MemoryBudget {
             &self.documents
         };
         let permit = pool.try_reserve(bytes.len());
-        Ok(held(bytes, permit.ok_or(RegistryError::Overloaded)?))
+        Ok(held(bytes, permit.ok_or_else(|| pool.refuse())?))
     }
 
     /// Reserves memory for parsing and committing a manifest. Returns `None` for a small manifest, which needs no

@@ -14,6 +14,7 @@ use storage::error::BlobError;
 
 use crate::blobs::BlobInfo;
 use crate::error::{RegistryError, not_copied};
+use crate::hedge::Hedged;
 use crate::memory::{ChunkReader, Transfer};
 use crate::{Registry, Result};
 
@@ -106,20 +107,24 @@ impl OpenBlob {
         info: BlobInfo,
         holders: Vec<NodeId>,
     ) -> Result<OpenBlob> {
-        let source = match registry.blobs.open(&info.digest).await {
-            Ok(Some(reader)) if reader.size_bytes() == info.size_bytes => BlobSource::Local(reader),
-            Ok(Some(reader)) => {
+        let local = registry.blobs.open(&info.digest);
+        let source = match registry.hedge(&info, &holders, local).await? {
+            Hedged::Remote(reader) => BlobSource::Remote(*reader),
+            Hedged::Local(Ok(Some(reader))) if reader.size_bytes() == info.size_bytes => {
+                BlobSource::Local(reader)
+            }
+            Hedged::Local(Ok(Some(reader))) => {
                 tracing::warn!(digest = %info.digest, bytes = reader.size_bytes(), "local blob size mismatch");
                 drop(registry.suspect_copy(info.digest));
                 registry.remote(&info, &holders).await?
             }
-            Ok(None) => {
+            Hedged::Local(Ok(None)) => {
                 if holders.contains(&registry.log.node_id()) {
                     drop(registry.suspect_copy(info.digest));
                 }
                 registry.remote(&info, &holders).await?
             }
-            Err(error) => {
+            Hedged::Local(Err(error)) => {
                 registry.damaged(&info, &error).await;
                 registry.remote(&info, &holders).await?
             }
@@ -235,16 +240,23 @@ impl OpenBlob {
     async fn piece_at(&mut self, offset: u64, limit_bytes: usize) -> Result<Piece> {
         if let BlobSource::Local(reader) = &self.source
             && let Some(file) = reader.file()
-            && reader
-                .verify(offset..offset + limit_bytes as u64)
-                .await
-                .is_ok()
         {
-            return Ok(Piece::File {
-                file,
-                offset,
-                length_bytes: limit_bytes,
-            });
+            let verified = reader.verify(offset..offset + limit_bytes as u64);
+            match self
+                .registry
+                .hedge(&self.info, &self.holders, verified)
+                .await?
+            {
+                Hedged::Local(Ok(())) => {
+                    return Ok(Piece::File {
+                        file,
+                        offset,
+                        length_bytes: limit_bytes,
+                    });
+                }
+                Hedged::Local(Err(_)) => {}
+                Hedged::Remote(reader) => self.source = BlobSource::Remote(*reader),
+            }
         }
         // Not in a file, or damaged: the ordinary way reports the damage and finds another holder.
         self.read_at(offset, limit_bytes, false)
@@ -289,9 +301,15 @@ impl OpenBlob {
             let chunks = reader
                 .file()
                 .map(|_| &*self.chunks.get_or_insert_with(join));
-            match read_local(reader, chunks, offset, limit_bytes, tries_cache).await {
-                Ok(bytes) => return Ok(bytes),
-                Err(error) => {
+            let local = read_local(reader, chunks, offset, limit_bytes, tries_cache);
+            match self
+                .registry
+                .hedge(&self.info, &self.holders, local)
+                .await?
+            {
+                Hedged::Local(Ok(bytes)) => return Ok(bytes),
+                Hedged::Remote(reader) => self.source = BlobSource::Remote(*reader),
+                Hedged::Local(Err(error)) => {
                     self.registry.damaged(&self.info, &error).await;
                     self.source = self.registry.remote(&self.info, &self.holders).await?;
                 }

@@ -162,7 +162,8 @@ impl Registry {
     pub async fn unwritable(&self) -> Vec<NodeId> {
         let mut nodes = self.peers.reachable();
         nodes.retain(|node| self.peers.refuses_copies(*node) || self.peers.is_full(*node));
-        let is_healthy = matches!(self.blobs.health().await, Ok(BlobHealth::Healthy));
+        let is_healthy = self.blobs.stalled_directory().is_none()
+            && matches!(self.blobs.health().await, Ok(BlobHealth::Healthy));
         nodes.extend((!is_healthy).then(|| self.log.node_id()));
         nodes
     }

@@ -19,6 +19,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::Result;
 use crate::error::RegistryError;
+use crate::overload::Refusals;
 
 /// Marks what uploads stage among everything that is staged.
 const NAME_PREFIX: &str = "upload-";
@@ -209,6 +210,7 @@ pub(crate) struct Sessions {
     /// When the newest one was opened, which is not in the map before its first bytes come.
     newest: Mutex<Option<Instant>>,
     max: usize,
+    pub(crate) refusals: Refusals,
 }
 
 impl Sessions {
@@ -218,6 +220,7 @@ impl Sessions {
             open: Mutex::default(),
             newest: Mutex::default(),
             max,
+            refusals: Refusals::default(),
         }
     }
 
@@ -235,6 +238,7 @@ impl Sessions {
             open.retain(|_, session| !session.is_unused());
         }
         if open.len() >= self.max {
+            self.refusals.note();
             return Err(RegistryError::Overloaded);
         }
         let session = Arc::new(Session::new(id, repository.clone()));

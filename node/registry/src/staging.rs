@@ -66,7 +66,10 @@ impl Registry {
         }
         let nodes = up.len() as u64;
         let share = bytes / nodes * nodes.min(topology.value.copies.into());
-        share.saturating_sub(usage.free_bytes.saturating_sub(usage.min_free_bytes))
+        let free_bytes = usage
+            .free_bytes
+            .saturating_add(self.displaceable_bytes().await);
+        share.saturating_sub(free_bytes.saturating_sub(usage.min_free_bytes))
     }
 
     /// Whether this node's disk can take a temporary file of this size.

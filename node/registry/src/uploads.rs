@@ -10,7 +10,6 @@ use bytes::Bytes;
 use metadata::command::{CloseTickets, Command};
 use metadata::ids::{NodeId, TicketId};
 use metadata::log::LogError;
-use metadata::placement::Topology;
 use metadata::query::{self, TicketState};
 use oci::{ContentRange, Digest, RepositoryName, UploadId};
 
@@ -83,7 +82,7 @@ impl Registry {
             Place::Here(upload) => {
                 let session = self.sessions.enter(upload, repository)?;
                 let registry = self.clone();
-                self.run("append to an upload", async move {
+                self.run_on_disk("append to an upload", async move {
                     session.note(registry.receive(&session, chunk).await)
                 })
                 .await?
@@ -230,7 +229,7 @@ impl Registry {
             is_staged: false,
         };
         let registry = self.clone();
-        self.run("finish an upload", async move {
+        self.run_on_disk("finish an upload", async move {
             session.note(registry.complete(&session, &goal, chunk).await)
         })
         .await
@@ -284,7 +283,7 @@ impl Registry {
             }
             outcome
         };
-        self.run("push a blob", task).await
+        self.run_on_disk("push a blob", task).await
     }
 
     async fn push_at(
@@ -336,49 +335,6 @@ impl Registry {
             },
             upload,
         ))
-    }
-
-    /// Who takes the bytes of a new upload. Outside the regions of the repository they must not be on a disk, so a node of the
-    /// nearest region inside takes them: whoever has the id of a session that is open may begin it. Each time another one,
-    /// because one whose disk is full refuses them.
-    pub(crate) fn owner_of_new(&self, repository: &RepositoryName) -> Result<NodeId> {
-        let me = self.log.node_id();
-        let topology = self.look(Topology::load)?.value;
-        let rules = [topology.rule_of(repository)];
-        if topology.may_store(&rules, me) {
-            return Ok(me);
-        }
-        let reachable = self.peers.reachable().into_iter();
-        let inside = reachable
-            .filter(|node| topology.is_lasting(&rules, *node) && !self.peers.refuses_copies(*node));
-        // Only a preference: during an election all lack a quorum. A node behind a detour does not report at all.
-        let doubt = |node: NodeId| {
-            (
-                self.peers.lacks_quorum(node),
-                topology.presence(node),
-                self.peers.round_trip_us(node).is_none(),
-            )
-        };
-        let mut doubts = Vec::from_iter(inside.map(|node| (doubt(node), node)));
-        let least = doubts.iter().map(|(doubt, _)| *doubt).min();
-        doubts.retain(|(doubt, _)| Some(*doubt) == least);
-        let mut inside = Vec::from_iter(doubts.into_iter().map(|(_, node)| node));
-        let nearest = inside.iter().copied();
-        let nearest = nearest
-            .min_by_key(|node| self.peers.round_trip_us(*node).unwrap_or(u64::MAX))
-            .ok_or_else(|| {
-                let mut absent = [
-                    topology.needed_and_down(rules[0]),
-                    topology.needed_and_lost(rules[0]),
-                ]
-                .into_iter();
-                absent
-                    .find(|nodes| !nodes.is_empty())
-                    .map_or(RegistryError::OwnerUnreachable, RegistryError::NodesDown)
-            })?;
-        let region = |node| topology.nodes.get(&node).map(|known| &known.profile.region);
-        inside.retain(|node| region(*node) == region(nearest));
-        Ok(inside[rand::random_range(0..inside.len())])
     }
 
     /// Finds the session that `id` names. An id that this cluster did not issue for this repository names none.

@@ -229,6 +229,8 @@ impl Registry {
         match copied {
             Ok(()) => Ok(Made::Copied),
             Err(_) if is_complete() => Ok(Made::Nothing),
+            // A transfer reports every unusable disk as full, which would name the wrong cause here.
+            Err(_) if self.blobs.stalled_directory().is_some() => Err(RegistryError::Unwritable),
             Err(error) => Err(not_copied(error)),
         }
     }
@@ -298,6 +300,9 @@ impl Registry {
 
     /// Whether this node can take copies. An answer that does not come counts as no.
     pub(crate) async fn is_writable(&self) -> bool {
+        if self.blobs.stalled_directory().is_some() {
+            return false;
+        }
         match self.blobs.health().await {
             Ok(health) => health.is_writable(),
             Err(error) => {

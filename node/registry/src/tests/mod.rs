@@ -15,6 +15,7 @@ mod gc;
 mod gc_races;
 mod heal;
 mod histories;
+mod hung;
 mod immediate;
 mod jobs;
 mod kept;
