@@ -50,6 +50,8 @@ impl Folder {
 struct FailedWrite {
     /// The size of the largest write that failed.
     size_bytes: u64,
+    /// True if even the smallest write fails.
+    is_outage: bool,
     message: String,
     untested_until: Instant,
     next_probe: Instant,
@@ -61,6 +63,18 @@ struct Failed {
     writes: BTreeMap<Folder, FailedWrite>,
     /// The blobs that could not be read, each with the byte offset of the failure and the error message.
     reads: BTreeMap<Digest, (u64, String)>,
+    /// The error of the latest periodic check, if that check failed to reach the store.
+    check: Option<String>,
+}
+
+/// A state in which even this node's smallest requests to the store fail. It does not count as an outage if only single
+/// objects or only large writes fail.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outage {
+    /// True if reads fail, and false if only writes do.
+    pub affects_reads: bool,
+    /// The store's error.
+    pub message: String,
 }
 
 /// The failed bucket requests that are still unresolved. All clones share the same data.
@@ -81,6 +95,14 @@ impl Failures {
         let mut all = writes.chain(failed.reads.values().map(|(_, message)| message));
         all.next()
             .map_or(Ok(()), |first| Err(BucketError::Failing(first.clone())))
+    }
+
+    /// Records the outcome of the periodic check.
+    pub(crate) fn note_check<T>(&self, outcome: &Result<T>) {
+        self.lock().check = match outcome {
+            Err(error @ (BucketError::Store(_) | BucketError::Timeout)) => Some(error.to_string()),
+            _ => None,
+        };
     }
 
     /// Records a read that failed because of the store itself. Damage to a single object is recorded in the Raft log
@@ -113,6 +135,35 @@ pub(crate) fn filler(size_bytes: u64) -> PutPayload {
 }
 
 impl Bucket {
+    /// Returns the current outage of the bucket, if this node has one and the cluster uses the bucket.
+    pub fn outage(&self) -> Option<Outage> {
+        let outage = {
+            let failed = self.failures.lock();
+            let write = failed.writes.values().find(|write| write.is_outage);
+            Outage {
+                affects_reads: failed.check.is_some(),
+                message: failed
+                    .check
+                    .as_ref()
+                    .or(write.map(|write| &write.message))?
+                    .clone(),
+            }
+        };
+        self.is_in_use().then_some(outage)
+    }
+
+    /// Tries a small write, so that a node without pushes learns of an outage that another node has reported.
+    pub async fn test_write(&self) {
+        self.check_now.notify_one();
+        let outcome = self.probe(Folder::Blobs, PROBE_MIN_BYTES).await;
+        let has_failed = self
+            .written(Folder::Blobs, PROBE_MIN_BYTES, outcome)
+            .is_err();
+        if let Some(failed) = self.failures.lock().writes.get_mut(&Folder::Blobs) {
+            failed.is_outage = has_failed;
+        }
+    }
+
     /// Records whether a write succeeded or failed, and returns `outcome` unchanged.
     pub(crate) fn written<T>(
         &self,
@@ -130,6 +181,7 @@ impl Bucket {
                     self.check_now.notify_one();
                     FailedWrite {
                         size_bytes,
+                        is_outage: folder == Folder::Owner,
                         message: String::new(),
                         untested_until: now,
                         next_probe: now,
@@ -198,6 +250,7 @@ impl Bucket {
             .writes
             .get_mut(&folder)
             .and_then(|failed| {
+                failed.is_outage = !works;
                 if !works {
                     // Even a tiny write fails. Assume that the original write failed because of an outage, and not
                     // because of its size.

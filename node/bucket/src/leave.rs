@@ -1,10 +1,13 @@
 //! Moves a cluster off its bucket. Repair copies the blobs to the nodes' disks, and the leader then removes the bucket
 //! from each blob's holders.
 
+use std::collections::BTreeMap;
+
 use metadata::command::{Command, DropPlacement};
 use metadata::entry::OPERATOR;
 use metadata::ids::NodeId;
-use metadata::query;
+use metadata::placement::Topology;
+use metadata::query::{self, BlobGroup};
 use metadata::resource::{self, SINGLETON};
 
 use crate::status::InUse;
@@ -16,6 +19,17 @@ impl Bucket {
     pub async fn leaves_as_copy(&self) -> Result<bool> {
         self.barrier().await?;
         Ok(self.is_in_use() && !self.is_leaving() && self.is_fenced().await?)
+    }
+
+    /// Fails if the nodes lack space for the blobs that must still be copied from the bucket. `rooms` holds the free space
+    /// of each node, in bytes. A node that is not listed is assumed to have enough room.
+    pub fn require_room_to_leave(&self, rooms: &BTreeMap<NodeId, u64>) -> Result<()> {
+        let (topology, groups) =
+            self.look(|view| Ok((Topology::load(view)?, query::blob_groups(view)?)))?;
+        match lacking_bytes(topology, groups, rooms) {
+            0 => Ok(()),
+            lacking => Err(BucketError::NoRoomToLeave(lacking)),
+        }
     }
 
     /// Starts moving every blob from the bucket to the nodes' disks. If `leaves` is false, cancels the move.
@@ -74,5 +88,69 @@ impl Bucket {
         self.propose(resource::delete::<InUse>(SINGLETON, None))
             .await
             .map(drop)
+    }
+}
+
+/// Returns how many more bytes of disk space the required copies need. A node can take at most one copy of each blob, so
+/// one large disk does not make up for a small one.
+fn lacking_bytes(
+    mut topology: Topology,
+    groups: Vec<BlobGroup>,
+    rooms: &BTreeMap<NodeId, u64>,
+) -> u64 {
+    topology.leaves_bucket = true;
+    let (mut needed, mut takable) = (0_u64, BTreeMap::<NodeId, u64>::new());
+    for mut group in groups
+        .into_iter()
+        .filter(|group| group.holders.contains(&NodeId::BUCKET))
+    {
+        group.holders.retain(|node| *node != NodeId::BUCKET);
+        needed += u64::from(topology.missing(&group.rules, &group.holders)) * group.held.bytes;
+        for node in topology.lasting(&group.rules, &topology.up()) {
+            if !group.holders.contains(&node) {
+                *takable.entry(node).or_default() += group.held.bytes;
+            }
+        }
+    }
+    let room_of = |(node, bytes): (&NodeId, &u64)| *rooms.get(node).unwrap_or(bytes).min(bytes);
+    needed.saturating_sub(takable.iter().map(room_of).sum())
+}
+
+#[cfg(test)]
+mod tests {
+    use metadata::placement::Standing;
+    use metadata::record::BlobGroupRecord;
+
+    use super::*;
+
+    #[test]
+    fn only_the_copies_that_are_left_to_make_need_room_and_each_needs_its_own_node() {
+        for (copies, holder, rooms, expected) in [
+            (3, None, [100, 100, 100], 0),
+            (3, None, [1000, 1000, 60], 40),
+            (2, None, [70, 70, 60], 0),
+            (2, None, [1000, 20, 20], 60),
+            (2, Some(NodeId(1)), [0, 50, 50], 0),
+        ] {
+            let mut topology = Topology::default();
+            (topology.copies, topology.write_copies) = (copies, 1);
+            topology
+                .nodes
+                .extend((1..=3).map(|node| (NodeId(node), Standing::default())));
+            let group = BlobGroup {
+                rules: vec![topology.rule_of(&oci::RepositoryName::parse("app").unwrap())],
+                holders: holder.into_iter().chain([NodeId::BUCKET]).collect(),
+                held: BlobGroupRecord {
+                    blobs: 10,
+                    bytes: 100,
+                },
+            };
+            let rooms = (1..).map(NodeId).zip(rooms).collect();
+            assert_eq!(
+                lacking_bytes(topology, vec![group], &rooms),
+                expected,
+                "{rooms:?}"
+            );
+        }
     }
 }

@@ -49,6 +49,7 @@ use runtime::{Clock, Shutdown};
 use storage::blob::BlobStore;
 use tokio::sync::{Notify, Semaphore, watch};
 
+pub use failures::Outage;
 pub use hold::Hold;
 pub use journal::{Load, Loader, Replica};
 pub use open::{BucketOptions, Store};
@@ -103,6 +104,13 @@ pub enum BucketError {
          `clusterctl gc run --now`"
     )]
     Full,
+    /// The blobs that are only in the bucket do not fit on the nodes' disks.
+    #[error(
+        "the blobs in the bucket do not fit on the nodes: the disks need {} more free space for \
+         the copies. Enlarge the disks, add nodes, or delete images and run `clusterctl gc run --now`",
+        bytesize::ByteSize(*.0).display().iec()
+    )]
+    NoRoomToLeave(u64),
     /// An earlier request to the bucket failed, and no equivalent request has succeeded since.
     #[error("{0}")]
     Failing(String),

@@ -82,10 +82,10 @@ impl Bucket {
         let mut setup = Backoff::new(SETUP.0, SETUP.1);
         loop {
             let check = async {
-                match timeout(CHECK_TIMEOUT, self.check())
-                    .await
-                    .unwrap_or(Err(BucketError::Timeout))
-                {
+                let outcome = timeout(CHECK_TIMEOUT, self.check()).await;
+                let outcome = outcome.unwrap_or(Err(BucketError::Timeout));
+                self.failures.note_check(&outcome);
+                match outcome {
                     Err(BucketError::Log(_) | BucketError::Rejected(_)) => Ok(false),
                     outcome => outcome,
                 }

@@ -1,5 +1,6 @@
 //! Read-only access to the storage of Docker's registry (Distribution), in a directory or a bucket.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -85,6 +86,42 @@ impl Storage {
             ))),
             None => Ok(()),
         }
+    }
+
+    /// Returns the size of all blobs in the storage, including those that no image uses.
+    pub(crate) async fn total_bytes(&self) -> Result<u64> {
+        let files = self
+            .0
+            .list(Some(&path("blobs")))
+            .map_err(MirrorError::unavailable);
+        files
+            .try_fold(0, async |total: u64, file| {
+                Ok(total.saturating_add(file.size))
+            })
+            .await
+    }
+
+    /// Returns the configs and layers that the manifests of a repository use, with their sizes. It leaves out what the
+    /// import would skip or could not copy.
+    pub(crate) async fn used_blobs(
+        &self,
+        repository: &RepositoryName,
+    ) -> Result<HashMap<Digest, u64>> {
+        let roots = self.roots(repository.as_str()).await?.into_iter();
+        let digests =
+            HashSet::<Digest>::from_iter(roots.filter_map(|root| Some(root.target.ok()?.1)));
+        let mut blobs = HashMap::new();
+        for digest in digests {
+            let document = self.manifest(repository, &Reference::Digest(digest)).await;
+            match document.and_then(|document| document.parse()) {
+                Ok(manifest) => {
+                    blobs.extend(manifest.blobs().map(|blob| (blob.digest, blob.size_bytes)))
+                }
+                Err(error) if error.is_retryable() => return Err(error),
+                Err(_) => {}
+            }
+        }
+        Ok(blobs)
     }
 
     /// Returns the names of all repositories in the storage, including invalid names.

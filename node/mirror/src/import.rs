@@ -1,9 +1,10 @@
 //! Imports the existing storage of Docker's registry (Distribution) once, when Argosy replaces that registry.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::command::{Command, Publish, TagUpdate, TagUpdates};
 use metadata::feature_level::GUARDS_LEVEL;
@@ -21,6 +22,7 @@ use tokio::sync::watch;
 use crate::copy::{Copier, Pair};
 use crate::distribution::Storage;
 use crate::local::Local;
+use crate::store::Source as _;
 use crate::{MirrorError, Result};
 
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -136,6 +138,7 @@ impl Import {
             return Ok(());
         }
         self.storage.check_kind().await?;
+        self.require_room().await?;
         let keeps_times = self
             .local
             .log
@@ -176,6 +179,44 @@ impl Import {
             )?)
             .await
             .map(drop)
+    }
+
+    /// Fails before anything is copied if the blobs that the cluster still lacks cannot fit. The old registry's storage
+    /// is often on the same disk, and a full disk would keep the operator from going back to it.
+    async fn require_room(&self) -> Result<()> {
+        let registry = &self.local.registry;
+        // The total size includes unused blobs. If it fits, so does the import. Otherwise, count only the blobs in use.
+        if registry.has_bucket()
+            || registry
+                .space_lacking(self.storage.total_bytes().await?)
+                .await
+                == 0
+        {
+            return Ok(());
+        }
+        let mut blobs = HashMap::new();
+        for repository in self.storage.repositories().await? {
+            blobs.extend(self.storage.used_blobs(&repository).await?);
+        }
+        let mut left_bytes = 0_u64;
+        for (digest, size_bytes) in blobs {
+            if self
+                .local
+                .look(|view| query::blob(view, &digest))?
+                .is_none()
+            {
+                left_bytes = left_bytes.saturating_add(size_bytes);
+            }
+        }
+        match registry.space_lacking(left_bytes).await {
+            0 => Ok(()),
+            lacking_bytes => Err(MirrorError::Denied(format!(
+                "the previous registry's storage cannot be imported yet: {} are left to copy, and \
+                 the disk needs {} more free space",
+                ByteSize(left_bytes).display().iec(),
+                ByteSize(lacking_bytes).display().iec()
+            ))),
+        }
     }
 
     /// Imports one repository. Returns its number of tags, and the skipped images with their errors.
