@@ -12,6 +12,8 @@ use oci::Digest;
 use parking_lot::{Mutex, MutexGuard};
 use responses::Fault;
 
+use super::connection_limit::ConnectionLimit;
+
 /// The minimum number of failed requests before a problem is reported. The failures must also span [`LASTING`], which
 /// is longer than a failover takes.
 const FAILURES_MIN: u64 = 2;
@@ -79,6 +81,7 @@ struct Shared {
     /// True if any failure is recorded. While it is false, successful requests skip the lock.
     has_failures: AtomicBool,
     series: Mutex<BTreeMap<&'static str, Series>>,
+    connections: ConnectionLimit,
 }
 
 /// Returns whether `operation` belongs to "pushes" or "pulls", and the HTTP status that means it succeeded.
@@ -137,6 +140,15 @@ impl Outcomes {
         {
             series.has_recovered |= status == done && series.last.target == target;
         }
+    }
+
+    pub(super) fn connections(&self) -> &ConnectionLimit {
+        &self.0.connections
+    }
+
+    /// Returns true if the node has reached its connection limit, or if connections keep being refused.
+    pub fn is_at_connection_limit(&self) -> bool {
+        self.0.connections.is_reached()
     }
 
     /// Returns messages for `clusterctl health` if pushes or pulls keep failing on this node.

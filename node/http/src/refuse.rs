@@ -1,10 +1,12 @@
 //! An answer for connections that find no place: a load balancer and a client learn at once that they should ask again
 //! or ask another node, and need not wait in a queue that nobody sees.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::StatusCode;
+use axum::body::Body;
+use http::{Request, StatusCode};
 use oci::ErrorCode;
 use responses::HttpError;
 use runtime::RequestScope;
@@ -12,6 +14,9 @@ use tls::Tls;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
+
+use super::peer::Peer;
+use super::routes::Routes;
 
 /// Refusals at the same time. Whoever comes beyond them waits to be accepted.
 const AT_ONCE: usize = 32;
@@ -21,40 +26,118 @@ const PATIENCE: Duration = Duration::from_millis(500);
 const DISCARD_BYTES: usize = 4096;
 /// How long the request line is waited for.
 const REQUEST_WAIT: Duration = Duration::from_millis(250);
-/// A busy node is alive: failing its liveness probe would get it restarted.
-const ALIVE: &str =
-    "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 3\r\nConnection: close\r\n\r\n";
+/// The limit on the size of a probe's response, which is one line.
+const PROBE_BODY_MAX_BYTES: usize = 16 << 10;
 
 /// Refuses connections, some at a time.
 pub(super) struct Refusals {
     places: Arc<Semaphore>,
+    routes: Routes,
+    tls: Option<Arc<Tls>>,
 }
 
 impl Refusals {
-    pub(super) fn new() -> Refusals {
-        Refusals {
+    pub(super) fn new(routes: Routes, tls: Option<Arc<Tls>>) -> Arc<Refusals> {
+        Arc::new(Refusals {
             places: Arc::new(Semaphore::new(AT_ONCE)),
-        }
+            routes,
+            tls,
+        })
     }
 
     /// Answers and closes in the background; waits only while too many are being refused.
-    pub(super) async fn refuse(&self, stream: TcpStream, is_proxy: bool, tls: Option<Arc<Tls>>) {
+    pub(super) async fn refuse(
+        self: &Arc<Self>,
+        stream: TcpStream,
+        client: IpAddr,
+        is_proxy: bool,
+    ) {
         let Ok(place) = self.places.clone().acquire_owned().await else {
             return;
         };
+        let refusals = self.clone();
         tokio::spawn(RequestScope::fresh().run(async move {
-            tracing::debug!("connection limit reached; refusing a connection");
-            if let Ok(Err(error)) =
-                tokio::time::timeout(PATIENCE, answer(stream, is_proxy, tls)).await
-            {
+            let answer = refusals.answer(stream, client, is_proxy);
+            if let Ok(Err(error)) = tokio::time::timeout(PATIENCE, answer).await {
                 tracing::debug!(%error, "a refused connection ended early");
             }
             drop(place);
         }));
     }
+
+    async fn answer(
+        &self,
+        mut stream: TcpStream,
+        mut client: IpAddr,
+        is_proxy: bool,
+    ) -> std::io::Result<()> {
+        if is_proxy {
+            client = super::proxy_protocol::client(&mut stream)
+                .await?
+                .unwrap_or(client);
+        }
+        match &self.tls {
+            Some(tls) if starts_tls(&stream).await? => {
+                match Box::pin(tls.accept_http1(stream)).await? {
+                    Some(accepted) => Box::pin(self.answer_on(accepted.stream, client)).await,
+                    None => Ok(()),
+                }
+            }
+            _ => self.answer_on(stream, client).await,
+        }
+    }
+
+    async fn answer_on(
+        &self,
+        mut stream: impl AsyncRead + AsyncWrite + Unpin,
+        client: IpAddr,
+    ) -> std::io::Result<()> {
+        let mut discarded = [0; DISCARD_BYTES];
+        let first = tokio::time::timeout(REQUEST_WAIT, stream.read(&mut discarded)).await;
+        let head = String::from_utf8_lossy(&discarded[..first.unwrap_or(Ok(0))?]);
+        let mut words = head.lines().next().unwrap_or_default().split(' ');
+        let (method, target) = (
+            words.next().unwrap_or_default(),
+            words.next().unwrap_or_default(),
+        );
+        let path = target.split('?').next().unwrap_or_default();
+        // Probes get their real response. A busy node that failed them would be restarted, or would leave the balancer
+        // although all other nodes are just as busy.
+        let probed = match (method, path) {
+            ("GET" | "HEAD", "/healthz" | "/readyz") => {
+                self.probe(target, method == "HEAD", client).await
+            }
+            _ => None,
+        };
+        let response = probed.unwrap_or_else(|| {
+            if let Some(front) = &self.routes.front {
+                front.note_refused_connection(client, method, path);
+            }
+            refusal(&responses::request_id())
+        });
+        stream.write_all(response.as_bytes()).await?;
+        stream.shutdown().await?;
+        while stream.read(&mut discarded).await? > 0 {}
+        Ok(())
+    }
+
+    async fn probe(&self, target: &str, is_head: bool, client: IpAddr) -> Option<String> {
+        let request = Request::get(target).extension(Peer::plain(client));
+        let response = self.routes.call(request.body(Body::empty()).ok()?).await;
+        let status = response.status();
+        let body = axum::body::to_bytes(response.into_body(), PROBE_BODY_MAX_BYTES)
+            .await
+            .ok()?;
+        let body = String::from_utf8_lossy(&body);
+        Some(format!(
+            "HTTP/1.1 {status}\r\nContent-Type: text/plain\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{}",
+            body.len(),
+            if is_head { "" } else { &body }
+        ))
+    }
 }
 
-/// The response to everything but `/healthz`.
+/// The response to everything but a probe.
 fn refusal(request_id: &str) -> String {
     let error = HttpError::new(
         StatusCode::SERVICE_UNAVAILABLE,
@@ -69,46 +152,11 @@ fn refusal(request_id: &str) -> String {
     )
 }
 
-async fn answer(
-    mut stream: TcpStream,
-    is_proxy: bool,
-    tls: Option<Arc<Tls>>,
-) -> std::io::Result<()> {
-    if is_proxy {
-        super::proxy_protocol::client(&mut stream).await?;
-    }
-    match tls {
-        Some(tls) if starts_tls(&stream).await? => {
-            match Box::pin(tls.accept_http1(stream)).await? {
-                Some(accepted) => Box::pin(answer_on(accepted.stream)).await,
-                None => Ok(()),
-            }
-        }
-        _ => answer_on(stream).await,
-    }
-}
-
 /// Whether the first byte is that of a TLS handshake record.
 pub(super) async fn starts_tls(stream: &TcpStream) -> std::io::Result<bool> {
     let mut first = [0];
     stream.peek(&mut first).await?;
     Ok(first == [0x16])
-}
-
-async fn answer_on(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<()> {
-    let mut discarded = [0; DISCARD_BYTES];
-    let first = tokio::time::timeout(REQUEST_WAIT, stream.read(&mut discarded)).await;
-    let read_bytes = first.unwrap_or(Ok(0))?;
-    let mut words = discarded[..read_bytes].split(|byte| b" ?".contains(byte));
-    let response = match (words.next(), words.next()) {
-        (Some(b"GET"), Some(b"/healthz")) => format!("{ALIVE}ok\n"),
-        (Some(b"HEAD"), Some(b"/healthz")) => ALIVE.to_owned(),
-        _ => refusal(&responses::request_id()),
-    };
-    stream.write_all(response.as_bytes()).await?;
-    stream.shutdown().await?;
-    while stream.read(&mut discarded).await? > 0 {}
-    Ok(())
 }
 
 #[cfg(test)]

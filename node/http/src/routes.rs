@@ -20,6 +20,8 @@ pub struct Routes {
     /// The handler that `/v2/` requests go to directly. It is `None` if they must pass through the router's middleware,
     /// such as CORS.
     direct: Option<Arc<Front>>,
+    /// The handler that records connections refused at the connection limit. Only the registry's port has one.
+    pub(super) front: Option<Arc<Front>>,
 }
 
 impl From<Router> for Routes {
@@ -27,6 +29,7 @@ impl From<Router> for Routes {
         Routes {
             router,
             direct: None,
+            front: None,
         }
     }
 }
@@ -36,6 +39,7 @@ impl Routes {
     pub fn of(front: Arc<Front>, site: Site) -> Routes {
         Routes {
             direct: (site.cors_origins.is_empty() && site.prefix.is_empty()).then(|| front.clone()),
+            front: Some(front.clone()),
             router: front.site_router(site),
         }
     }

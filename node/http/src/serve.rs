@@ -1,6 +1,7 @@
 //! Accepting connections and speaking HTTP on them.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,12 +13,14 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
+use responses::carried;
 use tls::Tls;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use super::idle::Activity;
 use super::peer::Peer;
 use super::proxy_protocol::{self, Proxies};
 use super::read_buffer::{LimitedReader, ReadBuffers};
@@ -104,7 +107,13 @@ pub(crate) async fn serve_behind(
 ) {
     let graceful = GracefulShutdown::new();
     let places = Arc::new(Semaphore::new(options.connections_max));
-    let refusals = Refusals::new();
+    if let Some(outcomes) = router.front.as_ref().and_then(|front| front.outcomes.get()) {
+        outcomes.connections().places.get_or_init(|| places.clone());
+    }
+    let refusals = Refusals::new(
+        router.clone(),
+        https.as_ref().map(|https| https.tls.clone()),
+    );
     let server = Arc::new(Server {
         builder: connection_builder(options),
         buffers: ReadBuffers::new(options.read_buffers_bytes),
@@ -130,8 +139,7 @@ pub(crate) async fn serve_behind(
         let peer = Peer::plain(address.ip());
         let is_proxy = server.proxies.trusts(peer.address);
         let Ok(place) = places.clone().try_acquire_owned() else {
-            let tls = server.https.as_ref().map(|https| https.tls.clone());
-            refusals.refuse(stream, is_proxy, tls).await;
+            refusals.refuse(stream, peer.address, is_proxy).await;
             continue;
         };
         let (server, watcher) = (server.clone(), graceful.watcher());
@@ -146,14 +154,6 @@ pub(crate) async fn serve_behind(
     let drained = tokio::time::timeout(options.drain, graceful.shutdown()).await;
     if drained.is_err() {
         tracing::warn!("requests still in flight after the drain timeout");
-    }
-}
-
-/// Completes when nothing was asked within `limit`. hyper does not count the time in which it waits for the bytes that tell
-/// one version of HTTP from another: connections that never send them would take all places.
-async fn silence(asked: CancellationToken, limit: Duration) {
-    if tokio::time::timeout(limit, asked.cancelled()).await.is_ok() {
-        std::future::pending().await
     }
 }
 
@@ -266,25 +266,41 @@ impl Server {
         router: &Routes,
         peer: Peer,
         queue: Option<FileQueue>,
-        watcher: Watcher,
+        // The server waits for every watcher to be dropped before it stops.
+        _watcher: Watcher,
     ) -> Result<(), BoxError> {
-        let asked = CancellationToken::new();
-        let silent = silence(asked.clone(), self.header_timeout);
-        let router = router.clone();
+        let activity = Activity::new();
+        let (router, requests) = (router.clone(), activity.clone());
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-            asked.cancel();
+            let busy = requests.begin(request.version());
             let mut request = request.map(Body::new);
             request.extensions_mut().insert(peer.clone());
             if let Some(queue) = &queue {
                 request.extensions_mut().insert(queue.clone());
             }
-            router.call(request).map(Ok::<_, Infallible>)
+            router.call(request).map(|response| {
+                Ok::<_, Infallible>(match busy {
+                    Some(busy) => carried::carry(busy, response),
+                    None => response,
+                })
+            })
         });
         let connection = self.builder.serve_connection(TokioIo::new(stream), service);
+        let mut connection = pin!(connection.into_owned());
+        // A child token keeps the connections from contending for the lock of the server's token.
+        let stop = self.stop.child_token();
         tokio::select! {
-            ended = watcher.watch(connection.into_owned()) => ended,
-            () = silent => Err("timed out waiting for a request".into()),
+            ended = &mut connection => return ended,
+            () = stop.cancelled() => {}
+            () = activity.idle_for(self.header_timeout) => {
+                if !activity.has_been_used() {
+                    return Err("timed out waiting for a request".into());
+                }
+            }
         }
+        // On HTTP/2 this sends GOAWAY, so a request that is already on its way is served or safely retried.
+        connection.as_mut().graceful_shutdown();
+        connection.await
     }
 }
 
