@@ -59,6 +59,7 @@ def test_a_held_cluster_and_its_backup_go_back_to_the_release(version, tmp_path)
             admin(first, "check")
             assert admin(first, "status")["feature_level"] == level
         assert admin(first, "upgrade", "finalize")["feature_level"] == LEVEL
+        assert "does not allow a rollback now" in attempt(first, "upgrade", "hold").stderr
         first.stop()
         refused = run(old / "argosy", "serve", "--config", first.directory / "config.toml", check=False, seconds=60)
         assert f"the cluster uses {LEVEL}" in refused.stderr

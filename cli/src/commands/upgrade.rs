@@ -37,6 +37,12 @@ pub(crate) async fn run(
     } else {
         print(&status);
     }
+    if matches!(command, Command::Hold) && status.feature_level >= status.newest_level {
+        eprintln!(
+            "clusterctl: the newest feature level is already active, so the hold only applies to \
+             the next upgrade; it does not allow a rollback now"
+        );
+    }
     Ok(())
 }
 
