@@ -79,6 +79,7 @@ const JSON: &[&str] = &[
     "admin.v1.ShownFinding",
     "admin.v1.SignatureCheck",
     "admin.v1.SkippedImages",
+    "admin.v1.StopCheck",
     "admin.v1.Survival",
     "admin.v1.SyncStatus",
     "admin.v1.TagDecision",
@@ -145,6 +146,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         .field_attribute(
             ".argosy.resource.v1.Grant.by_owner",
             "#[serde(default, skip_serializing_if = \"std::ops::Not::not\")]",
+        )
+        .field_attribute(
+            ".argosy.admin.v1.HealthVerdict.stop_check",
+            "#[serde(default, skip_serializing_if = \"Option::is_none\")]",
         )
         .field_attribute(
             ".argosy.record.v1.Event.team",

@@ -116,7 +116,15 @@ impl Access {
         }
         let credentials = match self.source(matches) {
             Some(Source::Identity(file)) => Credentials::load_bundle(file).map_err(unusable)?,
-            Some(Source::Secret(file)) => issue(file, &mut invocation)?,
+            Some(Source::Secret(file)) => {
+                // The local node may not listen on the default address, so ask its socket for more addresses to try.
+                let socket = self.socket.as_deref().or_else(|| installed::socket());
+                let socket = socket.filter(|_| invocation.has_default_endpoints);
+                if let Some(Ok((members, _))) = socket.map(ask_node) {
+                    addresses.extend(members);
+                }
+                issue(file, &mut invocation)?
+            }
             Some(Source::Socket(file)) => {
                 let (members, credentials) = ask_node(file)?;
                 if std::mem::take(&mut invocation.has_default_endpoints) {

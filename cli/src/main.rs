@@ -92,7 +92,7 @@ enum Command {
     /// Show cluster status: nodes, roles, leader, log lag, blobs, missing copies and disk space.
     Status(status::Arguments),
     /// Check that every node serves pulls and pushes, no image is broken and no job is failing. Exits with 1 if not.
-    Health,
+    Health(health::Arguments),
     /// List the latest refused, failed and slow requests of all nodes.
     Requests(commands::requests::Arguments),
     /// Show background jobs.
@@ -254,7 +254,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Certs(command) => certs::run(nodes, secret_file, output, command).await,
         Command::Init(init) => init::run(&nodes()?, output, init).await,
         Command::Status(status) => status::run(&nodes()?, output, status).await,
-        Command::Health => health::run(&nodes()?, output).await,
+        Command::Health(health) => health::run(nodes, output, health).await,
         Command::Job(health::JobCommand::List) => health::list_jobs(&nodes()?, output).await,
         Command::Requests(wanted) => commands::requests::run(&nodes()?, output, wanted).await,
         Command::Debug(command) => commands::debug::run(&nodes()?, output, command).await,

@@ -103,6 +103,31 @@ pub(crate) fn unready(rows: &[Row]) -> Vec<String> {
     rows.iter().filter_map(reason).collect()
 }
 
+/// Returns one line for each obstacle that is not already the reason why its node is not ready, such as read-only mode.
+pub(crate) fn obstacles(rows: &[Row]) -> impl Iterator<Item = String> {
+    let replies = rows.iter().filter_map(|row| row.reply.as_ref());
+    replies.flat_map(|reply| {
+        let all = reply.obstacles.iter().flat_map(|obstacles| &obstacles.all);
+        all.filter(|obstacle| !reply.reason.contains(&obstacle.reason))
+            .map(|obstacle| {
+                format!(
+                    "node {}: {}",
+                    reply.node_id,
+                    input::printable(&obstacle.reason)
+                )
+            })
+    })
+}
+
+/// Returns the node's obstacles, or null if the node is too old to report them.
+pub(crate) fn obstacles_as_json(reply: &StatusReply) -> serde_json::Value {
+    let as_json = |obstacle: &proto::admin::Obstacle| serde_json::json!({"cause": obstacle.cause, "reason": obstacle.reason, "blocks_pulls": obstacle.blocks_pulls});
+    let obstacles = reply.obstacles.as_ref();
+    obstacles
+        .map(|obstacles| Vec::from_iter(obstacles.all.iter().map(as_json)))
+        .into()
+}
+
 /// Returns one line for each version in the cluster, with the nodes that run it.
 pub(crate) fn versions(rows: &[Row]) -> impl Iterator<Item = String> {
     let mut nodes = BTreeMap::<_, (Vec<u64>, usize)>::new();

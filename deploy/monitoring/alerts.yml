@@ -292,6 +292,16 @@ groups:
           description: Slow syncs delay commits. Check the disk for errors and for other load.
           runbook: deploy/docs/troubleshooting.md#disk-failures
 
+      - alert: ArgosyNodeSick
+        expr: argosy_node_obstacle{cause=~".*-stalled|bucket-failing|.*-limit"} == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: The node {{ $labels.instance }} is running, but cannot do its work ({{ $labels.cause }}).
+          description: Run `clusterctl health` for the details. Other nodes take over the work if they can.
+          runbook: deploy/docs/monitoring.md#sick-nodes
+
       - alert: ArgosyFileDescriptorsLow
         expr: process_open_fds{job=~"argosy.*"} / process_max_fds > 0.8
         for: 10m

@@ -670,3 +670,22 @@ tests:
         exp_samples:
           - labels: '{alertname="ArgosyBackupOld", severity="warning", job="argosy"}'
             value: 1
+
+  - name: a hung disk alerts, and read-only mode does not
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_node_obstacle{job="argosy", instance="a", cause="blob-disk-stalled"}
+        values: 0x4 1x9
+      - series: argosy_node_obstacle{job="argosy", instance="a", cause="read-only"}
+        values: 1x14
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - labels: '{alertname="ArgosyNodeSick", severity="warning", job="argosy", instance="a", cause="blob-disk-stalled"}'
+            value: 1

@@ -2,7 +2,24 @@
 
 use crate::admin::{Member, StatusReply};
 
+/// The name of the obstacle that a node reports in read-only mode.
+pub const READ_ONLY: &str = "read-only";
+
 impl StatusReply {
+    /// Returns whether the node is in read-only mode, or `None` if it is too old to say.
+    pub fn is_read_only(&self) -> Option<bool> {
+        let obstacles = &self.obstacles.as_ref()?.all;
+        Some(obstacles.iter().any(|obstacle| obstacle.cause == READ_ONLY))
+    }
+
+    /// Returns a message for each obstacle that is a problem, unless [`StatusReply::unready_line`] already names it.
+    pub fn obstacle_lines(&self) -> impl Iterator<Item = String> {
+        let obstacles = self.obstacles.iter().flat_map(|obstacles| &obstacles.all);
+        obstacles
+            .filter(|obstacle| obstacle.is_problem && !self.reason.contains(&obstacle.reason))
+            .map(|obstacle| format!("node {}: {}", self.node_id, obstacle.reason))
+    }
+
     /// Whether the node is in contact with a quorum. Version 0.1.0 only reports whether it is ready.
     pub fn reaches_quorum(&self) -> bool {
         self.has_quorum.unwrap_or(self.ready)

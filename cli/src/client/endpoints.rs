@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use futures::future::{Either, select};
+use futures::stream::FuturesUnordered;
 use proto::SILENT_EDGE_CONNECT_TIMEOUT;
-use proto::admin::StatusRequest;
 use proto::admin::admin_client::AdminClient;
+use proto::admin::{StatusReply, StatusRequest};
 use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
@@ -65,6 +67,22 @@ pub(crate) struct Endpoints {
     relay: Option<(u64, Box<Endpoints>)>,
     /// True if the target member is an edge node that the leader cannot reach.
     is_silent_edge: bool,
+}
+
+async fn probe(channel: &Channel) -> Option<StatusReply> {
+    let request = request_until(StatusRequest {}, Instant::now() + PROBE_TIMEOUT);
+    let status = AdminClient::new(channel.clone()).status(request).await;
+    status.ok().map(tonic::Response::into_inner)
+}
+
+/// Returns why another node would be a better endpoint, or `None` if this one is fine or does not respond in time.
+async fn reason_to_skip(channel: &Channel) -> Option<String> {
+    let status = probe(channel).await?;
+    if status.is_lagging {
+        Some(format!("node {} lags", status.node_id))
+    } else {
+        (!status.reaches_quorum()).then(|| format!("node {} has no quorum", status.node_id))
+    }
 }
 
 impl Endpoints {
@@ -248,25 +266,36 @@ impl Endpoints {
         })
     }
 
-    /// Connects to a node. On the first call, skips nodes that have stalled in applying the Raft log. A stalled node
-    /// accepts connections, but times out on every request that needs up-to-date state.
+    /// Connects to a node. On the first call, it skips nodes that have no quorum or have stalled in applying the Raft log.
+    /// Such a node accepts connections, but fails every request that needs up-to-date state. If every reachable node is
+    /// like that, the first one is used.
     async fn connect_past_stalled(&self) -> Result<Channel, CommandError> {
-        let mut channel = self.connect(None).await?;
-        if self.is_probed.swap(true, Ordering::Relaxed) {
-            return Ok(channel);
+        let first_channel = self.connect(None).await?;
+        if self.is_probed.swap(true, Ordering::Relaxed) || self.addresses.len() < 2 {
+            return Ok(first_channel);
         }
-        for _ in 1..self.addresses.len() {
-            let request = request_until(StatusRequest {}, Instant::now() + PROBE_TIMEOUT);
-            let status = AdminClient::new(channel.clone()).status(request).await;
-            let Some(status) = status.ok().filter(|status| status.get_ref().is_lagging) else {
-                break;
-            };
-            let node = status.get_ref().node_id;
-            eprintln!("clusterctl: node {node} lags; trying the next endpoint");
-            self.pass_over();
-            channel = self.connect(None).await?;
+        let Some(skipped) = reason_to_skip(&first_channel).await else {
+            return Ok(first_channel);
+        };
+        let (first, count) = (self.first.load(Ordering::Relaxed), self.addresses.len());
+        // The others are tried together, so that dead machines delay the command only once.
+        let others = (1..count)
+            .map(|offset| (first + offset) % count)
+            .map(|number| async move {
+                let endpoint = self.endpoint(&self.addresses[number], None).ok()?;
+                let channel = endpoint.connect().await.ok()?;
+                let status = probe(&channel).await?;
+                (!status.is_lagging && status.reaches_quorum()).then_some((number, channel))
+            });
+        let mut others = FuturesUnordered::from_iter(others);
+        while let Some(tried) = others.next().await {
+            if let Some((number, channel)) = tried {
+                eprintln!("clusterctl: {skipped}; trying the next endpoint");
+                self.first.store(number, Ordering::Relaxed);
+                return Ok(channel);
+            }
         }
-        Ok(channel)
+        Ok(first_channel)
     }
 
     async fn relayed(&self, id: u64) -> Result<Channel, CommandError> {

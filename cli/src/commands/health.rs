@@ -1,14 +1,30 @@
 //! `clusterctl health` and `clusterctl job`.
 
-use clap::Subcommand;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
 use proto::admin::health_client::HealthClient;
-use proto::admin::{HealthRequest, HealthVerdict, JobStatus};
+use proto::admin::{HealthRequest, HealthVerdict, JobStatus, StopCheck};
 use serde_json::json;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::Code;
 
 use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format, printable};
-use crate::overview;
+use crate::{overview, values};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Each check gets at least this much time, even if `--wait` runs out sooner. A check waits up to 10 seconds for an
+/// unreachable node.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Wait up to this long, such as 10m, until the cluster is healthy and any one node may stop. Use this option before
+    /// you stop the next node.
+    #[arg(long, value_name = "DURATION", value_parser = values::duration_or_zero_ms)]
+    wait: Option<u64>,
+}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobCommand {
@@ -53,6 +69,7 @@ async fn verdict_from_status(endpoints: &Endpoints) -> Result<HealthVerdict, Com
         survival: None,
         zone_survival: None,
         edges: None,
+        stop_check: None,
     })
 }
 
@@ -65,8 +82,116 @@ pub(super) async fn any_verdict(endpoints: &Endpoints) -> Result<HealthVerdict, 
 }
 
 /// Prints the cluster's problems and warnings. Returns an error if the cluster is unhealthy.
-pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
-    let verdict = any_verdict(endpoints).await?;
+pub(crate) async fn run(
+    nodes: impl Fn() -> Result<Endpoints, CommandError>,
+    format: Format,
+    arguments: Arguments,
+) -> Result<(), CommandError> {
+    let Some(wait_ms) = arguments.wait else {
+        return report(&any_verdict(&nodes()?).await?, format);
+    };
+    let verdict = wait(nodes, Duration::from_millis(wait_ms)).await?;
+    let check = verdict.stop_check.clone().unwrap_or_default();
+    let reported = report(&verdict, format);
+    if check.may_stop {
+        if format != Format::Json {
+            println!("any one node may stop");
+        }
+        return reported;
+    }
+    let reasons = Vec::from_iter(
+        reported
+            .err()
+            .map(|error| error.to_string())
+            .into_iter()
+            .chain(check.reasons),
+    );
+    let when = if check.is_permanent {
+        "this cluster cannot spare a node"
+    } else {
+        "no node may stop yet"
+    };
+    Err(CommandError::Refused(format!(
+        "{when}: {}",
+        reasons.join("; ")
+    )))
+}
+
+/// Repeats the health check until a node may stop, until it is clear that none ever may, or until the time is up.
+/// Returns the last report.
+async fn wait(
+    nodes: impl Fn() -> Result<Endpoints, CommandError>,
+    limit: Duration,
+) -> Result<HealthVerdict, CommandError> {
+    let started = Instant::now();
+    // The cap keeps an absurd duration from overflowing the clock.
+    let deadline = started + limit.min(Duration::from_secs(u32::MAX.into()));
+    loop {
+        let next = Instant::now() + POLL_INTERVAL;
+        // The endpoints are looked up each time, because the local node may still be starting.
+        let check = async { verdict_with_stop_check(&nodes()?).await };
+        let checked = timeout_at(deadline.max(Instant::now() + CHECK_TIMEOUT), check).await;
+        let is_last = Instant::now() >= deadline;
+        let why = match checked {
+            Ok(Ok(verdict)) => {
+                // Without a quorum, the node may not know the current members.
+                let is_decided = |check: &StopCheck| {
+                    check.may_stop || (check.is_permanent && verdict.has_quorum)
+                };
+                if is_last || verdict.stop_check.as_ref().is_some_and(is_decided) {
+                    return Ok(verdict);
+                }
+                String::new()
+            }
+            Ok(Err(error @ (CommandError::Usage(_) | CommandError::Denied(_)))) => {
+                return Err(error);
+            }
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the health check timed out".to_owned(),
+        };
+        if is_last {
+            return Err(CommandError::Refused(format!(
+                "no node may stop yet: {why}"
+            )));
+        }
+        sleep_until(next.min(deadline)).await;
+    }
+}
+
+/// Returns the health report. A node before version 0.6.0 sends no `stop_check`. In that case, this function derives
+/// one from the node's status.
+async fn verdict_with_stop_check(endpoints: &Endpoints) -> Result<HealthVerdict, CommandError> {
+    let mut verdict = any_verdict(endpoints).await?;
+    if verdict.stop_check.is_some() {
+        return Ok(verdict);
+    }
+    let status = crate::client::status(endpoints).await?;
+    let voters = status.members.iter().filter(|member| member.voter).count();
+    let is_permanent = voters < 3 || status.copies < 2;
+    let is_repairing = status.totals.unwrap_or_default().missing_copies > 0;
+    let reasons = [
+        (
+            is_permanent,
+            "the cluster needs at least three voters, and two copies of each blob",
+        ),
+        (
+            is_repairing,
+            "blob copies are missing; see `clusterctl repair status`",
+        ),
+    ];
+    verdict.stop_check = Some(StopCheck {
+        may_stop: verdict.healthy && !is_permanent && !is_repairing,
+        reasons: reasons
+            .iter()
+            .filter(|(holds, _)| *holds)
+            .map(|(_, reason)| (*reason).to_owned())
+            .collect(),
+        is_permanent,
+    });
+    Ok(verdict)
+}
+
+fn report(verdict: &HealthVerdict, format: Format) -> Result<(), CommandError> {
     if format == Format::Json {
         println!("{:#}", json!(verdict));
     } else {

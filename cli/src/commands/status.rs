@@ -152,7 +152,10 @@ fn readiness(row: &Row) -> &'static str {
 
 /// Why nodes are not ready: too long for a table.
 fn print_reasons(rows: &[Row]) {
-    for line in overview::unready(rows) {
+    for line in overview::unready(rows)
+        .into_iter()
+        .chain(overview::obstacles(rows))
+    {
         println!("{line}");
     }
 }
@@ -247,6 +250,7 @@ fn node_as_json(row: &Row, rows: &[Row]) -> Value {
             "blobs": reply.local_blobs, "repairs_running": reply.repairs_running,
             "has_quorum": reply.reaches_quorum(), "damaged_blobs": reply.damaged_blobs,
             "configured_copies": reply.configured_copies, "configured_write_copies": reply.configured_write_copies,
+            "read_only": reply.is_read_only(), "obstacles": overview::obstacles_as_json(reply),
             "disk_total_bytes": disk.total_bytes, "disk_free_bytes": disk.free_bytes,
         });
         if let (Value::Object(node), Value::Object(said)) = (&mut node, said) {

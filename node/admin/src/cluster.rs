@@ -1,5 +1,6 @@
 //! The cluster map, which combines the status reports of all reachable nodes. It works without a quorum.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -153,6 +154,14 @@ impl Cluster {
         Ok(verdict(&own, &others))
     }
 
+    /// Returns the bytes that each reachable node can still store.
+    pub async fn rooms(&self) -> BTreeMap<NodeId, u64> {
+        let usages = self.nodes.usages().await.into_iter();
+        usages
+            .filter_map(|(node, usage)| Some((node, usage?.node?.room_bytes?)))
+            .collect()
+    }
+
     /// Returns the cluster map, which is cached for up to one second.
     #[crate::boxed]
     pub async fn map(&self, principal: &Principal) -> Result<ClusterMap> {
@@ -170,6 +179,7 @@ impl Cluster {
         };
         if principal.authorize().is_err() {
             (map.health.problems, map.health.warnings, map.health.jobs) = Default::default();
+            map.health.stop_check = None;
             // The risks mention placement rules, which only administrators may see.
             if let Some(survival) = &mut map.health.survival {
                 (survival.risks, survival.unexpected_risks) = Default::default();

@@ -135,11 +135,14 @@ impl Pilot {
     }
 
     fn plan(&mut self) -> Result<Option<(Cluster, Action)>> {
-        let cluster = self.autopilot.observe(
+        let mut cluster = self.autopilot.observe(
             &mut self.history,
             &self.leaving.1,
             &self.platform.connectivity(),
         )?;
+        for node in &mut cluster.nodes {
+            node.cannot_lead = self.platform.cannot_lead(node.id);
+        }
         let plan = cluster.plan();
         *self.autopilot.latest.lock() = Report {
             term: self.autopilot.raft.status().term,

@@ -71,6 +71,11 @@ pub trait Platform: Send + Sync + 'static {
     fn connectivity(&self) -> Connectivity {
         Connectivity::default()
     }
+
+    /// Returns true if another node reports a fault, such as a hung disk, that would keep it from doing a leader's jobs.
+    fn cannot_lead(&self, _node: NodeId) -> bool {
+        false
+    }
 }
 
 /// The result of the leader's most recent planning step, kept for status requests.

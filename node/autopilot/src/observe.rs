@@ -180,6 +180,7 @@ impl Autopilot {
                     .unwrap_or_default(),
                 health: history.health(id, contact, down_for, replace_after),
                 reach: Reach::Same,
+                cannot_lead: false,
                 is_heard: false,
                 is_voter: member.is_some_and(|member| member.is_voter),
                 is_draining: record.map_or(managed.is_retired, |record| record.state.is_draining),
@@ -194,10 +195,8 @@ impl Autopilot {
         }
         mark_replaced(&mut nodes, &records);
         history.note_links(&mut nodes, status.node, links, replace_after);
-        let missing_copies = groups
-            .iter()
-            .map(|group| group.missing_copies(&topology))
-            .sum();
+        let missing_per_group = groups.iter().map(|group| group.missing_copies(&topology));
+        let missing_copies = missing_per_group.sum();
         let spreads_votes = topology.goal == Some(Goal::Region);
         let spreads_over_zones = topology.spreads_over_zones;
         count_needed(&mut nodes, topology, &groups);

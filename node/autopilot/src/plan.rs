@@ -70,6 +70,8 @@ pub(crate) struct Node {
     pub(crate) profile: NodeProfile,
     pub(crate) health: Health,
     pub(crate) reach: Reach,
+    /// True if the node reports a fault that would keep it from doing a leader's jobs.
+    pub(crate) cannot_lead: bool,
     /// True if the leader knows that this node was alive within the last `replace_after`. The leader may know this from
     /// its own contact, or from the report of a voter or spare.
     pub(crate) is_heard: bool,
@@ -255,7 +257,7 @@ impl Cluster {
         let stable = self
             .voters()
             .into_iter()
-            .filter(|node| node.health == Health::Stable);
+            .filter(|node| node.health == Health::Stable && !node.cannot_lead);
         let best = stable.min_by_key(|node| self.leader_rank(node))?;
         let rank @ (.., is_elsewhere) = self.leader_rank(leader);
         if self.leader_rank(best) < rank {

@@ -24,7 +24,7 @@ use crate::config::Config;
 use crate::config::harmless::Harmless;
 use crate::grpc::lobby::{self, Lobby};
 use crate::services::local_socket::LocalSocket;
-use crate::services::{credentials, seeds};
+use crate::services::{address, credentials, seeds};
 
 const RETRY: Duration = Duration::from_millis(500);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -62,6 +62,10 @@ pub async fn run(config: &mut Config) -> Result<(), StartupError> {
 /// Like [`run`], but on the given `Host`, which may be simulated.
 pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupError> {
     let root = config.raw.node.data_dir.clone();
+    // A node with an empty directory waits for its volume later in this function, where `clusterctl` can ask it why.
+    if !matches!(assigned::owner(&root), Ok(None)) {
+        await_volumes(config, host).await?;
+    }
     if unfinished::path(&root).exists() {
         return Err(StartupError::Unfinished(root));
     }
@@ -92,7 +96,7 @@ pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupE
             work.token(),
         ),
     );
-    let (endpoints, current) = watch::channel(vec![config.grpc_advertise.clone()]);
+    let (endpoints, current) = watch::channel(address::local_endpoints(config));
     if let Some(socket) = LocalSocket::open(config)? {
         socket.serve_with(move || current.borrow().clone(), own, &work);
     }
@@ -121,8 +125,28 @@ pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupE
         }
     }
     close(&work, server).await;
+    await_volumes(config, host).await?;
     crate::assemble::fenced::wait(config, host).await?;
     Ok(identify(config).map(drop)?)
+}
+
+/// Waits until the volumes that the node last used are mounted. The data below a mount point may be an old copy, and
+/// serving it would undo acknowledged writes.
+async fn await_volumes(config: &Config, host: &dyn Host) -> Result<(), StartupError> {
+    let Some(reason) = seeds::missing_volume(config) else {
+        return Ok(());
+    };
+    tracing::warn!(reason, "waiting for a volume");
+    let work = Shutdown::with_clock(host.clock());
+    let waits = "this node waits for a volume to be mounted; see its log\n";
+    serve_probes(config, host, &work, waits.to_owned()).await?;
+    while seeds::missing_volume(config).is_some() {
+        tokio::time::sleep(RETRY).await;
+    }
+    if let Err(late) = work.close_and_wait(CLOSE_TIMEOUT).await {
+        tracing::warn!(%late, "failed to stop serving probes in time");
+    }
+    Ok(())
 }
 
 /// Responds to everything but `/healthz` with 503 and `reason`, in plain HTTP.
@@ -269,7 +293,7 @@ async fn ask(
         }
     }
     // Point the local `clusterctl` at cluster members first, because they can report more than this node can.
-    members.push(config.grpc_advertise.clone());
+    members.extend(address::local_endpoints(config));
     endpoints.send_replace(members);
     failures.sort();
     if !failures.is_empty() {

@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::config::harmless::Harmless;
 use crate::grpc::lobby::{self, Lobby};
 use crate::services::local_socket::LocalSocket;
-use crate::services::{credentials, remedy, seeds};
+use crate::services::{address, credentials, remedy, seeds};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REMEDY: &str = "The node keeps its data, and its log explains how to rejoin the cluster";
@@ -62,8 +62,8 @@ pub(crate) async fn wait(config: &Config, host: &dyn Host) -> Result<(), Startup
         ),
     );
     if let Some(socket) = LocalSocket::open(config)? {
-        let mut endpoints = Vec::from_iter(seeds::read(config).unwrap_or_default());
-        endpoints.insert(0, config.grpc_advertise.clone());
+        let mut endpoints = address::local_endpoints(config);
+        endpoints.extend(seeds::read(config).unwrap_or_default());
         socket.serve_with(move || endpoints.clone(), credentials, &work);
     }
     while fence::reason(&root)?.is_some() {

@@ -30,6 +30,7 @@ const LINKS_INTERVAL: Duration = Duration::from_secs(1);
 /// The services above consensus.
 pub(crate) struct Upper {
     pub(crate) registry: Arc<Registry>,
+    pub(crate) replication: Arc<Replication>,
     pub(crate) blob_server: BlobServer,
     pub(crate) peers: Arc<dyn BlobPeers>,
     pub(crate) directory: Directory,
@@ -96,6 +97,7 @@ pub(crate) fn start(
     }
     Ok(Upper {
         registry,
+        replication,
         blob_server,
         peers,
         directory,

@@ -53,7 +53,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) bucket: &'a Option<Arc<crate::services::journal::restore::Restorer>>,
     pub(crate) remotes: &'a crate::assemble::remotes::Remotes,
     pub(crate) requests: admin::requests::RecentRequests,
-    pub(crate) outcomes: http::Outcomes,
+    pub(crate) monitor: &'a Arc<crate::services::monitor::Monitor>,
     pub(crate) proxies: http::Proxies,
 }
 
@@ -78,7 +78,8 @@ impl Parts<'_> {
             registry: self.registry.clone(),
             tls: self.security.tls.clone(),
             disks: self.disks(),
-            outcomes: self.outcomes.clone(),
+            monitor: self.monitor.clone(),
+            grpc_address: self.config.grpc_advertise.clone(),
             proxies: self.proxies.clone(),
             tls_hosts: self.config.raw.tls.host_list(),
             name_warning: self.remotes.name_warning.clone(),
@@ -216,7 +217,7 @@ pub(crate) fn serve_http(
     );
     front.record_in(
         parts.requests.clone(),
-        parts.outcomes.clone(),
+        parts.monitor.outcomes.clone(),
         parts.raft.node_id(),
     );
     let https = security.tls.clone().map(|tls| Https {

@@ -5,6 +5,7 @@ pub(crate) mod fenced;
 pub(crate) mod floors;
 pub(crate) mod fronts;
 pub mod host;
+mod monitoring;
 mod names;
 pub mod preflight;
 pub(crate) mod probes;
@@ -174,6 +175,7 @@ async fn open_raft(
 ) -> Result<Arc<RaftNode>, StartupError> {
     let mut options = raft_options(config, &disk.directory, &Dialer::live(credentials));
     options.work = work.clone();
+    options.is_old_copy = rollback::is_marked(disk.directory.path());
     tell_capacity(&mut options.profile, disk.stores.blobs.as_ref()).await;
     let raft = RaftNode::open(options, disk.stores.log.clone(), disk.stores.state.clone()).await?;
     raft.hold_back(config.is_secluded || rollback::is_marked(disk.directory.path()));
@@ -200,6 +202,7 @@ impl Node {
     pub async fn start_on(config: &Config, host: Arc<dyn Host>) -> Result<Node, StartupError> {
         let raw = &config.raw;
         let disk = open_for_serving(config.clone(), host.clone()).await?;
+        let refill = monitoring::open_refill(&disk.stores).await?;
         let listeners = http_listeners(config, &*host).await?;
         let grpc_listener = host.listen_grpc(&raw.grpc.listen).await?;
         let socket = LocalSocket::open(config)?;
@@ -212,20 +215,20 @@ impl Node {
         tend_reserve(disk.reserve, &work);
         let security = Security::start(config, &raft, &credentials, &work)?;
         crate::services::backups::start(config, &security.admin, &credentials);
-        let keeper = Keeper::new(config, &credentials);
-        keeper.tend(&work);
-        if let Some(socket) = socket {
-            socket.serve(&raft, &credentials, &work);
-        }
+        let keeper = serve_credentials(config, &raft, &credentials, socket, &work);
         let clients = Clients::default();
         let upper = floors::start(config, &raft, &stores.blobs, &dialer, &clients, &work)?;
         let remotes =
             crate::assemble::remotes::start(config, &raft, &upper, &security, &dialer, &work)?;
-        let bucket = upper.bucket.map(|(_, bucket)| bucket);
+        let bucket = upper.bucket.as_ref().map(|(_, bucket)| bucket.clone());
         crate::services::rollback::start(config, &raft, &security.admin, bucket.clone(), &work);
         let (grpc_stop, stopping) = (CancellationToken::new(), Arc::<AtomicBool>::default());
-        let membership = Membership::start(config, &raft, &upper.registry, &credentials, &work);
+        let blob_services = (&upper.registry, &upper.replication);
+        let membership = Membership::start(config, &raft, blob_services, &credentials, &work);
+        let setup = monitoring::setup_check(&security, &upper.registry, &remotes, &stopping);
+        let monitor = monitoring::start(config, &raft, &stores, &upper, refill, setup, &work);
         let parts = fronts::Parts {
+            monitor: &monitor,
             membership: &membership,
             security: &security,
             config,
@@ -235,7 +238,6 @@ impl Node {
             remotes: &remotes,
             bucket: &bucket,
             requests: Default::default(),
-            outcomes: Default::default(),
             proxies: fronts::proxies(config),
         };
         let collector = parts.collector(&credentials, &work);
@@ -348,6 +350,22 @@ impl Node {
         drop(self.stores);
         tracing::info!("node stopped");
     }
+}
+
+/// Keeps the node's certificate current, and hands out operator certificates on the local socket.
+fn serve_credentials(
+    config: &Config,
+    raft: &Arc<RaftNode>,
+    credentials: &LiveCredentials,
+    socket: Option<LocalSocket>,
+    work: &Shutdown,
+) -> Keeper {
+    let keeper = Keeper::new(config, credentials);
+    keeper.tend(work);
+    if let Some(socket) = socket {
+        socket.serve(raft, credentials, work);
+    }
+    keeper
 }
 
 async fn open_for_serving(config: Config, host: Arc<dyn Host>) -> Result<Disk, StartupError> {

@@ -6,29 +6,24 @@ use std::time::Duration;
 
 use oci::{Algorithm, Digest};
 use proto::blob::{DownloadCertificate, DownloadState, Downloads};
+use replication::obstacles::Cause;
 use runtime::{Job, Shutdown};
 
 use crate::assemble::fronts::Parts;
 use crate::config::Config;
 use crate::http::{Probes, Readiness};
 use crate::metrics::Collector;
+use crate::services::balancing::Work;
 use crate::services::readiness;
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
 const OFFER_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The kind of requests that a readiness check covers.
-#[derive(Clone, Copy)]
-enum Purpose {
-    All,
-    Pulls,
-}
-
 pub(crate) fn of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, collector: Collector) -> Probes {
     Probes {
-        ready: readiness_of(parts, stopping, Purpose::All),
-        ready_for_pulls: readiness_of(parts, stopping, Purpose::Pulls),
+        ready: readiness_of(parts, stopping, Work::All),
+        ready_for_pulls: readiness_of(parts, stopping, Work::Pulls),
         metrics: Arc::new(move || {
             let collector = collector.clone();
             Box::pin(async move { collector.text().await })
@@ -74,6 +69,7 @@ pub(crate) fn offer_downloads(parts: &Parts<'_>, probes: &Probes, work: &Shutdow
         .trim_matches(['[', ']'])
         .to_owned();
     let (raft, has_proxy) = (parts.raft.clone(), expects_tls_proxy(parts.config));
+    let monitor = parts.monitor.clone();
     let mut job = Job::new(work, "offer-downloads", "offer downloads", OFFER_INTERVAL);
     work.background("offer downloads", async move {
         loop {
@@ -84,7 +80,9 @@ pub(crate) fn offer_downloads(parts: &Parts<'_>, probes: &Probes, work: &Shutdow
                 }
                 registry.offer_downloads(Downloads {
                     url: url.clone(),
-                    is_ready: !is_pending && ready().await.is_ok(),
+                    is_ready: !is_pending
+                        && ready().await.is_ok()
+                        && monitor.sickness_for_pulls().is_none(),
                     lacks_name: tls.as_ref().is_some_and(|tls| !tls.is_valid_for(&host)),
                     state: Some(DownloadState {
                         is_behind: !raft.can_serve(),
@@ -118,42 +116,35 @@ fn offered_certificate(tls: &tls::Tls) -> Option<DownloadCertificate> {
     })
 }
 
-fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, purpose: Purpose) -> Readiness {
-    let (raft, blobs, registry) = (
-        parts.raft.clone(),
-        parts.blobs.clone(),
-        parts.registry.clone(),
-    );
-    let (stopping, tls) = (stopping.clone(), parts.security.tls.clone());
-    let (finding, access) = (
-        parts.membership.finding.clone(),
-        parts.security.access.clone(),
-    );
+fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, work: Work) -> Readiness {
+    let (monitor, stopping) = (parts.monitor.clone(), stopping.clone());
+    let finding = parts.membership.finding.clone();
+    // The chart's readiness probe asks about pulls, and it also decides when Kubernetes may stop the next pod.
+    let is_pod = !parts.config.raw.kubernetes.stateful_set.is_empty();
     Arc::new(move || {
         let found = finding
             .borrow()
             .as_ref()
             .map(|found| format!("{}; ", found.describe()));
-        let (raft, blobs, registry) = (raft.clone(), blobs.clone(), registry.clone());
-        let lacks_certificate = tls.as_ref().is_some_and(|tls| tls.awaits_authority());
-        let token_obstacle = access.token_obstacle();
-        let is_stopping = stopping.load(Ordering::Relaxed);
+        let (monitor, is_stopping) = (monitor.clone(), stopping.load(Ordering::Relaxed));
         Box::pin(async move {
             if is_stopping {
                 return Err("stopping".to_owned());
             }
-            let reason = match purpose {
-                Purpose::All => match readiness::reason_with(&raft, &*blobs).await {
-                    None => readiness::full_disk(&registry, &*blobs).await,
-                    reason => reason,
-                },
-                Purpose::Pulls => readiness::reason_for_pulls(&raft, &registry),
+            let reason = match work {
+                Work::All => {
+                    let obstacles = monitor.assess().await;
+                    let unready = monitor.unready(&obstacles);
+                    unready
+                        .filter(|one| one.cause != Cause::Other)
+                        .map(|one| one.reason.clone())
+                }
+                Work::Pulls => readiness::reason_for_pulls(&monitor.raft, &monitor.registry)
+                    .or_else(|| is_pod.then(|| monitor.sickness_for_pulls()).flatten()),
             };
             reason
                 .map(|reason| found.unwrap_or_default() + &reason)
-                .or_else(|| registry.alarm())
-                .or(token_obstacle)
-                .or_else(|| lacks_certificate.then(|| "no TLS certificate yet".to_owned()))
+                .or_else(&monitor.setup)
                 .map_or(Ok(()), Err)
         })
     })

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::bucket::{BucketError, Load};
+use admin::cluster::Cluster;
 use admin::{Admin, AdminError, Principal};
 use consensus::RaftNode;
 use metadata::log::{self, MetadataLog as _};
@@ -22,6 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct BucketService {
     admin: Admin,
+    cluster: Cluster,
     raft: Arc<RaftNode>,
     bucket: Option<Arc<Restorer>>,
 }
@@ -29,10 +31,12 @@ pub(super) struct BucketService {
 pub(super) fn service(
     raft: Arc<RaftNode>,
     admin: Admin,
+    cluster: Cluster,
     bucket: Option<Arc<Restorer>>,
 ) -> servers::Server<BucketServer<BucketService>> {
     servers::bucket(BucketService {
         admin,
+        cluster,
         raft,
         bucket,
     })
@@ -128,6 +132,10 @@ impl Bucket for BucketService {
 
     async fn leave(&self, request: Request<LeaveBucketRequest>) -> Reply<BucketStatus> {
         let bucket = &self.bucket()?.bucket;
+        if !request.get_ref().cancel {
+            let rooms = self.cluster.rooms().await;
+            bucket.require_room_to_leave(&rooms).map_err(failed)?;
+        }
         if !request.get_ref().cancel && bucket.leaves_as_copy().await.map_err(failed)? {
             reply(self.admin.detach_copy(&Principal::Operator).await)?;
         }

@@ -124,6 +124,7 @@ pub(crate) fn server(
     let bucket = bucket::service(
         services.raft.clone(),
         administration.clone(),
+        services.cluster.clone(),
         services.bucket,
     );
     let stripes = striping::StripeServer::new(services.raft.stripe_budget());

@@ -11,6 +11,7 @@ use metadata::{edges, query};
 use proto::admin as wire;
 use proto::resource::EdgeAbsence;
 use registry::heal::RepairStatus;
+use replication::obstacles::Obstacle;
 use rpc::{milliseconds, state_name, status};
 use storage::blob::BlobStore;
 use tonic::Status;
@@ -114,18 +115,17 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         .map(|node| node.0)
         .collect();
     // A disk that does not even tell its size, or how it is, is named by the reason. Whoever asks waits for it once.
-    let (damaged, disk, repair, findings, survival, zone_survival, not_ready, full) = tokio::join!(
+    let (damaged, disk, repair, findings, survival, zone_survival, obstacles) = tokio::join!(
         BlobStore::damaged(parts.blobs.as_ref()),
         parts.blobs.usage(),
         parts.registry.repair_status(),
         parts.checks.findings(),
         parts.checks.survival(),
         parts.checks.zone_survival(),
-        crate::services::readiness::reason_with(&parts.raft, &*parts.blobs),
-        crate::services::readiness::full_disk(&parts.registry, &*parts.blobs)
+        parts.checks.monitor.assess()
     );
     let (disk, repair) = (disk.unwrap_or_default(), repair.ok());
-    let not_ready = parts.checks.not_ready(not_ready.or(full));
+    let not_ready = parts.checks.not_ready(&obstacles);
     let credentials = parts.keeper.credentials().get();
     let cluster = facts.cluster.as_ref();
     let configured = parts.raft.wanted_copies().map_err(unreadable)?;
@@ -161,6 +161,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         survival,
         zone_survival,
         heard_nodes,
+        obstacles: Some(obstacles_on_wire(obstacles)),
         raft_timeouts: parts.checks.raft_timeouts.clone(),
         cache: rpc::edge_cache(&parts.registry),
         configured_copies: configured.0,
@@ -169,6 +170,16 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         damaged_blobs: damaged.map_or(0, |damaged| damaged.len() as u64),
         ..raft_fields(&raft)
     })
+}
+
+fn obstacles_on_wire(obstacles: Vec<Obstacle>) -> wire::Obstacles {
+    let all = obstacles.into_iter().map(|obstacle| wire::Obstacle {
+        cause: obstacle.cause.name().to_owned(),
+        is_problem: crate::services::monitor::is_problem(obstacle.cause),
+        blocks_pulls: obstacle.blocks_pulls,
+        reason: obstacle.reason,
+    });
+    wire::Obstacles { all: all.collect() }
 }
 
 /// Returns a status in which only the fields about Raft are set.

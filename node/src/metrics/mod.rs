@@ -18,6 +18,7 @@ use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
 use proto::admin::WebhookStatus;
 use registry::{ReadLevel, Registry};
+use replication::obstacles::{Cause, Obstacle};
 use runtime::{JobStatus, Shutdown};
 use trust::{Credentials, LiveCredentials};
 
@@ -50,6 +51,7 @@ impl Collector {
             version,
         );
         consensus(&mut page, &self.raft);
+        obstacles(&mut page, &self.checks.monitor.replication.obstacles());
         expiries(
             &mut page,
             &self.credentials.get(),
@@ -79,6 +81,16 @@ impl Collector {
         let text = TextEncoder::new().encode_to_string(&self.gather().await?);
         text.map_err(|error| error.to_string())
     }
+}
+
+fn obstacles(page: &mut Page, obstacles: &[Obstacle]) {
+    let has = |cause| u8::from(obstacles.iter().any(|obstacle| obstacle.cause == cause));
+    page.gauges(
+        "argosy_node_obstacle",
+        "1 while this node has an obstacle with this cause, which keeps it from taking pushes or serving pulls.",
+        ["cause"],
+        Cause::ALL.map(|cause| ([cause.name().to_owned()], has(cause))),
+    );
 }
 
 fn risks(page: &mut Page, domain: DomainKind, risks: Option<(usize, usize)>) {

@@ -7,13 +7,16 @@ use access::{Access, Mode};
 use admin::Admin;
 use consensus::Stranger;
 use metadata::ids::NodeId;
-use metadata::log::MetadataLog as _;
-use metadata::placement::DomainKind;
-use proto::admin::{Findings, Survival, ZoneSurvival};
+use metadata::log::{self, MetadataLog as _};
+use metadata::placement::{DomainKind, Topology};
+use metadata::query;
+use proto::admin::{Findings, StopCheck, Survival, ZoneSurvival};
 use registry::Registry;
+use replication::obstacles::{Cause, Obstacle};
 use tls::Tls;
 
 use crate::http::Pending;
+use crate::services::{address, stop_check};
 
 pub(crate) const LOST_AUTHORITY: &str = "the CA that clients trust is encrypted with another cluster secret; put that \
     secret back, or replace the CA with `clusterctl certs ca --rotate`";
@@ -68,7 +71,9 @@ pub(crate) struct Checks {
     pub(crate) access: Arc<Access>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) disks: crate::services::disks::Disks,
-    pub(crate) outcomes: crate::http::Outcomes,
+    pub(crate) monitor: Arc<crate::services::monitor::Monitor>,
+    /// The gRPC address that this node advertises.
+    pub(crate) grpc_address: String,
     pub(crate) proxies: crate::http::Proxies,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) tls_hosts: String,
@@ -80,9 +85,14 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
-    /// Returns the reason why this node is not ready, or `None` if it is ready. `below` is the reason from Raft or the
-    /// disk, to which this adds the reasons of the higher layers.
-    pub(crate) fn not_ready(&self, below: Option<String>) -> Option<String> {
+    /// Returns the reason why this node is not ready, or `None` if it is ready. It adds the reasons of the higher
+    /// layers to the reason from `obstacles`.
+    pub(crate) fn not_ready(&self, obstacles: &[Obstacle]) -> Option<String> {
+        let unready = self
+            .monitor
+            .unready(obstacles)
+            .filter(|one| one.cause != Cause::Other);
+        let below = unready.map(|one| one.reason.clone());
         let awaits_logins = matches!(self.access.mode(), Ok(Mode::Pending));
         let pending = self.pending.borrow().clone();
         let found = below.as_ref().and(
@@ -157,6 +167,37 @@ impl Checks {
         }))
     }
 
+    /// Returns `None` if the state cannot be read, which `findings` reports.
+    fn stop_check(&self) -> Option<StopCheck> {
+        let settings = self.autopilot.status().ok()?.settings?;
+        let autopilot_voters = if settings.enabled {
+            settings.max_voters as usize
+        } else {
+            0
+        };
+        let read = log::read(&*self.raft, |view| {
+            Ok((Topology::load(view)?, query::blob_groups(view)?))
+        });
+        let (topology, groups) = read.ok()?;
+        Some(stop_check::check(
+            &self.raft.status().voter_sets,
+            autopilot_voters,
+            &topology,
+            &groups,
+        ))
+    }
+
+    fn address_warning(&self) -> Option<String> {
+        let (me, connectivity) = (self.raft.node_id(), self.registry.connectivity());
+        let reports = || connectivity.0.values();
+        let is_reached = reports().any(|contacts| contacts.reached.contains(&me));
+        let is_missed = reports().any(|contacts| contacts.unreached.contains(&me));
+        address::warning(
+            &self.grpc_address,
+            (is_reached || is_missed).then_some(is_reached),
+        )
+    }
+
     pub(crate) async fn findings(&self) -> Findings {
         let node = self.raft.node_id();
         let (findings, disks) = tokio::join!(
@@ -168,10 +209,14 @@ impl Checks {
             ..Findings::default()
         });
         findings.problems.extend(self.autopilot.lost_majority());
-        findings.problems.extend(self.outcomes.problems(node));
+        findings
+            .problems
+            .extend(self.monitor.outcomes.problems(node));
         findings.warnings.extend(self.autopilot.warnings());
         findings.warnings.extend(disks);
-        for text in self.proxies.warning().iter().chain(&self.name_warning) {
+        findings.stop_check = self.stop_check();
+        let (proxy, address) = (self.proxies.warning(), self.address_warning());
+        for text in proxy.iter().chain(&self.name_warning).chain(&address) {
             findings.warnings.push(format!("node {node} {text}"));
         }
         note_skew(&mut findings, node, self.raft.clock_skew_ms().unwrap_or(0));

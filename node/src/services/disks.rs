@@ -51,12 +51,12 @@ impl Disks {
         self.registry.cache_status().map_or(0, |cache| cache.bytes)
     }
 
-    /// Returns the available space of each data file system, starting with the file system of the blobs. The trash and
-    /// the cache count as available, because pushes evict them.
+    /// Returns the available space of each data file system, starting with the file system of the blobs. Whatever pushes
+    /// can displace counts as available.
     pub(crate) async fn rooms(&self) -> Result<Vec<Room>, BlobError> {
         let mut rooms = self.blobs.rooms(self.raft_directory.clone()).await?;
         if let Some(first) = rooms.first_mut() {
-            first.room_bytes += self.blobs.trash_usage().await?.bytes + self.cache_bytes();
+            first.room_bytes += self.registry.displaceable_bytes().await;
         }
         Ok(rooms)
     }

@@ -18,6 +18,7 @@ use tokio::net::{UnixListener, UnixStream};
 use trust::{Bearer, Credentials, LiveCredentials};
 
 use crate::config::Config;
+use crate::services::address;
 use crate::startup_error::StartupError;
 
 /// After a failed accept: without file descriptors the next one would fail at once.
@@ -26,7 +27,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Listens, and answers nobody yet.
 pub(crate) struct LocalSocket {
     listener: UnixListener,
-    grpc_address: String,
+    /// The addresses at which `clusterctl` reaches this node.
+    own_endpoints: Vec<String>,
 }
 
 impl LocalSocket {
@@ -46,21 +48,22 @@ impl LocalSocket {
         })?;
         Ok(Some(LocalSocket {
             listener,
-            grpc_address: config.grpc_advertise.clone(),
+            own_endpoints: address::local_endpoints(config),
         }))
     }
 
     /// Answers one caller after the other until the node stops. An answer fits into the socket's buffer, so nobody is waited for.
     pub(crate) fn serve(self, raft: &Arc<RaftNode>, own: &LiveCredentials, work: &Shutdown) {
-        let (raft, address) = (raft.clone(), self.grpc_address.clone());
+        let (raft, own_endpoints) = (raft.clone(), self.own_endpoints.clone());
         let endpoints = move || {
             let status = raft.status();
             let others = status
                 .members
                 .into_iter()
                 .filter(|member| member.node != status.node);
-            [address.clone()]
-                .into_iter()
+            own_endpoints
+                .iter()
+                .cloned()
                 .chain(others.map(|member| member.grpc_address))
                 .collect()
         };
@@ -150,7 +153,7 @@ mod tests {
         let path = directory.path().join("admin.sock");
         let socket = LocalSocket {
             listener: bind(&path).unwrap(),
-            grpc_address: String::new(),
+            own_endpoints: vec![String::new()],
         };
         let own = Credentials::issue(&ClusterSecret::generate(), Bearer::Node(1)).unwrap();
         let own = LiveCredentials::new(own).unwrap();

@@ -13,6 +13,7 @@ use metadata::query;
 use proto::admin::heal_client::HealClient;
 use proto::admin::{AdmitRequest, RebalanceRequest};
 use registry::Registry;
+use replication::Replication;
 use runtime::Age as _;
 use runtime::{Job, Shutdown};
 use storage::error::StorageError;
@@ -40,6 +41,7 @@ pub(crate) struct Membership {
     config: Arc<Config>,
     raft: Arc<RaftNode>,
     registry: Arc<Registry>,
+    replication: Arc<Replication>,
     credentials: LiveCredentials,
     stateful_set: Option<Arc<StatefulSet>>,
     retired: CancellationToken,
@@ -49,7 +51,7 @@ impl Membership {
     pub(crate) fn start(
         config: &Config,
         raft: &Arc<RaftNode>,
-        registry: &Arc<Registry>,
+        (registry, replication): (&Arc<Registry>, &Arc<Replication>),
         credentials: &LiveCredentials,
         work: &Shutdown,
     ) -> Membership {
@@ -59,6 +61,7 @@ impl Membership {
             config: Arc::new(config.clone()),
             raft: raft.clone(),
             registry: registry.clone(),
+            replication: replication.clone(),
             credentials: credentials.clone(),
             stateful_set: StatefulSet::of(config).map(Arc::new),
             retired: CancellationToken::new(),
@@ -242,6 +245,11 @@ impl Membership {
 impl Platform for Membership {
     fn connectivity(&self) -> Connectivity {
         self.registry.connectivity()
+    }
+
+    fn cannot_lead(&self, node: NodeId) -> bool {
+        let report = self.replication.obstacles_of(node).unwrap_or_default();
+        report.of_pushes.iter().any(|cause| cause.hinders_leading())
     }
 
     async fn leaving(&self, members: &[Member]) -> autopilot::Result<Vec<NodeId>> {

@@ -5,7 +5,7 @@ use metadata::log::{self, Behind, MetadataLog as _, Ownership};
 use metadata::profile::BlobDuty;
 use metadata::query;
 use registry::Registry;
-use storage::blob::{BlobHealth, BlobStore, DirectoryBlobs};
+use storage::blob::DirectoryBlobs;
 
 const AWAITS_VOTE: &str = "this node replaces a former node at the same address, which has not been removed from the \
      voters yet";
@@ -17,26 +17,20 @@ const LOST_BUCKET: &str = "this node is fenced from its bucket, which has anothe
 /// A node whose blob directory is not writable counts as not ready. It still serves reads, but pushes should go to
 /// other nodes.
 pub async fn reason(raft: &RaftNode, blobs: &DirectoryBlobs) -> Option<String> {
-    reason_with(raft, blobs).await
-}
-
-/// Like [`reason`], but for any implementation of `BlobStore`.
-pub(crate) async fn reason_with(raft: &RaftNode, blobs: &dyn BlobStore) -> Option<String> {
-    let reason = of_raft(raft)
-        .or_else(|| awaits_vote(raft).then(|| AWAITS_VOTE.to_owned()))
-        .or_else(|| (raft.ownership() == Ownership::Fenced).then(|| LOST_BUCKET.to_owned()));
+    let reason = of_membership(raft).or_else(|| of_fence(raft));
     match reason {
         None => blobs.trouble().await,
         reason => reason,
     }
 }
 
-/// Returns a not-ready reason if the disk is full, so that load balancers send pushes elsewhere. A disk with cached
-/// blobs is not full, because a push can evict them.
-pub(crate) async fn full_disk(registry: &Registry, blobs: &dyn BlobStore) -> Option<String> {
-    let is_full = matches!(blobs.health().await, Ok(BlobHealth::Full))
-        && registry.cache_status().is_none_or(|cache| cache.blobs == 0);
-    is_full.then(|| "this node takes no pushes: its disk is full".to_owned())
+/// Returns the reason why the node cannot work as a full member of its cluster, or `None` if it can.
+pub(super) fn of_membership(raft: &RaftNode) -> Option<String> {
+    of_raft(raft).or_else(|| awaits_vote(raft).then(|| AWAITS_VOTE.to_owned()))
+}
+
+pub(super) fn of_fence(raft: &RaftNode) -> Option<String> {
+    (raft.ownership() == Ownership::Fenced).then(|| LOST_BUCKET.to_owned())
 }
 
 /// Returns the reason why the node cannot serve pulls at its configured read level, or `None` if it can. The blob
@@ -44,7 +38,13 @@ pub(crate) async fn full_disk(registry: &Registry, blobs: &dyn BlobStore) -> Opt
 pub(crate) fn reason_for_pulls(raft: &RaftNode, registry: &Registry) -> Option<String> {
     if is_drained(raft) {
         return Some("this node is drained".to_owned());
-    } else if awaits_vote(raft) {
+    }
+    of_membership_for_pulls(raft, registry)
+}
+
+/// Like [`of_membership`], but returns `None` if the node can still serve pulls.
+pub(super) fn of_membership_for_pulls(raft: &RaftNode, registry: &Registry) -> Option<String> {
+    if awaits_vote(raft) {
         return Some(AWAITS_VOTE.to_owned());
     }
     // Even if it may serve stale reads, a restarted node is not ready until the leader has contacted it. Otherwise a
@@ -105,6 +105,19 @@ fn of_raft(raft: &RaftNode) -> Option<String> {
             Ok(None) => Some("this node is not registered yet".to_owned()),
             Err(error) => Some(error.to_string()),
         };
+    }
+    let awaited = Vec::from_iter(
+        raft.voters_awaited_by_copy()
+            .iter()
+            .map(ToString::to_string),
+    );
+    if !awaited.is_empty() && !status.has_quorum {
+        return Some(format!(
+            "no quorum: this node started from a copy that may be out of date, so it does not vote \
+             until these voters respond: {}. If they are lost, run `argosy recover` \
+             (deploy/docs/recovery.md)",
+            awaited.join(", ")
+        ));
     }
     Some(match status.leader {
         None if status.has_quorum => "no leader is known".to_owned(),

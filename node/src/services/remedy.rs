@@ -7,10 +7,13 @@ use consensus::StartError;
 use metadata::ids::NodeId;
 use storage::error::{BlobError, StorageError};
 use storage::layout;
+use storage::offline::OfflineDir;
 
 use crate::config::Config;
 use crate::services::credentials;
 use crate::startup_error::StartupError;
+
+const IF_DAMAGED: &str = "only if fsck finds the directory damaged";
 
 /// Lines for a shell, in order; comments say what a command cannot. Empty when the error says all there is to say: a
 /// process to stop, a configuration to mend.
@@ -46,12 +49,17 @@ pub fn commands(error: &StartupError, config: &Config, command_line: &[String]) 
             ),
         ],
         Some("lock") => vec![format!("rm -r {}", quoted(&data.join("lock")))],
+        Some("raft/PLACE")
+            if is_copy(error) && !OfflineDir::open(data).is_ok_and(|copy| is_only_voter(&copy)) =>
+        {
+            replace_copy(config, command_line)
+        }
         Some("raft/PLACE") => accept_copy(data, is_copy(error)),
         Some(bad @ ("raft/IDENTITY" | "blobs/IDENTITY")) => match layout::sound_identity(data) {
             Some(good) => copy_identity(&good, &data.join(bad)),
-            None => replace(config, command_line),
+            None => replace(config, command_line, IF_DAMAGED),
         },
-        _ => replace(config, command_line),
+        _ => replace(config, command_line, IF_DAMAGED),
     }
 }
 
@@ -119,13 +127,54 @@ fn is_copy(error: &StartupError) -> bool {
     matches!(error, StartupError::Storage(StorageError::Refused { .. }))
 }
 
+/// Returns true if the directory's state shows that no other node has a vote.
+pub(crate) fn is_only_voter(directory: &OfflineDir) -> bool {
+    let is_alone = || {
+        let voters = consensus::stored_voters(directory.state().ok()?.applied().ok()?)?;
+        Some(voters.iter().all(|voter| *voter == directory.node_id()))
+    };
+    is_alone() == Some(true)
+}
+
+/// Returns the commands that replace a node whose directory is a copy, in a cluster that has other voters. Accepting the
+/// copy is not suggested, because it may lack writes that the node has acknowledged.
+fn replace_copy(config: &Config, command_line: &[String]) -> Vec<String> {
+    let advice = [
+        "# If you have just moved this directory, and the original has not run since, see deploy/docs/membership.md.",
+        "# If a majority of the voters have lost their data, see deploy/docs/recovery.md.",
+    ];
+    let when = "only if the other voters have a quorum";
+    let mut commands = replace(config, command_line, when);
+    // If the node knows no peers, `replace` suggests restoring a backup, which is the wrong remedy for a copy.
+    if config.raw.cluster.members.len() < 2 && !has_seeds(config) {
+        commands.clear();
+    }
+    advice
+        .map(str::to_owned)
+        .into_iter()
+        .chain(commands)
+        .collect()
+}
+
+fn has_seeds(config: &Config) -> bool {
+    config.raw.cluster.enroll
+        && crate::services::seeds::read(config).is_ok_and(|peers| !peers.is_empty())
+}
+
 /// A copy keeps what it knows of its original: that one may still be in use, and then accepting is refused.
 fn accept_copy(data: &Path, is_copy: bool) -> Vec<String> {
     let damaged = format!("rm -rf {}", quoted(&data.join("raft/PLACE")));
+    let (flag, hint) = if is_copy {
+        (
+            "",
+            "; add --moved if the original has not run since the copy was made",
+        )
+    } else {
+        (" --moved", "")
+    };
     let accept = format!(
-        "argosy accept-copy --data {}{}    # only if no other copy of the directory is in use",
-        quoted(data),
-        if is_copy { "" } else { " --moved" }
+        "argosy accept-copy --data {}{flag}    # only if no other copy of the directory is in use{hint}",
+        quoted(data)
     );
     let removed = (!is_copy).then_some(damaged);
     removed.into_iter().chain([accept]).collect()
@@ -154,16 +203,13 @@ fn place_of(error: &StorageError) -> Option<&Path> {
 }
 
 /// The others have everything: this node comes back empty, under a number that was never used.
-fn replace(config: &Config, command_line: &[String]) -> Vec<String> {
+fn replace(config: &Config, command_line: &[String], when: &str) -> Vec<String> {
     let raw = &config.raw;
     let data = raw.node.data_dir.as_path();
     let members = &raw.cluster.members;
     let damaged = PathBuf::from(format!("{}.damaged", data.display()));
     let aside = format!("mv {} {}", quoted(data), quoted(&damaged));
-    let when = "only if fsck finds the directory damaged";
-    if raw.cluster.enroll
-        && crate::services::seeds::read(config).is_ok_and(|peers| !peers.is_empty())
-    {
+    if has_seeds(config) {
         return vec![format!(
             "{aside}    # {when}; the node rejoins by itself when it starts with an empty \
              directory"
@@ -287,7 +333,11 @@ mod tests {
             give_up(&everywhere, NodeId(2)),
             "clusterctl --secret-file /secret --endpoints a:5100 member remove 2 --force"
         );
-        let told = replace(&everywhere, &["argosy".to_owned(), "serve".to_owned()]);
+        let told = replace(
+            &everywhere,
+            &["argosy".to_owned(), "serve".to_owned()],
+            IF_DAMAGED,
+        );
         assert!(
             told[1].contains(
                 "WAIT_FOR_INIT=true ARGOSY__GRPC__ADVERTISE=a:5100 argosy serve --node-id 3"

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use input::peers::parse;
 use proto::admin::enrollment_client::EnrollmentClient;
+use storage::layout::assigned::SUBDIRECTORIES;
 use tonic::transport::Channel;
 use trust::link::Network;
 use trust::{ANY_NODE, Bearer, ClusterSecret, Credentials, Dialer};
@@ -19,9 +20,12 @@ use crate::services::volume;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The prefix of the line in the peers file that records the data volume's mount point. It starts with `#` so that
-/// version 0.3.0 ignores it.
-const VOLUME: &str = "# volume: ";
+/// Returns each directory whose volume the peers file records, with the prefix of its line. The lines start with `#` so
+/// that version 0.3.0 ignores them.
+fn volume_lines(data: &Path) -> impl Iterator<Item = (PathBuf, String)> {
+    let parts = SUBDIRECTORIES.map(|name| (data.join(name), format!("# volume of {name}: ")));
+    std::iter::once((data.to_owned(), "# volume: ".to_owned())).chain(parts)
+}
 
 fn load(config: &Config) -> Result<Vec<u8>, String> {
     let path = &config.raw.cluster.peers_file;
@@ -39,26 +43,37 @@ pub(crate) fn read(config: &Config) -> Result<BTreeSet<String>, String> {
         .collect())
 }
 
-/// Returns an error message if the peers file records a data volume that is not mounted. The empty data directory must
-/// not be used then.
+/// Returns an error message if the peers file records a volume that is not mounted. The data directory must not be used
+/// then, whether it is empty or has older data.
 pub(crate) fn missing_volume(config: &Config) -> Option<String> {
     let bytes = load(config).ok()?;
     let text = String::from_utf8_lossy(&bytes);
-    let volume = text
-        .split(['\r', '\n'])
-        .find_map(|line| line.strip_prefix(VOLUME))?
-        .trim();
-    // If the data directory is now on a different volume, assume that the operator moved it on purpose.
-    let is_elsewhere = volume::of(&config.raw.node.data_dir)
-        .is_some_and(|now| !Path::new(volume).starts_with(now));
-    (volume::is_missing(volume) && !is_elsewhere).then(|| {
-        format!(
-            "this node's data volume is not mounted at {volume}; mount it, or delete the line \
-             `{}` from {} to rejoin without that volume",
-            VOLUME.trim(),
-            config.raw.cluster.peers_file.display()
-        )
+    volume_lines(&config.raw.node.data_dir).find_map(|(directory, prefix)| {
+        let mut lines = text.split(['\r', '\n']);
+        let volume = lines.find_map(|line| line.strip_prefix(&prefix))?.trim();
+        // If the directory is now on a different volume, assume that the operator moved it on purpose.
+        let is_elsewhere =
+            volume::of(&directory).is_some_and(|now| !Path::new(volume).starts_with(now));
+        (volume::is_missing(volume) && !is_elsewhere).then(|| {
+            format!(
+                "this node's data volume is not mounted at {volume}; mount it, or delete the line \
+                 `{}` from {} to start without that volume",
+                prefix.trim(),
+                config.raw.cluster.peers_file.display()
+            )
+        })
     })
+}
+
+/// Returns the lines that record the volume of the data directory, and of each subdirectory on a separate volume.
+fn volumes_text(data: &Path) -> String {
+    let whole = volume::of(data);
+    let lines = volume_lines(data).filter_map(|(directory, prefix)| {
+        let volume = volume::of(&directory)?;
+        (directory == data || Some(&volume) != whole.as_ref())
+            .then(|| format!("{prefix}{volume}\n"))
+    });
+    lines.collect()
 }
 
 pub(crate) fn text(addresses: &[String]) -> String {
@@ -77,8 +92,7 @@ pub(crate) fn write(path: &Path, addresses: &[String], data: &Path) -> io::Resul
             .create(true)
             .truncate(false)
             .open(path)?,
-        text(addresses)
-            + &String::from_iter(volume::of(data).map(|volume| format!("{VOLUME}{volume}\n"))),
+        text(addresses) + &volumes_text(data),
     );
     file.write_all(text.as_bytes())?;
     file.set_len(text.len() as u64)?;

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use input::plural;
 use metadata::mutant::Mutant;
-use proto::admin::{HealthVerdict, JobStatus, Member, StatusReply};
+use proto::admin::{HealthVerdict, JobStatus, Member, StatusReply, StopCheck};
 use proto::status::{absent_line, differing, differing_replication};
 
 use super::edges;
@@ -39,13 +39,17 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     let expected = all
         .iter()
         .filter(|status| !edges::is_returning(own, status.node_id));
-    problems.extend(expected.filter_map(|status| status.unready_line()));
+    for status in expected {
+        problems.extend(status.unready_line());
+        problems.extend(status.obstacle_lines());
+    }
     let (mut warnings, mut jobs) = (differing_settings(own, &all), Vec::new());
     if !has_quorum {
         warnings.extend(unseen_quorum(own, &all));
     }
     warnings.extend(differing_trust(own, &all));
     warnings.extend(differing_timeouts(own, &all));
+    warnings.extend(differing_read_only(own, &all));
     // Without a quorum, the effects of further losses would only bury the cause of the outage.
     if has_quorum {
         warnings.extend(super::survival::warnings(speaker));
@@ -80,12 +84,23 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
         edges: edges::summary(own, &all),
         survival: speaker.survival.clone(),
         zone_survival: speaker.zone_survival.clone(),
+        stop_check: stop_check(own, problems.is_empty()),
         healthy: problems.is_empty(),
         has_quorum,
         problems,
         warnings,
         jobs,
     }
+}
+
+/// Returns this node's answer to whether a node may stop. That answer assumes that every node is ready, so it only holds
+/// in a healthy cluster.
+fn stop_check(own: &StatusReply, is_healthy: bool) -> Option<StopCheck> {
+    let check = own.findings.as_ref()?.stop_check.clone()?;
+    Some(StopCheck {
+        may_stop: check.may_stop && is_healthy,
+        ..check
+    })
 }
 
 /// Adds a warning for each job that is retrying, and a problem for each job that counts as failing.
@@ -165,6 +180,20 @@ fn differing_timeouts(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
     differing("[raft]", timeouts.collect())
 }
 
+/// Returns warnings if only some nodes are in read-only mode, because pushes through a load balancer then fail at random.
+fn differing_read_only(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
+    let nodes = all.iter().filter(|status| !is_edge(own, status.node_id));
+    let modes = nodes.filter_map(|status| {
+        let mode = if status.is_read_only()? {
+            "is read-only and refuses pushes"
+        } else {
+            "is not read-only"
+        };
+        Some((status.node_id, mode.to_owned()))
+    });
+    differing("registry.read_only", modes.collect())
+}
+
 fn absent_members(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
     let is_excused = |member: &Member| own.tolerates_absence(member) && member.refusal.is_empty();
     let silent = own.members.iter().filter(|member| {
@@ -233,243 +262,4 @@ fn differing_settings(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
 }
 
 #[cfg(test)]
-mod tests {
-    use proto::admin::Findings;
-
-    use super::*;
-
-    fn status(node_id: u64, findings: Findings) -> StatusReply {
-        StatusReply {
-            node_id,
-            applied_index: node_id,
-            ready: true,
-            members: [1, 2]
-                .map(|id| Member {
-                    id,
-                    ..Member::default()
-                })
-                .into(),
-            findings: Some(findings),
-            ..StatusReply::default()
-        }
-    }
-
-    #[test]
-    fn the_newest_state_speaks_for_the_cluster_and_each_node_for_itself() {
-        let findings = |of_cluster: &str| Findings {
-            problems: vec!["secret".to_owned()],
-            cluster_problems: vec![of_cluster.to_owned()],
-            ..Findings::default()
-        };
-        let (stale, fresh) = (status(1, findings("old")), status(2, findings("new")));
-        assert_eq!(verdict(&stale, &[fresh]).problems, ["new", "secret"]);
-        assert_eq!(
-            verdict(&stale, &[]).problems,
-            ["node 2 is unreachable", "old", "secret"]
-        );
-    }
-
-    #[test]
-    fn a_job_warns_until_it_counts_as_failing() {
-        for (failures, is_failing, expected) in [
-            (0, false, (true, 0)),
-            (1, false, (true, 1)),
-            (9, true, (false, 0)),
-        ] {
-            let jobs = vec![JobStatus {
-                failures,
-                is_failing,
-                ..JobStatus::default()
-            }];
-            let other = status(
-                2,
-                Findings {
-                    jobs,
-                    ..Findings::default()
-                },
-            );
-            let verdict = verdict(&status(1, Findings::default()), &[other]);
-            assert_eq!((verdict.healthy, verdict.warnings.len()), expected);
-        }
-    }
-
-    #[test]
-    fn a_removed_node_does_not_judge_the_cluster() {
-        let own = StatusReply {
-            is_removed: true,
-            has_quorum: Some(false),
-            ..status(1, Findings::default())
-        };
-        let verdict = verdict(&own, &[]);
-        assert!(!verdict.healthy);
-        assert_eq!(
-            verdict.problems,
-            ["node 1 was removed from the cluster; ask a member of the cluster instead"]
-        );
-    }
-
-    #[test]
-    fn differing_secrets_clusters_and_hosts_are_named() {
-        let node = |id, cluster_id: &str, hosts: &str| StatusReply {
-            cluster_id: cluster_id.to_owned(),
-            tls_hosts: Some(hosts.to_owned()),
-            ..status(id, Findings::default())
-        };
-        let mut own = node(1, "ours", "a");
-        assert!(verdict(&own, &[node(2, "ours", "a")]).warnings.is_empty());
-        assert_eq!(
-            verdict(&own, &[node(2, "ours", "a,b")]).warnings[1],
-            "tls.hosts differs: node 2 has [a,b]"
-        );
-        assert_eq!(
-            verdict(&own, &[node(2, "theirs", "a")]).problems,
-            ["node 2 belongs to another cluster, theirs"]
-        );
-        own.members[1].refusal = "another secret".to_owned();
-        assert_eq!(
-            verdict(&own, &[]).problems,
-            ["node 2 does not take part: another secret"]
-        );
-    }
-
-    #[test]
-    fn a_fatal_region_warns_unless_the_goal_is_a_zone() {
-        for (goal, warnings) in [("region", 1), ("", 2), ("zone", 0)] {
-            let survival = proto::admin::Survival {
-                goal: goal.to_owned(),
-                risks: vec!["eu".to_owned()],
-                ..Default::default()
-            };
-            let speaker = StatusReply {
-                survival: Some(survival),
-                ..status(2, Findings::default())
-            };
-            let verdict = verdict(&status(1, Findings::default()), &[speaker]);
-            assert_eq!((verdict.healthy, verdict.warnings.len()), (true, warnings));
-            assert_eq!(verdict.survival.unwrap().risks, ["eu"]);
-        }
-    }
-
-    #[test]
-    fn an_unexpected_zone_risk_warns_once_and_only_with_a_quorum() {
-        let warnings = |has_quorum: bool| {
-            let mut own = status(1, Findings::default());
-            own.has_quorum = Some(has_quorum);
-            let regions = own.survival.get_or_insert_default();
-            (regions.goal, regions.risks) = ("region".to_owned(), vec!["both".to_owned()]);
-            let zones = own.zone_survival.get_or_insert_default();
-            zones.unexpected_risks = vec!["both".to_owned(), "zone".to_owned()];
-            zones.risks = [&zones.unexpected_risks[..], &["chosen".to_owned()]].concat();
-            verdict(&own, &[]).warnings
-        };
-        assert_eq!(warnings(true), ["both", "zone"]);
-        assert_eq!(warnings(false), [""; 0]);
-    }
-
-    #[test]
-    fn survival_is_not_claimed_while_it_counts_on_a_node_that_did_not_respond() {
-        let claims = |heard_nodes: &[u64], duty: &str, others: &[StatusReply]| {
-            let mut own = status(3, Findings::default());
-            own.members[1].duty = duty.to_owned();
-            own.heard_nodes = heard_nodes.to_vec();
-            own.survival.get_or_insert_default().can_lose_any_region = true;
-            own.zone_survival.get_or_insert_default().can_lose_any_zone = true;
-            let verdict = verdict(&own, others);
-            let (regions, zones) = (verdict.survival.unwrap(), verdict.zone_survival.unwrap());
-            assert_eq!(regions.can_lose_any_region, regions.risks.is_empty());
-            assert_eq!(zones.can_lose_any_zone, zones.risks.is_empty());
-            [regions.can_lose_any_region, zones.can_lose_any_zone]
-        };
-        let both = [1, 2].map(|id| status(id, Findings::default()));
-        let first = &both[..1];
-        assert_eq!(claims(&[1, 2], "hold", first), [false; 2]);
-        assert_eq!(claims(&[1, 2], "none", first), [false; 2]);
-        assert_eq!(claims(&[1, 2], "hold", &both), [true; 2]);
-        assert_eq!(claims(&[1], "hold", first), [true; 2]);
-        assert_eq!(claims(&[1, 2], "cache", first), [true; 2]);
-    }
-
-    #[test]
-    fn the_leader_speaks_for_the_cluster_unless_it_has_lost_its_quorum() {
-        let node = |id: u64, has_quorum| StatusReply {
-            has_quorum: Some(has_quorum),
-            leader_id: Some(1),
-            applied_index: id,
-            survival: Some(proto::admin::Survival {
-                risks: vec![id.to_string()],
-                ..Default::default()
-            }),
-            ..status(id, Findings::default())
-        };
-        for (leader_has_quorum, speaker) in [(true, "1"), (false, "2")] {
-            let others = [node(1, leader_has_quorum), node(2, true)];
-            assert_eq!(
-                verdict(&node(3, false), &others).survival.unwrap().risks,
-                [speaker]
-            );
-        }
-    }
-
-    #[test]
-    fn a_node_that_misses_a_majority_says_that_it_may_be_cut_off() {
-        let node = |id| {
-            let mut node = status(id, Findings::default());
-            node.has_quorum = Some(false);
-            node.voter_sets.resize_with(1, Default::default);
-            node.voter_sets[0].nodes = vec![1, 2, 3];
-            node
-        };
-        assert!(verdict(&node(1), &[]).warnings[0].starts_with("node 1 may only be cut off"));
-        assert!(verdict(&node(1), &[node(2)]).warnings.is_empty());
-    }
-
-    #[test]
-    fn timeouts_that_differ_are_named_unless_an_edge_has_them() {
-        let node = |id, timeouts: &str| StatusReply {
-            raft_timeouts: timeouts.to_owned(),
-            ..status(id, Findings::default())
-        };
-        let mut own = node(1, "short");
-        assert!(verdict(&own, &[node(2, "")]).warnings.is_empty());
-        assert_eq!(
-            verdict(&own, &[node(2, "long")]).warnings[1],
-            "[raft] differs: node 2 has long"
-        );
-        own.members[1].duty = "cache".to_owned();
-        assert!(verdict(&own, &[node(2, "long")]).warnings.is_empty());
-    }
-
-    #[test]
-    fn another_clusters_quorum_is_not_ours() {
-        let own = StatusReply {
-            ready: false,
-            ..status(1, Findings::default())
-        };
-        let other = StatusReply {
-            cluster_id: "recovered".to_owned(),
-            ..status(2, Findings::default())
-        };
-        assert_eq!(
-            verdict(&own, &[other]).problems[0],
-            "the cluster has no quorum"
-        );
-    }
-
-    #[test]
-    fn a_replaced_disk_is_one_fault() {
-        let member = |id| proto::admin::Member {
-            id,
-            grpc_address: "10.0.0.3:5100".to_owned(),
-            refusal: "node ID mismatch".to_owned(),
-            ..Default::default()
-        };
-        let own = StatusReply {
-            node_id: 4,
-            members: vec![member(3), member(4)],
-            ..StatusReply::default()
-        };
-        let problems = absent_members(&own, &[&own]);
-        assert_eq!(problems.len(), 1);
-        assert!(problems[0].starts_with("node 3 is gone: 10.0.0.3:5100 has rejoined as node 4"));
-    }
-}
+mod tests;

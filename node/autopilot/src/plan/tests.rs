@@ -39,6 +39,7 @@ pub(crate) fn cluster(words: &str) -> Cluster {
             } else {
                 Reach::Same
             },
+            cannot_lead: has('%'),
             is_heard: has('h'),
             is_voter: has('V'),
             is_draining: has('d') || has('D'),
@@ -122,6 +123,7 @@ fn clusters_settle_as_the_manual_says() {
         ("V s s s", "1, 2, 3", 1, 4),
         ("V s s s s s s", "1, 2, 3, 4, 5", 1, 7),
         ("V V", "1, 2", 1, 2),
+        ("Vw V% V", "1, 2, 3", 3, 3),
         ("V V V? V", "1, 2, 4", 1, 4),
         ("V V V? s", "1, 2, 3", 1, 4),
         ("V V V? s s", "1, 2, 3", 1, 5),

@@ -202,9 +202,13 @@ fn main() -> ExitCode {
         Command::Serve(settings) => settings
             .load_to_serve()
             .map_or_else(|error| refuse(&error), serve_command::serve),
-        Command::AcceptCopy(AcceptCopy { directory, moved }) => accept_copy(&directory, moved),
-        Command::Recover(Recover { settings, without }) => settings
-            .then(|loaded| complete(loaded, recovery_commands::recover(&loaded.config, without))),
+        Command::AcceptCopy(AcceptCopy { directory, moved }) => {
+            return_files(&directory, accept_copy(&directory, moved))
+        }
+        Command::Recover(Recover { settings, without }) => settings.then(|loaded| {
+            let code = complete(loaded, recovery_commands::recover(&loaded.config, without));
+            return_files(&loaded.config.raw.node.data_dir, code)
+        }),
         Command::Salvage(Salvage { settings, to }) => settings
             .then(|loaded| complete(loaded, recovery_commands::salvage(&loaded.config, &to))),
         Command::Fsck(Fsck {
@@ -363,6 +367,10 @@ fn accept_copy(directory: &Path, is_move: bool) -> ExitCode {
                      bucket show that the copy is current. If the node has not run since the copy \
                      was made, repeat this command with --moved"
                 );
+                println!(
+                    "if the cluster has other voters, this node does not vote until a leader has \
+                     brought it up to date, or until every voter has responded"
+                );
             }
             ExitCode::SUCCESS
         }
@@ -370,6 +378,18 @@ fn accept_copy(directory: &Path, is_move: bool) -> ExitCode {
             eprintln!("argosy: {error}");
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Gives the files that root has just written to the owner of the data directory, so that the service can use them.
+/// Returns the exit code `code`, or a failure code if the command succeeded but the owner could not be changed.
+fn return_files(data: &Path, code: ExitCode) -> ExitCode {
+    match storage::layout::permissions::return_to_owner(data) {
+        Err(error) if code == ExitCode::SUCCESS => {
+            eprintln!("argosy: {error}");
+            ExitCode::FAILURE
+        }
+        _ => code,
     }
 }
 

@@ -115,6 +115,14 @@ fn identify(path: &Path, directory: &OfflineDir, report: &mut Report) {
     );
     match directory.copy_of() {
         Ok(None) => {}
+        Ok(Some(original)) if !crate::remedy::is_only_voter(directory) => report.warning(
+            path,
+            format!(
+                "this directory is a copy of {}, and its cluster has other voters; see \
+                 deploy/docs/membership.md before starting a node on it",
+                original.display()
+            ),
+        ),
         Ok(Some(original)) => report.warning(
             path,
             format!(

@@ -1,0 +1,72 @@
+//! Connects the monitor, which keeps the node's list of obstacles, to the node's components.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use consensus::RaftNode;
+use registry::Registry;
+use runtime::Shutdown;
+
+use crate::assemble::floors::Upper;
+use crate::assemble::remotes::Remotes;
+use crate::assemble::security::Security;
+use crate::assemble::stores::Stores;
+use crate::config::Config;
+use crate::services::monitor::{Monitor, SetupCheck};
+use crate::services::refill::Refill;
+use crate::startup_error::StartupError;
+
+/// Call this before Raft starts, while the state still shows whether the node started empty.
+pub(super) async fn open_refill(stores: &Stores) -> Result<Refill, StartupError> {
+    let is_empty = stores.state.applied()?.log_id.is_empty();
+    Ok(Refill::open(stores.blobs.clone(), is_empty).await?)
+}
+
+pub(super) fn setup_check(
+    security: &Security,
+    registry: &Arc<Registry>,
+    remotes: &Remotes,
+    stopping: &Arc<AtomicBool>,
+) -> SetupCheck {
+    let (tls, access) = (security.tls.clone(), security.access.clone());
+    let (registry, pending, stopping) =
+        (registry.clone(), remotes.pending.clone(), stopping.clone());
+    Box::new(move || {
+        let lacks_certificate = tls.as_ref().is_some_and(|tls| tls.awaits_authority());
+        let is_stopping = stopping.load(Ordering::Relaxed);
+        is_stopping
+            .then(|| "stopping".to_owned())
+            .or_else(|| pending.borrow().clone())
+            .or_else(|| registry.alarm())
+            .or_else(|| access.token_obstacle())
+            .or_else(|| lacks_certificate.then(|| "no TLS certificate yet".to_owned()))
+    })
+}
+
+pub(super) fn start(
+    config: &Config,
+    raft: &Arc<RaftNode>,
+    stores: &Stores,
+    upper: &Upper,
+    refill: Refill,
+    setup: SetupCheck,
+    work: &Shutdown,
+) -> Arc<Monitor> {
+    let monitor = Arc::new(Monitor {
+        raft: raft.clone(),
+        registry: upper.registry.clone(),
+        replication: upper.replication.clone(),
+        blobs: stores.blobs.clone(),
+        bucket: upper
+            .bucket
+            .as_ref()
+            .map(|(_, restorer)| restorer.bucket.clone()),
+        outcomes: crate::http::Outcomes::default(),
+        refill,
+        setup,
+        is_read_only: config.raw.registry.read_only,
+        work: work.clone(),
+    });
+    monitor.start();
+    monitor
+}

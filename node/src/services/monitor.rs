@@ -1,0 +1,317 @@
+//! Keeps this node's list of obstacles: everything that keeps it from serving pulls or from taking pushes. The probes,
+//! `clusterctl health`, the metrics, the other nodes and the choice of a leader all read this list.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bucket::Bucket;
+use consensus::RaftNode;
+use metadata::log::{self, MetadataLog as _, Ownership};
+use metadata::placement::Topology;
+use registry::Registry;
+use replication::Replication;
+use replication::obstacles::{Cause, Obstacle};
+use runtime::{Age as _, Job, Shutdown};
+use storage::blob::{BlobHealth, BlobStore};
+
+use super::balancing::{Peer, Pool, Work};
+use super::refill::Refill;
+use super::{readiness, succession};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum time between two test writes to the bucket, while another node reports that the bucket fails.
+const BUCKET_TEST_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Returns the reason why a part of the node above the registry, such as TLS, is not ready.
+pub(crate) type SetupCheck = Box<dyn Fn() -> Option<String> + Send + Sync>;
+
+pub(crate) struct Monitor {
+    pub(crate) raft: Arc<RaftNode>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) replication: Arc<Replication>,
+    pub(crate) blobs: Arc<dyn BlobStore>,
+    pub(crate) bucket: Option<Arc<Bucket>>,
+    pub(crate) outcomes: crate::http::Outcomes,
+    pub(crate) refill: Refill,
+    pub(crate) setup: SetupCheck,
+    pub(crate) is_read_only: bool,
+    pub(crate) work: Shutdown,
+}
+
+fn obstacle(cause: Cause, reason: impl Into<String>, blocks_pulls: bool) -> Obstacle {
+    Obstacle {
+        cause,
+        reason: reason.into(),
+        blocks_pulls,
+        since: runtime::now(),
+    }
+}
+
+/// Returns true for the four causes that make a node sick, and for refilling. These causes affect `/readyz?for=pull` only
+/// in a pod.
+fn is_sick_or_refilling(cause: Cause) -> bool {
+    cause.is_overload()
+        || matches!(
+            cause,
+            Cause::BlobDiskStalled | Cause::BucketFailing | Cause::Refilling
+        )
+}
+
+/// Returns true if the cause is a problem in `clusterctl health` while the node stays ready. The job `bucket` already
+/// reports a failing bucket.
+pub(crate) fn is_problem(cause: Cause) -> bool {
+    is_sick_or_refilling(cause) && cause != Cause::BucketFailing
+}
+
+impl Monitor {
+    /// Starts the job that keeps the list current, and acts on it.
+    pub(crate) fn start(self: &Arc<Self>) {
+        let mut job = Job::new(
+            &self.work,
+            "disk-health",
+            "check whether this node can work",
+            INTERVAL,
+        );
+        let (monitor, mut logged, mut bucket_tested) = (self.clone(), Vec::new(), None);
+        self.work
+            .background("check whether this node can work", async move {
+                loop {
+                    let round = async {
+                        monitor.blobs.probe();
+                        let obstacles = monitor.assess().await;
+                        log_changes(&mut logged, &obstacles);
+                        monitor.test_bucket_if_doubted(&mut bucket_tested);
+                        succession::hand_over_if_hindered(
+                            &monitor.raft,
+                            &monitor.replication,
+                            &obstacles,
+                        )
+                        .await;
+                    };
+                    job.observe(Box::pin(round)).await;
+                }
+            });
+    }
+
+    /// Runs every check now, and publishes the list of obstacles. An obstacle that may explain another one comes before it
+    /// in the list.
+    pub(crate) async fn assess(&self) -> Vec<Obstacle> {
+        let disk = self.of_blob_disk().await;
+        let read_only = self
+            .is_read_only
+            .then_some("this node is read-only, because `registry.read_only` is set");
+        let all = [
+            self.of_consensus(),
+            readiness::of_fence(&self.raft)
+                .map(|reason| obstacle(Cause::BucketFenced, reason, false)),
+            disk,
+            (self.setup)().map(|reason| obstacle(Cause::Other, reason, true)),
+            self.of_refilling(),
+            self.of_bucket(),
+            self.of_connections(),
+            self.of_memory(),
+            read_only.map(|reason| obstacle(Cause::ReadOnly, reason, false)),
+        ];
+        self.replication
+            .publish_obstacles(all.into_iter().flatten().collect())
+    }
+
+    /// Returns the first of `obstacles` for which this node fails `/readyz`.
+    pub(crate) fn unready<'a>(&self, obstacles: &'a [Obstacle]) -> Option<&'a Obstacle> {
+        obstacles
+            .iter()
+            .find(|one| self.pool().should_leave(obstacles, one, Work::All))
+    }
+
+    /// Returns the reason why pulls should go to another node, apart from the reasons of [`readiness::reason_for_pulls`].
+    /// It never waits for a disk.
+    pub(crate) fn sickness_for_pulls(&self) -> Option<String> {
+        let obstacles = self.replication.obstacles();
+        // The published list may be a second old, which is too old for a node that has only just joined.
+        let published = obstacles
+            .iter()
+            .filter(|one| is_sick_or_refilling(one.cause) && one.cause != Cause::Refilling);
+        let found = self
+            .of_refilling()
+            .into_iter()
+            .chain(published.cloned())
+            .find(|one| self.pool().should_leave(&obstacles, one, Work::Pulls));
+        found.map(|one| one.reason)
+    }
+
+    /// Returns the holders that could take this node's requests. An edge only counts those of its own region, because
+    /// clients at its site may reach no others.
+    fn pool(&self) -> Pool {
+        let topology = log::read(&*self.raft, Topology::load).unwrap_or_default();
+        let (me, mut holders) = (self.raft.node_id(), topology.up());
+        let is_holder = topology.nodes.get(&me).is_some_and(|own| own.holds());
+        let region = |node| topology.nodes.get(&node).map(|known| &known.profile.region);
+        holders.retain(|node| *node != me && (is_holder || region(*node) == region(me)));
+        let peer = |node| match self.replication.obstacles_of(node) {
+            Some(report) => Peer::Reporting(report),
+            None if self.registry.reaches(node) => Peer::Unknown,
+            None => Peer::Silent,
+        };
+        Pool {
+            me,
+            is_holder,
+            peers: holders.into_iter().map(|node| (node, peer(node))).collect(),
+        }
+    }
+
+    fn of_consensus(&self) -> Option<Obstacle> {
+        let reason = readiness::of_membership(&self.raft)?;
+        let cause = if self.raft.disk_hangs() {
+            Cause::LogDiskStalled
+        } else {
+            Cause::Consensus
+        };
+        let blocks_pulls = readiness::of_membership_for_pulls(&self.raft, &self.registry).is_some();
+        Some(obstacle(cause, reason, blocks_pulls))
+    }
+
+    async fn of_blob_disk(&self) -> Option<Obstacle> {
+        let stalled = |what: String| {
+            let reason = format!("the blob disk is stalled: {what}; check that disk and its mount");
+            obstacle(Cause::BlobDiskStalled, reason, true)
+        };
+        let health = self.blobs.health().await;
+        if matches!(health, Ok(BlobHealth::Failed | BlobHealth::ReadOnly))
+            || health.as_ref().is_err_and(|error| !error.is_timeout())
+        {
+            return Some(obstacle(
+                Cause::BlobDiskUnwritable,
+                self.blobs.trouble().await?,
+                false,
+            ));
+        }
+        if let Some(directory) = self.blobs.stalled_directory() {
+            return Some(stalled(format!(
+                "reads or writes in {} do not finish",
+                directory.display()
+            )));
+        }
+        match health {
+            Ok(health) => {
+                let is_full = self.registry.is_full(health).await;
+                is_full.then(|| {
+                    obstacle(
+                        Cause::DiskFull,
+                        "this node takes no pushes: its disk is full",
+                        false,
+                    )
+                })
+            }
+            Err(error) => Some(stalled(error.to_string())),
+        }
+    }
+
+    fn of_refilling(&self) -> Option<Obstacle> {
+        if self.refill.has_passed() {
+            return None;
+        }
+        let me = self.raft.node_id();
+        // The check may only pass for good when the node would otherwise be ready.
+        let is_current = self.raft.can_serve() && readiness::of_membership(&self.raft).is_none();
+        // Only real responses count. A node that has just started assumes that every peer is reachable, even a dead one.
+        let links = self.replication.connectivity();
+        let is_reachable = |node| {
+            let has_responded = links.0.values().any(|seen| seen.reached.contains(&node));
+            (node == me || has_responded) && !self.replication.is_stalled(node)
+        };
+        let lacking = log::read(&*self.raft, |view| {
+            self.refill
+                .lacking_blobs(view, me, is_current, is_reachable, &self.work)
+        });
+        let reason = match lacking {
+            Ok(0) => return None,
+            Ok(blobs) => format!(
+                "this node has rejoined empty, and {} too few reachable copies; stop no other \
+                 node, and see `clusterctl repair status`",
+                input::plural(
+                    blobs,
+                    "blob of its predecessor has",
+                    "blobs of its predecessor have"
+                )
+            ),
+            Err(error) => error.to_string(),
+        };
+        Some(obstacle(Cause::Refilling, reason, true))
+    }
+
+    fn of_bucket(&self) -> Option<Obstacle> {
+        let outage = self.bucket.as_ref()?.outage()?;
+        let reason = format!("this node cannot use the bucket: {}", outage.message);
+        Some(obstacle(Cause::BucketFailing, reason, outage.affects_reads))
+    }
+
+    fn of_connections(&self) -> Option<Obstacle> {
+        let reason = "this node refuses connections, because it has reached `limits.connections_max` or its limit on \
+                      open files; see `clusterctl requests`";
+        self.outcomes
+            .is_at_connection_limit()
+            .then(|| obstacle(Cause::ConnectionLimit, reason, true))
+    }
+
+    fn of_memory(&self) -> Option<Obstacle> {
+        let (limit, blocks_pulls) = if self.registry.is_out_of_memory() {
+            ("limits.request_memory_bytes", true)
+        } else if self.registry.has_too_many_uploads() {
+            ("limits.uploads_max", false)
+        } else {
+            return None;
+        };
+        let reason = format!(
+            "this node refuses or delays requests, because it has reached `{limit}`; see `clusterctl requests`"
+        );
+        Some(obstacle(Cause::MemoryLimit, reason, blocks_pulls))
+    }
+
+    /// Makes a test write when another node reports that the bucket fails. A node that receives no pushes would otherwise
+    /// not notice an outage that affects all nodes, and would report no obstacle.
+    fn test_bucket_if_doubted(&self, tested: &mut Option<Instant>) {
+        let Some(bucket) = self.bucket.clone() else {
+            return;
+        };
+        let is_doubted = |node| {
+            let report = self.replication.obstacles_of(node);
+            report.is_some_and(|report| report.of_pushes.contains(&Cause::BucketFailing))
+        };
+        let holders = log::read(&*self.raft, Topology::load)
+            .unwrap_or_default()
+            .up();
+        if !holders.iter().copied().any(is_doubted) {
+            *tested = None;
+        } else if tested.is_none_or(|at| at.age() >= BUCKET_TEST_INTERVAL)
+            && holders.contains(&self.raft.node_id())
+            && self.raft.ownership() != Ownership::Fenced
+            && bucket.is_in_use()
+        {
+            *tested = Some(runtime::now());
+            self.work
+                .background("test the bucket", async move { bucket.test_write().await });
+        }
+    }
+}
+
+/// Logs each sickness once when it begins and once when it ends. The other causes have their own log messages.
+fn log_changes(logged: &mut Vec<Cause>, obstacles: &[Obstacle]) {
+    let current = Vec::from_iter(
+        obstacles
+            .iter()
+            .filter(|one| is_sick_or_refilling(one.cause)),
+    );
+    for one in current.iter().filter(|one| !logged.contains(&one.cause)) {
+        tracing::warn!(cause = one.cause.name(), "{}", one.reason);
+    }
+    for cause in logged
+        .iter()
+        .filter(|cause| current.iter().all(|one| one.cause != **cause))
+    {
+        tracing::info!(
+            cause = cause.name(),
+            "an obstacle to this node's work has ended"
+        );
+    }
+    *logged = current.iter().map(|one| one.cause).collect();
+}
