@@ -126,6 +126,7 @@ enum Kind {
     Wipe,
     Corrupt,
     FullDisk,
+    HungDisk,
     Skew,
     Region,
     Zone,
@@ -137,7 +138,7 @@ enum Kind {
     Burst,
 }
 
-const KINDS: [Kind; 22] = [
+const KINDS: [Kind; 23] = [
     Kind::Crash,
     Kind::Crash,
     Kind::Restart,
@@ -146,6 +147,7 @@ const KINDS: [Kind; 22] = [
     Kind::Zone,
     Kind::Zone,
     Kind::FullDisk,
+    Kind::HungDisk,
     Kind::Skew,
     Kind::Region,
     Kind::Region,
@@ -228,6 +230,7 @@ impl Generator {
             Kind::Corrupt => (Action::Corrupt(machine), Some(Action::Scrub(machine))),
             Kind::Zone => zone_outage,
             Kind::FullDisk => (Action::FillDisk(machine), Some(Action::FreeDisk(machine))),
+            Kind::HungDisk => (Action::HangDisk(machine), Some(Action::ResumeDisk(machine))),
             Kind::Skew => {
                 let seconds = *rng.pick(&[-86_400 * 400, -3600, -20, 20, 3600, 86_400 * 400]);
                 (
@@ -331,6 +334,6 @@ mod tests {
             }));
         }
         assert_eq!(sizes, (1..=MACHINES_MAX).collect());
-        assert_eq!(actions.len(), 24, "{actions:?}");
+        assert_eq!(actions.len(), 26, "{actions:?}");
     }
 }

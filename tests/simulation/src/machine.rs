@@ -63,6 +63,7 @@ pub(crate) struct Parts {
     pub(crate) label: Option<String>,
     pub(crate) former_regions: BTreeSet<usize>,
     pub(crate) is_full: bool,
+    pub(crate) is_hung: bool,
     pub(crate) skew_seconds: i64,
     /// The highest log index that the node had applied before any of its crashes.
     pub(crate) applied_before_crash: u64,
@@ -89,6 +90,7 @@ impl Machine {
             label: None,
             former_regions: BTreeSet::new(),
             is_full: false,
+            is_hung: false,
             skew_seconds: 0,
             applied_before_crash: 0,
             log: Log::default(),
@@ -257,7 +259,7 @@ impl Machine {
         let mut parts = self.parts();
         parts.state = Arc::default();
         parts.blobs = MemoryBlobs::new();
-        parts.is_full = false;
+        (parts.is_full, parts.is_hung) = (false, false);
         ignore_missing(std::fs::remove_dir_all(self.path("data")))
     }
 
@@ -265,6 +267,13 @@ impl Machine {
         let mut parts = self.parts();
         parts.is_full = is_full;
         parts.limit_blobs();
+    }
+
+    /// Returns true if this changes anything.
+    pub(crate) fn set_hung(&self, is_hung: bool) -> bool {
+        let mut parts = self.parts();
+        parts.blobs.set_hung(is_hung);
+        std::mem::replace(&mut parts.is_hung, is_hung) != is_hung
     }
 
     pub(crate) fn set_skew(&self, seconds: i64) {
@@ -276,6 +285,10 @@ impl Machine {
 }
 
 impl Parts {
+    pub(crate) fn takes_blobs(&self) -> bool {
+        !self.is_full && !self.is_hung
+    }
+
     fn limit_blobs(&self) {
         self.blobs.limit(
             DISK_BYTES,

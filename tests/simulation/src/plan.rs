@@ -142,6 +142,10 @@ pub enum Action {
     FillDisk(usize),
     /// It has room again.
     FreeDisk(usize),
+    /// Reads and writes of its blobs hang.
+    HangDisk(usize),
+    /// Reads and writes of its blobs resume.
+    ResumeDisk(usize),
     /// Sets its wall clock so many seconds ahead of the true time.
     Skew(usize, i64),
     /// Powers off every machine of a region.
@@ -326,6 +330,8 @@ impl Action {
             | Action::Scrub(machine)
             | Action::FillDisk(machine)
             | Action::FreeDisk(machine)
+            | Action::HangDisk(machine)
+            | Action::ResumeDisk(machine)
             | Action::Skew(machine, _)
             | Action::Join(machine)
             | Action::Drain(machine)

@@ -97,6 +97,7 @@ pub enum FaultKind {
     Cut,
     Draining,
     FullDisk,
+    HungDisk,
     MarkedDown,
     MissingCopies,
     NodeOff,

@@ -92,6 +92,8 @@ impl Cluster {
                 machines[machine].set_full(is_full);
                 Ok(was_full != is_full)
             }
+            Action::HangDisk(machine) => Ok(machines[machine].set_hung(true)),
+            Action::ResumeDisk(machine) => Ok(machines[machine].set_hung(false)),
             Action::Skew(machine, seconds) => {
                 machines[machine].set_skew(seconds);
                 Ok(true)
@@ -334,6 +336,7 @@ impl Cluster {
             kinds.extend((!machine.is_running()).then_some(FaultKind::NodeOff));
             let parts = machine.parts();
             kinds.extend(parts.is_full.then_some(FaultKind::FullDisk));
+            kinds.extend(parts.is_hung.then_some(FaultKind::HungDisk));
             kinds.extend((parts.skew_seconds != 0).then_some(FaultKind::Skew));
         }
         if let (Some(facts), Ok(stock)) = (Facts::gather(self), Stock::take(self).await) {

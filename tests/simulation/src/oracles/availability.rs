@@ -18,7 +18,7 @@ pub(super) fn promised(cluster: &Cluster, facts: &Facts) -> BTreeSet<(usize, &'s
         {
             let has_room = group
                 .iter()
-                .filter(|machine| !cluster.machines[**machine].parts().is_full);
+                .filter(|machine| cluster.machines[**machine].parts().takes_blobs());
             promised.extend(has_room.map(|machine| (*machine, team)));
         }
     }
@@ -129,7 +129,7 @@ fn has_enough_holders(cluster: &Cluster, facts: &Facts, group: &[usize], team: &
     let has_room = |member: &Member| {
         member
             .machine
-            .is_some_and(|machine| !cluster.machines[machine].parts().is_full)
+            .is_some_and(|machine| cluster.machines[machine].parts().takes_blobs())
     };
     let usable = Vec::from_iter(
         present

@@ -25,6 +25,7 @@ pub(crate) async fn check(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.site.net.mend();
     for machine in &cluster.machines {
         machine.set_full(false);
+        machine.set_hung(false);
         machine.set_skew(0);
         machine.start()?;
     }

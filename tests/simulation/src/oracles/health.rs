@@ -115,6 +115,9 @@ fn listed_fault(cluster: &Cluster, facts: &Facts) -> Option<String> {
         if machine.parts().is_full && cluster.is_holder(index) {
             return Some(format!("the disk of machine {index} is full"));
         }
+        if machine.parts().is_hung {
+            return Some(format!("the disk of machine {index} hangs"));
+        }
         skews.push(machine.parts().skew_seconds);
     }
     let seconds = skews.iter().max()?.abs_diff(*skews.iter().min()?);

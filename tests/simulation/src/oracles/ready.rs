@@ -59,11 +59,13 @@ async fn pull(
     }
 }
 
-/// Returns true if each blob has a recorded, intact copy on a running node that `machine` is linked with.
+/// Returns true if each blob has a recorded, intact copy on a running node that `machine` is linked with, and whose
+/// disk does not hang.
 async fn reaches_copies(cluster: &Cluster, facts: &Facts, machine: usize, image: &Image) -> bool {
     let is_reached = |holder: &Member| {
         holder.machine.is_some_and(|holder| {
-            cluster.machines[holder].is_running() && cluster.are_linked(machine, holder)
+            let is_hung = cluster.machines[holder].parts().is_hung;
+            cluster.machines[holder].is_running() && !is_hung && cluster.are_linked(machine, holder)
         })
     };
     Stock::take(cluster).await.is_ok_and(|stock| {
