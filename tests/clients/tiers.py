@@ -11,13 +11,11 @@ from scenarios import TABLE, Scenario
 
 # One scenario for each feature. The longest come first, so that the workers finish together.
 GATE = (
-    "logs",
     "consistency-edge",
     "edge",
     "witness",
     "regions-rules",
     "recover",
-    "member-remove",
     "versions",
     "secret-rotated",
     "docker",

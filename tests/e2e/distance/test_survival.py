@@ -28,6 +28,7 @@ def pull_layers(contents, node, layers):
         assert contents.request(node, "GET", f"blobs/{digest}") == (200, data)
 
 
+@pytest.mark.full
 def test_two_sites_and_a_witness_go_on_without_one_site(world, tmp_path):
     first, contents = world.found("eu", "2s")
     assert health(first)["survival"] is None

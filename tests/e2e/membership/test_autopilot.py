@@ -10,6 +10,7 @@ from harness.probes import admin, attempt, readyz
 from harness.shell import run
 
 
+@pytest.mark.full
 def test_a_wiped_disk_and_a_dead_voter_that_returns(fleet):
     first, second, third = fleet.three()
     fleet.push(first)
