@@ -58,7 +58,7 @@ pub enum StartupError {
     #[error("`argosy init` or `join` has not finished setting up {}; repeat that command", .0.display())]
     Unfinished(std::path::PathBuf),
     /// An address cannot be listened on.
-    #[error("{key} = {address:?}: {source}")]
+    #[error("{key} = {address:?}: {source}{}", listen_hint(source))]
     Listen {
         /// The configuration key that holds the address.
         key: &'static str,
@@ -112,5 +112,14 @@ impl StartupError {
             | StartupError::Interrupted
             | StartupError::Signals(_) => false,
         }
+    }
+}
+
+fn listen_hint(error: &std::io::Error) -> &'static str {
+    if error.kind() == std::io::ErrorKind::AddrNotAvailable {
+        "; this machine does not have that address. If its address has changed, put the new one in \
+         the configuration"
+    } else {
+        ""
     }
 }

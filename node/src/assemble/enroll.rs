@@ -86,6 +86,7 @@ pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupE
     let secret = await_secret(config, &reason).await?;
     let own = LiveCredentials::new(Credentials::issue(&secret, Bearer::Node(NO_ID))?)?;
     let listener = host.listen_grpc(&config.raw.grpc.listen).await?;
+    let loopback = listener.loopback_address();
     let server = work.spawn(
         "serve gRPC while waiting to join",
         lobby::serve(
@@ -96,8 +97,8 @@ pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupE
             work.token(),
         ),
     );
-    let (endpoints, current) = watch::channel(address::local_endpoints(config));
-    if let Some(socket) = LocalSocket::open(config)? {
+    let (endpoints, current) = watch::channel(address::local_endpoints(config, loopback));
+    if let Some(socket) = LocalSocket::open(config, loopback)? {
         socket.serve_with(move || current.borrow().clone(), own, &work);
     }
     // Check the data directory on every attempt, because a volume with existing data may be mounted late.
@@ -293,7 +294,7 @@ async fn ask(
         }
     }
     // Point the local `clusterctl` at cluster members first, because they can report more than this node can.
-    members.extend(address::local_endpoints(config));
+    members.extend(address::local_endpoints(config, None));
     endpoints.send_replace(members);
     failures.sort();
     if !failures.is_empty() {

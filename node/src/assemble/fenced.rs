@@ -50,6 +50,7 @@ pub(crate) async fn wait(config: &Config, host: &dyn Host) -> Result<(), Startup
     enroll::serve_probes(config, host, &work, format!("{said}\n")).await?;
     let credentials = credentials::of(&own, "").await?;
     let listener = host.listen_grpc(&config.raw.grpc.listen).await?;
+    let loopback = listener.loopback_address();
     let lobby = Lobby::Fenced(said);
     let server = work.spawn(
         "serve gRPC while fenced",
@@ -61,8 +62,8 @@ pub(crate) async fn wait(config: &Config, host: &dyn Host) -> Result<(), Startup
             work.token(),
         ),
     );
-    if let Some(socket) = LocalSocket::open(config)? {
-        let mut endpoints = address::local_endpoints(config);
+    if let Some(socket) = LocalSocket::open(config, loopback)? {
+        let mut endpoints = address::local_endpoints(config, loopback);
         endpoints.extend(seeds::read(config).unwrap_or_default());
         socket.serve_with(move || endpoints.clone(), credentials, &work);
     }

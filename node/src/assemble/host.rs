@@ -13,6 +13,7 @@ use trust::link::{Network, Tcp};
 
 pub use crate::assemble::stores::Stores;
 use crate::config::Config;
+use crate::grpc::server::GrpcSockets;
 pub use crate::grpc::server::{GrpcListener, GrpcServer};
 pub use crate::http::{HttpHandler, HttpListener, HttpServer};
 use crate::startup_error::StartupError;
@@ -71,7 +72,8 @@ impl Host for System {
     }
 
     async fn listen_grpc(&self, address: &str) -> Result<Box<dyn GrpcListener>, StartupError> {
-        Ok(Box::new(listen("grpc.listen", address).await?))
+        let configured = listen("grpc.listen", address).await?;
+        Ok(Box::new(GrpcSockets::around(configured).await))
     }
 
     async fn listen_http(

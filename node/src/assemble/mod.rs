@@ -205,7 +205,7 @@ impl Node {
         let refill = monitoring::open_refill(&disk.stores).await?;
         let listeners = http_listeners(config, &*host).await?;
         let grpc_listener = host.listen_grpc(&raw.grpc.listen).await?;
-        let socket = LocalSocket::open(config)?;
+        let socket = LocalSocket::open(config, grpc_listener.loopback_address())?;
         let credentials = credentials::of(config, &disk.directory.disk_id()).await?;
         let credentials = credentials.over(host.network());
         let dialer = Dialer::live(&credentials);

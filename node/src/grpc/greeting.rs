@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use rustix::net::Shutdown;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-use tonic::transport::server::TcpIncoming;
 use trust::{LiveCredentials, TlsStream};
 
 /// Handshakes that may be under way at once; further callers wait.
@@ -29,7 +28,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Whoever connects, once it is known who that is. One that says nothing holds up nobody at another address.
 pub(super) fn greeted(
-    incoming: TcpIncoming,
+    incoming: impl Stream<Item = io::Result<TcpStream>> + Send,
     credentials: LiveCredentials,
 ) -> impl Stream<Item = io::Result<TlsStream<TcpStream>>> {
     let places = Arc::new(Semaphore::new(STRANGERS_MAX));

@@ -1,6 +1,7 @@
 //! Serves a node's gRPC services on a listener.
 
 use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -55,20 +56,66 @@ impl GrpcServer {
 pub trait GrpcListener: Send {
     /// Accepts connections and serves them with `server`.
     fn serve(self: Box<Self>, server: GrpcServer) -> BoxFuture<'static, Result<(), Error>>;
+
+    /// Returns an additional loopback address at which the listener accepts connections, if it has one.
+    fn loopback_address(&self) -> Option<SocketAddr> {
+        None
+    }
+}
+
+/// The TCP sockets of a node's gRPC server.
+pub(crate) struct GrpcSockets {
+    configured: TcpListener,
+    /// The local `clusterctl` uses this socket, because the configured address stops working if the machine loses it.
+    loopback: Option<TcpListener>,
+}
+
+impl GrpcSockets {
+    /// Adds a free loopback port if `configured` is bound to one address of the network.
+    pub(crate) async fn around(configured: TcpListener) -> GrpcSockets {
+        let is_on_loopback = |own: SocketAddr| own.ip().is_loopback() || own.ip().is_unspecified();
+        let loopback = if configured.local_addr().is_ok_and(is_on_loopback) {
+            None
+        } else {
+            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.ok()
+        };
+        GrpcSockets {
+            configured,
+            loopback,
+        }
+    }
+}
+
+impl GrpcListener for GrpcSockets {
+    fn serve(self: Box<Self>, server: GrpcServer) -> BoxFuture<'static, Result<(), Error>> {
+        let sockets = [self.configured].into_iter().chain(self.loopback);
+        let incoming = futures::stream::select_all(sockets.map(accept));
+        let incoming = greeted(incoming, server.credentials());
+        Box::pin(server.serve(incoming))
+    }
+
+    fn loopback_address(&self) -> Option<SocketAddr> {
+        self.loopback.as_ref()?.local_addr().ok()
+    }
 }
 
 impl GrpcListener for TcpListener {
     fn serve(self: Box<Self>, server: GrpcServer) -> BoxFuture<'static, Result<(), Error>> {
-        // Set the TCP user timeout on the listener, because accepted connections inherit it.
-        let timeout_ms =
-            u32::try_from(trust::link::UNACKNOWLEDGED_TIMEOUT.as_millis()).unwrap_or(0);
-        if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&*self, timeout_ms) {
-            tracing::warn!(%error, "failed to set TCP_USER_TIMEOUT");
-        }
-        // Set TCP_NODELAY here, because tonic's own setting only applies to listeners that it creates. Otherwise the
-        // last frame of a response waits 40 ms for a delayed ACK.
-        let incoming = TcpIncoming::from(*self).with_nodelay(Some(true));
-        let incoming = greeted(incoming, server.credentials());
-        Box::pin(server.serve(incoming))
+        let sockets = GrpcSockets {
+            configured: *self,
+            loopback: None,
+        };
+        Box::new(sockets).serve(server)
     }
+}
+
+fn accept(listener: TcpListener) -> TcpIncoming {
+    // Set the TCP user timeout on the listener, because accepted connections inherit it.
+    let timeout_ms = u32::try_from(trust::link::UNACKNOWLEDGED_TIMEOUT.as_millis()).unwrap_or(0);
+    if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&listener, timeout_ms) {
+        tracing::warn!(%error, "failed to set TCP_USER_TIMEOUT");
+    }
+    // Set TCP_NODELAY here, because tonic's own setting only applies to listeners that it creates. Otherwise the
+    // last frame of a response waits 40 ms for a delayed ACK.
+    TcpIncoming::from(listener).with_nodelay(Some(true))
 }

@@ -52,13 +52,14 @@ fn describe(advertised: IpAddr, interfaces: &[IfAddr], is_reached: Option<bool>)
     );
     Some(format!(
         "advertises the address {advertised}, which its machine does not have. If the address has \
-         changed, set `grpc.advertise` in the node's configuration to {current} and restart the node"
+         changed, replace it with {current} in the `[grpc]` section of the node's configuration, and \
+         restart the node"
     ))
 }
 
 /// Returns the addresses at which a program on this machine can reach this node, best first. The advertised address may
-/// be stale, or only valid from outside.
-pub(crate) fn local_endpoints(config: &Config) -> Vec<String> {
+/// be stale, or only valid from outside. `loopback` is the gRPC server's additional address.
+pub(crate) fn local_endpoints(config: &Config, loopback: Option<SocketAddr>) -> Vec<String> {
     let advertised = &config.grpc_advertise;
     // Only a loopback address is sure to stay local. The machine may lose any other address while the node runs.
     let is_local = advertised
@@ -77,6 +78,7 @@ pub(crate) fn local_endpoints(config: &Config) -> Vec<String> {
         }
         address.to_string()
     });
+    let direct = loopback.map(|address| address.to_string()).or(direct);
     let direct = direct.filter(|direct| direct != advertised);
     direct.into_iter().chain([advertised.clone()]).collect()
 }
@@ -97,7 +99,7 @@ mod tests {
         assert!(
             warns("10.0.0.1", None)
                 .unwrap()
-                .contains("to 10.0.0.21 and")
+                .contains("with 10.0.0.21 in")
         );
         assert!(warns("192.0.2.1", Some(false)).is_some());
         assert_eq!(

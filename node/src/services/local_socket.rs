@@ -32,11 +32,14 @@ pub(crate) struct LocalSocket {
 }
 
 impl LocalSocket {
-    /// `None` when the configuration names none.
+    /// Returns `None` when the configuration names no socket. `loopback` is the gRPC server's additional address.
     ///
     /// # Errors
     /// It cannot be made, or something else is in its place.
-    pub(crate) fn open(config: &Config) -> Result<Option<LocalSocket>, StartupError> {
+    pub(crate) fn open(
+        config: &Config,
+        loopback: Option<std::net::SocketAddr>,
+    ) -> Result<Option<LocalSocket>, StartupError> {
         let path = &config.raw.grpc.socket_file;
         if path.as_os_str().is_empty() {
             return Ok(None);
@@ -48,7 +51,7 @@ impl LocalSocket {
         })?;
         Ok(Some(LocalSocket {
             listener,
-            own_endpoints: address::local_endpoints(config),
+            own_endpoints: address::local_endpoints(config, loopback),
         }))
     }
 

@@ -23,21 +23,26 @@ from harness.shell import run
 NETWORK = "198.19.94"
 
 
-@pytest.mark.parametrize("flags", ["", f"--grpc {NETWORK}.1:5100"], ids=["new-address", "bound-address"])
-def test_clusterctl_reaches_the_node_of_its_own_machine(flags):
+@pytest.mark.parametrize("flags", ["", f"--grpc {NETWORK}.1:5100"], ids=["any-address", "bound-address"])
+def test_clusterctl_reaches_its_own_node_after_the_machine_has_changed_its_address(flags):
+    def warnings(access):
+        return str(json.loads(machines.type(1, f"clusterctl {access} --output json health"))["warnings"])
+
     with InstalledMachines(NETWORK, [1]) as machines:
         for program in ("argosy", "clusterctl"):
             shutil.copy(binary(program), machines.file(1, "/usr/local/bin"))
         machines.type(1, f"mkdir -m 700 /run/argosy; argosy init --host registry.test {flags}")
-        if not flags:
-            machines.type(1, f"ip address flush dev {INTERFACE}; ip address add {NETWORK}.21/24 dev {INTERFACE}")
         serve = "ARGOSY__GRPC__SOCKET_FILE=/run/argosy/admin.sock argosy serve --config /etc/argosy.toml"
-        machines.type(1, f"{serve} >serve.log 2>&1 </dev/null &")
-        machines.type(1, "for _ in $(seq 100); do clusterctl health && exit; sleep 0.3; done; cat serve.log; false")
+        machines.type(1, f"{serve} >serve.log 2>&1 </dev/null & echo $! >pid")
+        machines.type(1, "for _ in $(seq 200); do clusterctl health && exit; sleep 0.3; done; cat serve.log; false")
+        assert "does not have" not in warnings("")
+
+        machines.type(1, f"ip address flush dev {INTERFACE}; ip address add {NETWORK}.21/24 dev {INTERFACE}")
         for access in ("", "--secret-file /etc/argosy.secret"):
-            warnings = json.loads(machines.type(1, f"clusterctl {access} --output json health"))["warnings"]
-            advice = f"set `grpc.advertise` in the node's configuration to {NETWORK}.21"
-            assert any(advice in line for line in warnings) == (not flags), warnings
+            assert f"replace it with {NETWORK}.21 in the `[grpc]` section" in warnings(access)
+        if flags:
+            machines.type(1, "kill $(cat pid); until grep -q 'node stopped' serve.log; do sleep 0.1; done", 60)
+            wait_for(lambda: "does not have that address" in machines.type(1, f"{serve} || true", 60), "the hint", 20)
 
 
 def test_clusterctl_prefers_an_endpoint_that_has_a_quorum():
