@@ -4,6 +4,8 @@ use crate::admin::{Member, StatusReply};
 
 /// The name of the obstacle that a node reports in read-only mode.
 pub const READ_ONLY: &str = "read-only";
+/// The cause of the obstacle that a node reports while it does not vote, because it started from an old copy.
+pub const VOTE_WITHHELD: &str = "vote-withheld";
 
 impl StatusReply {
     /// Returns whether the node is in read-only mode, or `None` if it is too old to say.

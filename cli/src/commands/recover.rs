@@ -168,7 +168,11 @@ fn plan(replies: &[StatusReply]) -> Result<Plan, String> {
     let all = voters(best);
     let answers = |node: &u64| replies.iter().any(|reply| reply.node_id == *node);
     let (answering, silent): (Vec<u64>, Vec<u64>) = all.iter().copied().partition(answers);
-    let is_majority = |set: &[u64]| set.iter().filter(|node| answers(node)).count() > set.len() / 2;
+    let can_vote = |node: &&u64| {
+        let mut replies = replies.iter();
+        replies.any(|reply| reply.node_id == **node && !withholds_vote(reply))
+    };
+    let is_majority = |set: &[u64]| set.iter().filter(can_vote).count() > set.len() / 2;
     let has_quorum = match &best.voter_sets[..] {
         [] => is_majority(&all),
         sets => sets.iter().all(|set| is_majority(&set.nodes)),
@@ -194,6 +198,12 @@ fn plan(replies: &[StatusReply]) -> Result<Plan, String> {
         silent,
         without: all.into_iter().filter(|id| *id != best.node_id).collect(),
     })
+}
+
+/// Returns true if the node started from an old copy, and does not vote until the silent voters respond.
+fn withholds_vote(reply: &StatusReply) -> bool {
+    let mut obstacles = reply.obstacles.iter().flat_map(|obstacles| &obstacles.all);
+    obstacles.any(|obstacle| obstacle.cause == proto::status::VOTE_WITHHELD)
 }
 
 fn listed(nodes: &[u64]) -> String {

@@ -17,6 +17,8 @@ pub enum Cause {
     LogDiskStalled,
     /// The node has no quorum, lags, or is not a full member of the cluster.
     Consensus,
+    /// The node has no quorum, and does not vote because it started from a copy that may be out of date.
+    VoteWithheld,
     /// The bucket has another owner.
     BucketFenced,
     /// The blob directory is read-only, unmounted, or has failed a write.
@@ -41,9 +43,10 @@ pub enum Cause {
 
 impl Cause {
     /// Every cause.
-    pub const ALL: [Cause; 12] = [
+    pub const ALL: [Cause; 13] = [
         Cause::LogDiskStalled,
         Cause::Consensus,
+        Cause::VoteWithheld,
         Cause::BucketFenced,
         Cause::BlobDiskUnwritable,
         Cause::DiskFull,
@@ -61,6 +64,7 @@ impl Cause {
         match self {
             Cause::LogDiskStalled => "log-disk-stalled",
             Cause::Consensus => "consensus",
+            Cause::VoteWithheld => proto::status::VOTE_WITHHELD,
             Cause::BucketFenced => "bucket-fenced",
             Cause::BlobDiskUnwritable => "blob-disk-unwritable",
             Cause::DiskFull => "disk-full",

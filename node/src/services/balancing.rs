@@ -81,6 +81,7 @@ impl Pool {
             }
             Cause::LogDiskStalled
             | Cause::Consensus
+            | Cause::VoteWithheld
             | Cause::BucketFenced
             | Cause::BlobDiskUnwritable
             | Cause::DiskFull

@@ -163,6 +163,8 @@ impl Monitor {
         let reason = readiness::of_membership(&self.raft)?;
         let cause = if self.raft.disk_hangs() {
             Cause::LogDiskStalled
+        } else if !self.raft.has_quorum() && !self.raft.voters_awaited_by_copy().is_empty() {
+            Cause::VoteWithheld
         } else {
             Cause::Consensus
         };

@@ -114,7 +114,7 @@ fn of_raft(raft: &RaftNode) -> Option<String> {
     if !awaited.is_empty() && !status.has_quorum {
         return Some(format!(
             "no quorum: this node started from a copy that may be out of date, so it does not vote \
-             until these voters respond: {}. If they are lost, run `argosy recover` \
+             until these voters respond: {}. If they are lost, run `clusterctl recover` \
              (deploy/docs/recovery.md)",
             awaited.join(", ")
         ));

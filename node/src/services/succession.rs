@@ -50,7 +50,8 @@ fn successor(raft: &RaftNode, replication: &Replication) -> Option<NodeId> {
     let candidates = raft.known_voters().into_iter().filter_map(|voter| {
         let causes = replication.obstacles_of(voter)?.of_pushes;
         let is_unfit = |cause: &Cause| {
-            cause.hinders_leading() || matches!(cause, Cause::Consensus | Cause::Other)
+            cause.hinders_leading()
+                || matches!(cause, Cause::Consensus | Cause::VoteWithheld | Cause::Other)
         };
         (holders.contains(&voter) && !causes.iter().any(is_unfit)).then_some((causes.len(), voter))
     });

@@ -11,7 +11,7 @@ import pytest
 from harness import disks
 from harness.cluster import Cluster, binary, wait_for
 from harness.fleet import Fleet
-from harness.probes import readyz
+from harness.probes import attempt, readyz
 from harness.shell import run
 
 NOBODY = 65534
@@ -111,6 +111,7 @@ def test_old_copies_of_two_voters_do_not_outvote_the_third():
                 "the copy says what it waits for",
                 20,
             )
+        assert "argosy recover --config FILE --without 1," in attempt(others[0], "recover").stdout
         first.start()
         cluster.wait_ready()
         assert {node.registry().manifest("app", "after-the-backup").body for node in cluster.nodes} == {image.body}
@@ -145,7 +146,7 @@ def test_an_empty_node_is_not_ready_until_one_more_node_may_stop(tmp_path):
         restart_all(ARGOSY__REPAIR__BYTES_PER_SECOND="1", ARGOSY__REPAIR__BUSY_BYTES_PER_SECOND="1")
         first.admin("health", "--wait", "2m")
 
-        # Two copies are left, so the first empty node is ready. The second one must not count the first one's old copies.
+        # Two copies are left, so this node is ready. The next one must not count the copies that were wiped here.
         replace(third)
         third.wait_ready()
         replace(second)
