@@ -106,7 +106,7 @@ pub enum RegistryError {
     #[error("too many requests")]
     Overloaded,
     /// The blob directory of this node takes no writes; other nodes take the upload.
-    #[error("this node cannot accept uploads: its blob directory is failing or read-only")]
+    #[error("this node cannot accept uploads: its blob directory is failing, stalled or read-only")]
     Unwritable,
     /// No space is left on enough nodes.
     #[error("no space left")]

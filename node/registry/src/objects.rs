@@ -9,6 +9,7 @@ use storage::error::BlobError;
 use crate::append::keep;
 use crate::error::{RegistryError, not_copied, not_stored};
 use crate::sessions::{Receiving, Session, Stored, Writer};
+use crate::upload_owner::lasts;
 use crate::{Caller, Registry, Result};
 
 impl Registry {
@@ -30,7 +31,17 @@ impl Registry {
         if receiving.spread.is_some() {
             *upload = None;
         } else if let Some(upload) = &mut *upload {
-            upload.keep_up(receiving.staged.len_bytes()).await;
+            // A bucket that hangs must not hold the client. The upload fails at its end if the outage goes on.
+            let outage = async {
+                while !self.is_bucket_failing() {
+                    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = upload.keep_up(receiving.staged.len_bytes()) => {}
+                () = outage => {}
+            }
         } else if self.goes_to_bucket(&session.repository).unwrap_or(false) {
             *upload = objects
                 .clone()
@@ -75,11 +86,20 @@ impl Registry {
         }
     }
 
+    /// Writes the blob to the bucket. It gives up during an outage, because the timeouts of a large write take minutes.
     pub(crate) async fn copy_to_bucket(
         &self,
         session: &Session,
         digest: &Digest,
     ) -> Result<Copies> {
+        tokio::select! {
+            biased;
+            copies = self.write_object(session, digest) => copies,
+            () = lasts(|| self.is_bucket_failing()) => Err(RegistryError::BucketUnavailable),
+        }
+    }
+
+    async fn write_object(&self, session: &Session, digest: &Digest) -> Result<Copies> {
         let blob = self
             .blobs
             .open(digest)

@@ -39,9 +39,9 @@ impl Registry {
         self.memory.refusals().are_lasting()
     }
 
-    /// Returns true if `limits.uploads_max` keeps refusing uploads.
+    /// Returns true if `limits.uploads_max` would refuse a new upload, or keeps refusing uploads.
     pub fn has_too_many_uploads(&self) -> bool {
-        self.sessions.refusals.are_lasting()
+        self.sessions.is_full() || self.sessions.refusals.are_lasting()
     }
 }
 

@@ -246,6 +246,12 @@ impl Sessions {
         Ok(session)
     }
 
+    /// Returns true if a new session would find no place.
+    pub(crate) fn is_full(&self) -> bool {
+        let open = self.open.lock();
+        open.len() >= self.max && !open.values().any(Session::is_unused)
+    }
+
     /// The session, when it is in memory.
     pub(crate) fn get(&self, id: &UploadId) -> Option<Arc<Session>> {
         self.open.lock().get(id).cloned()

@@ -1,5 +1,7 @@
 //! Chooses the node that stores the bytes of a new upload, and keeps uploads from waiting for a disk that hangs.
 
+use std::time::Duration;
+
 use metadata::ids::NodeId;
 use metadata::placement::Topology;
 use oci::RepositoryName;
@@ -7,6 +9,10 @@ use replication::obstacles::Cause;
 
 use crate::error::RegistryError;
 use crate::{Registry, Result};
+
+/// How long an upload keeps waiting for a stalled disk or a failing bucket. A very slow disk can look stalled for a
+/// moment, because the kernel reports the progress of a large write only when that write has finished.
+const FAULT_PATIENCE_SECONDS: u32 = 10;
 
 impl Registry {
     /// Returns the node that stores the bytes of a new upload. That is this node, unless it is outside the repository's
@@ -63,11 +69,12 @@ impl Registry {
 
     /// Returns true if this node cannot store an upload now, although it can pass one on to another node.
     fn should_forward_uploads(&self) -> bool {
-        let obstacles = self.replication.obstacles();
-        self.blobs.stalled_directory().is_some()
-            || obstacles
-                .iter()
-                .any(|obstacle| obstacle.cause == Cause::BucketFailing)
+        self.blobs.stalled_directory().is_some() || self.is_bucket_failing()
+    }
+
+    pub(crate) fn is_bucket_failing(&self) -> bool {
+        let mut obstacles = self.replication.obstacles().into_iter();
+        obstacles.any(|obstacle| obstacle.cause == Cause::BucketFailing)
     }
 
     /// Returns whether another node reports that it can store an upload, or `None` if there is no report. The connection
@@ -90,8 +97,17 @@ impl Registry {
     ) -> Result<T> {
         tokio::select! {
             biased;
-            () = self.replication.disk_stalls() => Err(RegistryError::Unwritable),
+            () = lasts(|| self.blobs.stalled_directory().is_some()) => Err(RegistryError::Unwritable),
             outcome = self.run(name, task) => outcome,
         }
+    }
+}
+
+/// Completes when `has_fault` has returned true for [`FAULT_PATIENCE_SECONDS`] without a break.
+pub(crate) async fn lasts(has_fault: impl Fn() -> bool) {
+    let mut seconds = 0;
+    while seconds < FAULT_PATIENCE_SECONDS {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        seconds = if has_fault() { seconds + 1 } else { 0 };
     }
 }

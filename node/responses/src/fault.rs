@@ -19,7 +19,7 @@ impl Fault {
     pub fn of(error: &RegistryError) -> Option<Fault> {
         let cause = match error {
             RegistryError::NoSpace => "too few nodes have free space",
-            RegistryError::Unwritable => "this node's blob directory is not writable",
+            RegistryError::Unwritable => "this node's blob directory is stalled or not writable",
             RegistryError::TooFewCopies { .. } => {
                 "too few nodes are reachable and writable to store the required copies"
             }

@@ -54,6 +54,18 @@ pub fn health_name(health: BlobHealth) -> &'static str {
     }
 }
 
+/// The condition of a blob disk that hangs, as `clusterctl` and `/metrics` name it.
+pub const STALLED: &str = "stalled";
+
+/// Returns the name of the blob directory's condition.
+pub fn disk_name(status: &registry::heal::RepairStatus) -> &'static str {
+    if status.is_stalled {
+        STALLED
+    } else {
+        health_name(status.health)
+    }
+}
+
 fn counts(counts: HealCounts) -> wire::HealCounts {
     wire::HealCounts {
         repaired: counts.repaired,
@@ -99,6 +111,7 @@ impl Heal for HealFront {
     ) -> Result<Response<wire::RepairStatusReply>, Status> {
         let status = self.registry.repair_status().await;
         let status = status.map_err(|error| Status::internal(error.to_string()))?;
+        let health = disk_name(&status).to_owned();
         let node = |known: registry::heal::NodeHealth| wire::NodeHealth {
             node_id: known.node.0,
             state: state_name(known.state).to_owned(),
@@ -112,7 +125,7 @@ impl Heal for HealFront {
             backed_off: status.backed_off as u64,
             counts: Some(counts(status.counts)),
             nodes: status.nodes.into_iter().map(node).collect(),
-            health: health_name(status.health).to_owned(),
+            health,
             suspect_copies: status.suspect_copies as u64,
             checked_ago_ms: status.checked_ago.map(milliseconds),
             next_check_ms: milliseconds(status.next_check_in),

@@ -43,7 +43,7 @@ pub use audit::Auditor;
 pub use backup::BackupFront;
 pub use edge::cache as edge_cache;
 pub use gc::{GcFront, run_on_leader as collect_on_leader};
-pub use heal::{HealFront, health_name, milliseconds, state_name};
+pub use heal::{HealFront, STALLED, disk_name, health_name, milliseconds, state_name};
 pub use members::{Members, OPERATOR_HEADER, refusal, unreachable, was_forwarded};
 pub use placement::PlacementFront;
 pub use plans::PREFIX_BYTES;

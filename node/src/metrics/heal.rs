@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use metadata::query;
 use registry::Registry;
 use registry::heal::RepairStatus;
-use rpc::{health_name, state_name};
+use rpc::{STALLED, disk_name, health_name, state_name};
 use storage::blob::BlobHealth;
 
 use super::page::Page;
@@ -147,12 +147,10 @@ fn conditions(page: &mut Page, status: &RepairStatus) {
         BlobHealth::ReadOnly,
         BlobHealth::Failed,
     ]
-    .map(|health| {
-        (
-            [health_name(health).to_owned()],
-            u8::from(status.health == health),
-        )
-    });
+    .map(health_name)
+    .into_iter()
+    .chain([STALLED])
+    .map(|name| ([name.to_owned()], u8::from(disk_name(status) == name)));
     let help =
         "1 if the blob directory has the health status that the label names, and 0 otherwise.";
     page.gauges("argosy_storage_health", help, ["health"], healths);

@@ -5,6 +5,7 @@ import json
 import random
 import socket
 import struct
+import threading
 
 import pytest
 
@@ -12,6 +13,7 @@ from harness import disks
 from harness.cluster import Cluster, wait_for
 from harness.probes import admin, attempt, readyz, samples
 from harness.registry import sha256
+from harness.remotes import object_store, tap
 
 
 def health(node):
@@ -48,6 +50,16 @@ def test_only_a_minority_leaves_at_the_connection_limit_and_the_refusals_are_lis
 
         stack.close()
         admin(first, "health", "--wait", "2m")
+
+
+def test_a_node_is_sick_for_as_long_as_its_places_for_uploads_are_taken():
+    with Cluster(nodes=1, settings="[limits]\nuploads_max = 1\n") as cluster:
+        (node,), registry = cluster.nodes, cluster.registry()
+        upload = registry.start("app")
+        assert registry.patch(upload, b"data").status == 202
+        assert "limits.uploads_max" in str(health(node)["problems"])
+        assert registry.request("DELETE", upload).status == 204
+        assert health(node)["problems"] == []
 
 
 def test_read_only_mode_fails_no_probe_and_is_shown(stable_leader):
@@ -115,3 +127,23 @@ def test_a_node_with_a_frozen_blob_disk_passes_its_work_on_and_leaves_the_servic
                 wait_for(lambda node=node, status=pull_probe: readyz(node, "?for=pull") == status, "the probe", 5)
                 assert registry.blob("app", registry.push_blob("app", data)).body == data
             admin(first, "health", "--wait", "3m")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("size", [1 << 20, 100 << 20])
+def test_a_push_fails_while_the_bucket_accepts_requests_and_never_responds(tmp_path, size):
+    returned, data = threading.Event(), random.randbytes(size)
+    with (
+        object_store(tmp_path, "moto") as store,
+        tap(store.url) as link,
+        Cluster(nodes=1, settings=store.settings(link.url)) as cluster,
+    ):
+        registry = cluster.registry()
+        wait_for(lambda: admin(cluster.nodes[0], "bucket", "status")["is_in_use"], "the bucket is in use", 20)
+        upload = registry.start("app")
+        link.before = lambda _: returned.wait()
+        try:
+            assert registry.finish(upload, sha256(data), data).status == 503
+        finally:
+            returned.set()
+        wait_for(lambda: registry.push_blob("app", data), "pushes work again", 30)

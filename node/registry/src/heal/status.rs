@@ -65,6 +65,8 @@ pub struct RepairStatus {
     pub nodes: Vec<NodeHealth>,
     /// The blob directory of this node.
     pub health: BlobHealth,
+    /// True if the disk of the blobs hangs. `health` is then `Failed`.
+    pub is_stalled: bool,
     /// Copies of this node that somebody found bad and that are being read again.
     pub suspect_copies: usize,
     /// How long ago the directory was last compared with the state; `None` before the first time.
@@ -97,7 +99,12 @@ impl Registry {
         let (stats, nodes, loss) = self
             .look(|view| Ok((query::stats(view)?, query::nodes(view)?, query::loss(view)?)))?
             .value;
-        let health = self.blobs.health().await.map_err(not_stored)?;
+        let is_stalled = self.blobs.stalled_directory().is_some();
+        let health = if is_stalled {
+            BlobHealth::Failed
+        } else {
+            self.blobs.health().await.map_err(not_stored)?
+        };
         let now = self.heal_clock();
         let memory = self.heal.memory();
         Ok(RepairStatus {
@@ -116,6 +123,7 @@ impl Registry {
                 })
                 .collect(),
             health,
+            is_stalled,
             suspect_copies: memory.inspected.len(),
             checked_ago: memory.last_check.map(|at| now.saturating_sub(at)),
             next_check_in: memory.next_check.saturating_sub(now),

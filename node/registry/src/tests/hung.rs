@@ -54,3 +54,20 @@ async fn a_blob_on_a_hung_disk_is_pushed_again_only_if_another_holder_works() {
         assert_eq!(found.unwrap(), is_unreadable);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_outlasts_a_short_stall_which_repair_status_shows() {
+    let (mut cluster, store) = (Cluster::memory(0, 1, 1), MemoryBlobs::new());
+    cluster.log = MemoryLog::with_nodes(&[NodeId(1)], 1, 1).unwrap();
+    cluster.start(NodeId(1), Arc::new(store.clone()));
+    let (registry, repository, blob) = (cluster.registry(1), repository(), pattern(600_000, 1));
+    store.set_hung(true);
+    let stall = async {
+        tokio::time::sleep(std::time::Duration::from_secs(15)).await;
+        assert!(registry.repair_status().await.unwrap().is_stalled);
+        store.set_hung(false);
+    };
+    let (pushed, ()) = tokio::join!(push(registry, &repository, &blob), stall);
+    pushed.unwrap();
+    assert!(!registry.repair_status().await.unwrap().is_stalled);
+}
