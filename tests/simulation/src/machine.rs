@@ -293,7 +293,8 @@ impl Parts {
         self.blobs.limit(
             DISK_BYTES,
             if self.is_full {
-                DISK_BYTES + 1
+                // The trash takes no space in this store, so the shortage must exceed what a node expects to gain from it.
+                2 * DISK_BYTES
             } else {
                 1 << 20
             },
