@@ -24,7 +24,8 @@ STORIES = {
         ("troubleshooting.md", ["Free a full disk"]),
         ("certificates.md", ["Rotate the secret"]),
         ("membership.md", ["Change a node's address", "Add a node", "Replace a dead node", "Remove a node"]),
-        ("load-balancing.md", ["Kill a node during a push", "Stop the leader", "Terminate TLS at HAProxy"]),
+        ("load-balancing.md", ["Kill a node during a push", "Drop a node's packets", "Stop the leader"]),
+        ("load-balancing.md", ["Terminate TLS at HAProxy"]),
         ("restore.md", ["Test a restore"]),
     ),
     "manual": (
