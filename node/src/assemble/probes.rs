@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use oci::{Algorithm, Digest};
 use proto::blob::{DownloadCertificate, DownloadState, Downloads};
-use replication::obstacles::Cause;
 use runtime::{Job, Shutdown};
 
 use crate::assemble::fronts::Parts;
@@ -132,13 +131,7 @@ fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, work: Work) -> Re
                 return Err("stopping".to_owned());
             }
             let reason = match work {
-                Work::All => {
-                    let obstacles = monitor.assess().await;
-                    let unready = monitor.unready(&obstacles);
-                    unready
-                        .filter(|one| one.cause != Cause::Other)
-                        .map(|one| one.reason.clone())
-                }
+                Work::All => monitor.unready_reason(&monitor.assess().await),
                 Work::Pulls => readiness::reason_for_pulls(&monitor.raft, &monitor.registry)
                     .or_else(|| is_pod.then(|| monitor.sickness_for_pulls()).flatten()),
             };

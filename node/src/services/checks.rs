@@ -12,7 +12,7 @@ use metadata::placement::{DomainKind, Topology};
 use metadata::query;
 use proto::admin::{Findings, StopCheck, Survival, ZoneSurvival};
 use registry::Registry;
-use replication::obstacles::{Cause, Obstacle};
+use replication::obstacles::Obstacle;
 use tls::Tls;
 
 use crate::http::Pending;
@@ -88,11 +88,7 @@ impl Checks {
     /// Returns the reason why this node is not ready, or `None` if it is ready. It adds the reasons of the higher
     /// layers to the reason from `obstacles`.
     pub(crate) fn not_ready(&self, obstacles: &[Obstacle]) -> Option<String> {
-        let unready = self
-            .monitor
-            .unready(obstacles)
-            .filter(|one| one.cause != Cause::Other);
-        let below = unready.map(|one| one.reason.clone());
+        let below = self.monitor.unready_reason(obstacles);
         let awaits_logins = matches!(self.access.mode(), Ok(Mode::Pending));
         let pending = self.pending.borrow().clone();
         let found = below.as_ref().and(

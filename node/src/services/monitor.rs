@@ -116,11 +116,13 @@ impl Monitor {
             .publish_obstacles(all.into_iter().flatten().collect())
     }
 
-    /// Returns the first of `obstacles` for which this node fails `/readyz`.
-    pub(crate) fn unready<'a>(&self, obstacles: &'a [Obstacle]) -> Option<&'a Obstacle> {
-        obstacles
+    /// Returns the reason of the first of `obstacles` for which this node fails `/readyz`. If that obstacle comes from
+    /// the setup check, it returns `None`, because the callers add those reasons themselves.
+    pub(crate) fn unready_reason(&self, obstacles: &[Obstacle]) -> Option<String> {
+        let first = obstacles
             .iter()
-            .find(|one| self.pool().should_leave(obstacles, one, Work::All))
+            .find(|one| self.pool().should_leave(obstacles, one, Work::All))?;
+        (first.cause != Cause::Other).then(|| first.reason.clone())
     }
 
     /// Returns the reason why pulls should go to another node, apart from the reasons of [`readiness::reason_for_pulls`].
