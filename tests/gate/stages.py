@@ -98,7 +98,7 @@ GATE = (
     Stage("scenarios", "one scenario for each feature", pytest("tests/clients", "not full", 3, "load"), ("build",)),
     Stage(
         "e2e",
-        "features with real clients, what releases stored, and three failpoints",
+        "features with real clients, and what releases stored",
         pytest(E2E, "not full", 3),
         ("build", "image"),
         TEST_IMAGE,
@@ -183,7 +183,7 @@ TIERS = {
 # What only later tiers run.
 LEFT_OUT = {
     "quick": "behaviours on three nodes, containers, simulation, most scenarios, e2e tests (the gate)",
-    "gate": "tests marked full, the release build, large models, doctests, chaos, soak, stored plans (--full)",
+    "gate": "tests marked full, the release build, large models, doctests, fault runs, stored plans (--full)",
     "full": "tests marked thorough, fuzzing, new simulated seeds (--thorough)",
     "thorough": "benchmarks (tests/bench)",
 }

@@ -27,7 +27,7 @@ PUSH = "failpoints --point raft_before_sync,index_before_sync,manifest_before_re
 
 # Name: command, minutes after which it has hung, group, markers.
 RUNS = {
-    "failpoints-of-a-push": (PUSH, 10, OTHER, ()),
+    "failpoints-of-a-push": (PUSH, 10, OTHER, FULL),
     "chaos": (f"{EVERYTHING} --minutes 3", 60, CHAOS, FULL),
     "chaos-with-autopilot": (f"{AUTOPILOT} --minutes 3", 40, CHAOS, FULL),
     "sabotage-lose-blobs": (f"{SABOTAGE} lose-blobs --minutes 0.3", 20, CHAOS, FULL),

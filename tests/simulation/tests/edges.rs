@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 #[test]
+#[ignore = "slow: simulates nine nodes"]
 fn edges_are_cheap_when_idle_and_hold_nobody_up_when_they_leave_or_return() -> anyhow::Result<()> {
     const EDGES: u8 = 6;
     let costs = simulation::edges::run(EDGES)?;
