@@ -112,6 +112,7 @@ impl TryFrom<RawConfig> for Config {
             http_advertise,
             grpc_advertise,
             is_secluded: false,
+            given_keys: std::collections::BTreeSet::new(),
         })
     }
 }

@@ -83,9 +83,17 @@ pub struct Config {
     pub seeds: Vec<String>,
     /// The node runs inside `init --restore`, and changes nothing outside its data directory but the bucket's lease.
     pub is_secluded: bool,
+    /// The keys that a file, a variable or a flag has set, as `section.key`.
+    pub given_keys: std::collections::BTreeSet<String>,
 }
 
 impl Config {
+    /// Returns true if the operator has set `section.key`, even if to its default. Some defaults adapt to the node's
+    /// load or size, whereas a configured value is a fixed limit.
+    pub fn is_set(&self, key: &str) -> bool {
+        self.given_keys.contains(key)
+    }
+
     /// The scheme and host under which clients know the registry, as far as this node can tell.
     pub fn origin(&self) -> String {
         match self.raw.http.external_url.trim_end_matches('/') {

@@ -122,7 +122,10 @@ pub fn load_with_distribution(
         );
     }
     Ok(Loaded {
-        config: Config::try_from(raw)?,
+        config: Config {
+            given_keys: sources.keys().cloned().collect(),
+            ..Config::try_from(raw)?
+        },
         sources,
         warnings: warnings.collect(),
         given,

@@ -272,12 +272,29 @@ fn duties_fit_their_cluster() {
     }
 }
 
+const ADAPTIVE_KEYS: [&str; 2] = [
+    "repair.busy_bytes_per_second",
+    "repair.rebalance_bytes_per_second",
+];
+
 /// Every key of every section stands in the example, with its default, and nothing else does.
 #[test]
 fn the_example_shows_every_key_with_its_default() {
     let path =
         std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/config.example.toml");
-    let text = std::fs::read_to_string(path).expect("deploy/config.example.toml");
+    let mut text = std::fs::read_to_string(&path).expect("deploy/config.example.toml");
+    // Setting one of these keys turns an adaptive default into a fixed limit, so a copy of the example must not set them.
+    for key in ADAPTIVE_KEYS {
+        let (_, name) = key.split_once('.').unwrap();
+        text = text.replace(&format!("\n# {name} = "), &format!("\n{name} = "));
+        let is_set = |flags| load(Some(&path), [], flags).unwrap().config.is_set(key);
+        let flags = [("flag", key, "1MiB".to_owned())];
+        assert_eq!(
+            (is_set(&flags[..0]), is_set(&flags)),
+            (false, true),
+            "{key}"
+        );
+    }
     let example: toml::Table = toml::from_str(&text).expect("the example parses");
     let defaults = toml::Table::try_from(RawConfig::default()).expect("defaults serialise");
     assert_eq!(example, defaults);

@@ -18,7 +18,7 @@ use registry::error::RegistryError;
 use responses::carried::{self, Carried};
 use responses::{Fault, HttpError};
 use runtime::Age as _;
-use runtime::{RequestScope, Visit};
+use runtime::{Clients, RequestScope, Visit};
 
 use super::access::Gate;
 use super::headers::{self, DOCKER_CONTENT_DIGEST};
@@ -51,7 +51,7 @@ pub(super) struct Exchange {
     sent_bytes: u64,
     outcome: Outcome,
     /// A guard that counts the client as being served until the request ends.
-    _visit: Option<Visit>,
+    visit: Option<Visit>,
 }
 
 #[derive(Default)]
@@ -65,17 +65,27 @@ struct Outcome {
     error: Option<String>,
 }
 
-struct Received(Arc<AtomicU64>);
+struct Received {
+    bytes: Arc<AtomicU64>,
+    /// Present if the request counts towards the node's load.
+    clients: Option<Clients>,
+}
 
 impl Carried for Received {
     fn count(&mut self, bytes: usize) {
-        self.0.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        if let Some(clients) = &self.clients {
+            clients.count_bytes(bytes as u64);
+        }
     }
 }
 
 impl Carried for Exchange {
     fn count(&mut self, bytes: usize) {
         self.sent_bytes += bytes as u64;
+        if self.visit.is_some() {
+            self.front.clients.count_bytes(bytes as u64);
+        }
     }
 
     /// Records an error that interrupted the response body. Only a `RegistryError` is recorded, because a failed
@@ -98,7 +108,11 @@ impl Exchange {
         let (parts, mut body) = request.into_parts();
         let received = (!body.is_end_stream()).then(Arc::<AtomicU64>::default);
         if let Some(received) = &received {
-            body = carried::wrap(Received(received.clone()), body);
+            let counter = Received {
+                bytes: received.clone(),
+                clients: visit.is_some().then(|| front.clients.clone()),
+            };
+            body = carried::wrap(counter, body);
         }
         let exchange = Exchange {
             head: Head::new(parts, front.options.request_deadline),
@@ -108,7 +122,7 @@ impl Exchange {
             received,
             sent_bytes: 0,
             outcome: Outcome::default(),
-            _visit: visit,
+            visit,
         };
         (exchange, body)
     }

@@ -47,6 +47,10 @@ pub struct ReplicationOptions {
     pub repair_busy_bytes_per_second: u64,
     /// How fast it makes copies for rebalancing, within the two limits above; 0: no other limit. Default 32 MiB.
     pub rebalance_bytes_per_second: u64,
+    /// True if the operator has set `repair_busy_bytes_per_second`. That limit then applies whenever there is any client.
+    pub is_busy_rate_set: bool,
+    /// True if the operator has set `rebalance_bytes_per_second`. That limit then always applies.
+    pub is_rebalance_rate_set: bool,
     /// Lifetime of the ticket of a copy that is kept, in log time. Default 10 min.
     pub repair_ttl_ms: u64,
     /// How long a proposal of replication may take. Default 10 s.
@@ -72,6 +76,8 @@ impl Default for ReplicationOptions {
             repair_bytes_per_second: 0,
             repair_busy_bytes_per_second: 32 << 20,
             rebalance_bytes_per_second: 32 << 20,
+            is_busy_rate_set: false,
+            is_rebalance_rate_set: false,
             repair_ttl_ms: 600_000,
             propose_timeout: Duration::from_secs(10),
         }

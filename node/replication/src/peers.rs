@@ -275,6 +275,11 @@ pub trait BlobPeers: Send + Sync + 'static {
     /// Whether a node, this one or another, serves clients now, as far as is known.
     fn serves_clients(&self, node: NodeId) -> bool;
 
+    /// Returns true if clients really load the node, which may be this node. A few requests are not enough.
+    fn is_busy(&self, node: NodeId) -> bool {
+        self.serves_clients(node)
+    }
+
     /// Whether another node said lately that it takes no copies: its blob directory is read-only or failed.
     fn refuses_copies(&self, node: NodeId) -> bool;
 

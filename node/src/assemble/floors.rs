@@ -177,6 +177,8 @@ fn replication_options(config: &Config) -> ReplicationOptions {
         repair_bytes_per_second: raw.repair.bytes_per_second,
         repair_busy_bytes_per_second: raw.repair.busy_bytes_per_second,
         rebalance_bytes_per_second: raw.repair.rebalance_bytes_per_second,
+        is_busy_rate_set: config.is_set("repair.busy_bytes_per_second"),
+        is_rebalance_rate_set: config.is_set("repair.rebalance_bytes_per_second"),
         ..ReplicationOptions::default()
     }
 }

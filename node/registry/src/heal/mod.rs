@@ -64,6 +64,8 @@ pub(crate) struct Heal {
     inspections: Semaphore,
     /// Saves asking the blob store once it has nothing left to offer.
     has_offered: AtomicBool,
+    /// Starts the next round of repair without the usual pause.
+    repair_continued: Arc<Notify>,
     rebalance_requested: Arc<Notify>,
     scrub_requested: Arc<Notify>,
 }
@@ -108,6 +110,7 @@ impl Heal {
             scrub_pacer: Pacer::new(options.scrub_bytes_per_second),
             inspections: Semaphore::new(INSPECTIONS_AT_ONCE),
             has_offered: AtomicBool::new(false),
+            repair_continued: Arc::default(),
             rebalance_requested: Arc::default(),
             scrub_requested: Arc::default(),
         }
@@ -123,7 +126,7 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     let (heal, round) = (&registry.heal, registry.options.heal.repair_interval);
     let job = |name, action| registry.job(name, action, round);
     registry.repeat(
-        job("repair", "repair missing copies"),
+        job("repair", "repair missing copies").woken_by(heal.repair_continued.clone()),
         |registry| async move { registry.repair_round().await },
     );
     registry.repeat(

@@ -74,6 +74,10 @@ impl Registry {
         let found = self.look(|view| missing(view, self.log.node_id()));
         let (mut blobs, topology) = found.map_err(|error| error.to_string())?.value;
         self.review_failure(&blobs);
+        let (has_more, repaired) = (
+            blobs.len() >= ROUND_BLOBS,
+            self.heal.memory().counts.repaired,
+        );
         // The node whose turn it is may have no source for these.
         let cache = self.replication.cache();
         for blob in blobs
@@ -118,8 +122,11 @@ impl Registry {
                 }
             })
             .await;
-        // A blob that failed has a back-off of its own, and the rounds in between are no success.
         let memory = self.heal.memory();
+        if (has_more || runtime::now() >= until) && memory.counts.repaired > repaired {
+            self.heal.repair_continued.notify_one();
+        }
+        // A blob that failed has a back-off of its own, and the rounds in between are no success.
         memory
             .failed_repair
             .as_ref()

@@ -267,6 +267,12 @@ impl Connection {
         self.is_reachable() && self.contact().report().serves_clients
     }
 
+    /// A peer older than 0.6.0 does not measure its load, so any client counts as load there.
+    pub(super) fn is_busy(&self) -> bool {
+        let is_busy = self.contact().report().is_busy;
+        is_busy.map_or_else(|| self.serves_clients(), |busy| busy && self.is_reachable())
+    }
+
     pub(super) fn refuses_copies(&self) -> bool {
         self.contact().report().refuses_copies
     }

@@ -394,6 +394,13 @@ impl BlobPeers for GrpcPeers {
         self.known(node).is_some_and(|known| known.serves_clients())
     }
 
+    fn is_busy(&self, node: NodeId) -> bool {
+        if node == self.this {
+            return self.clients.are_busy();
+        }
+        self.known(node).is_some_and(|known| known.is_busy())
+    }
+
     fn refuses_copies(&self, node: NodeId) -> bool {
         self.known(node).is_some_and(|known| known.refuses_copies())
     }

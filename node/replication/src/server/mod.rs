@@ -391,6 +391,7 @@ impl BlobService for BlobServer {
                 .is_some_and(|own| !own.log.has_quorum()),
             padding: vec![0; padding_bytes as usize].into(),
             serves_clients: self.0.clients.are_here(),
+            is_busy: Some(self.0.clients.are_busy()),
             downloads: offering.and_then(|own| own.current_downloads()),
             ..self.0.report().clone()
         };

@@ -449,6 +449,12 @@ async fn a_peer_says_whether_it_serves_clients() {
         !wire.peers.serves_clients(NodeId(1)),
         "they are not of this node"
     );
+    assert!(!wire.peers.is_busy(PEER), "one request is no load");
+    eventually("its load is known", async || {
+        wire.clients.count_bytes(1 << 30);
+        wire.peers.is_busy(PEER)
+    })
+    .await;
     drop(visit);
     eventually("they have left", async || !wire.peers.serves_clients(PEER)).await;
 }

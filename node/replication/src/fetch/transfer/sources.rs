@@ -189,12 +189,8 @@ impl Transfer {
         if !self.is_background() {
             return;
         }
-        let turn = async {
-            if self.purpose == Purpose::Rebalance {
-                self.replication.rebalance_pacer.take(bytes).await;
-            }
-            self.replication.keep_pace(source, bytes).await;
-        };
+        let is_rebalancing = self.purpose == Purpose::Rebalance;
+        let turn = self.replication.keep_pace(source, bytes, is_rebalancing);
         tokio::select! {
             () = turn => {}
             () = until(|| !self.is_background()) => {}
