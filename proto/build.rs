@@ -18,6 +18,7 @@ const JSON: &[&str] = &[
     "admin.v1.ApplyReply",
     "admin.v1.AutopilotNode",
     "admin.v1.AutopilotStatus",
+    "admin.v1.Backlog",
     "admin.v1.BackupScheduleStatus",
     "admin.v1.BucketStatus",
     "admin.v1.BucketSweep",

@@ -7,6 +7,7 @@
 mod print;
 
 mod access;
+mod backlog;
 mod client;
 mod commands;
 mod confirm;

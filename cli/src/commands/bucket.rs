@@ -11,6 +11,7 @@ use proto::admin::{
 };
 use serde_json::json;
 
+use crate::backlog;
 use crate::client::{CommandError, Endpoints, request};
 use crate::confirm::confirm;
 use crate::loss::BrokenImages;
@@ -68,10 +69,7 @@ pub(crate) async fn run(
 ) -> Result<(), CommandError> {
     let mut client = BucketClient::new(endpoints.channel().await?);
     let status = match command {
-        Command::Status => client
-            .status(request(BucketStatusRequest {}))
-            .await?
-            .into_inner(),
+        Command::Status => return show_status(endpoints, format).await,
         Command::Restore {
             allow_missing,
             drop_placement_rules,
@@ -113,6 +111,27 @@ pub(crate) async fn run(
         }
     };
     print(format, status);
+    Ok(())
+}
+
+async fn show_status(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
+    let status = status(endpoints).await?;
+    let is_scrubbing = status.scrub.iter().any(|pass| pass.ended_unix_ms == 0);
+    let is_moving = status.is_leaving || status.blobs_to_move > 0;
+    // Asking for the backlogs involves every node, so do it only when there can be any.
+    let backlogs = if status.is_in_use && (is_scrubbing || is_moving) {
+        super::health::backlogs(endpoints, "bucket-").await
+    } else {
+        Vec::new()
+    };
+    if format == Format::Json {
+        backlog::print_json(json!(status), &backlogs);
+    } else {
+        print(format, status);
+        for one in &backlogs {
+            println!("{}", backlog::line(one));
+        }
+    }
     Ok(())
 }
 

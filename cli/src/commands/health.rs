@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use proto::admin::health_client::HealthClient;
-use proto::admin::{HealthRequest, HealthVerdict, JobStatus, StopCheck};
+use proto::admin::{Backlog, HealthRequest, HealthVerdict, JobStatus, StopCheck};
 use serde_json::json;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::Code;
@@ -28,7 +28,7 @@ pub(crate) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobCommand {
-    /// List the jobs of every reachable node, with their last success and last error.
+    /// List the jobs of every reachable node, with their last success, last error and backlog.
     List,
 }
 
@@ -266,5 +266,21 @@ pub(crate) async fn list_jobs(endpoints: &Endpoints, format: Format) -> Result<(
         row,
         |job| json!(job),
     );
+    if format == Format::Table {
+        let backlogs = jobs
+            .iter()
+            .flat_map(|job| job.backlogs.iter().map(|one| (job.node_id, Some(one))));
+        crate::backlog::print_by_node(backlogs);
+    }
     Ok(())
+}
+
+/// Returns the backlogs of the jobs whose names start with `prefix`. They are only an addition to a status, so this
+/// returns none if the cluster's health cannot be read.
+pub(super) async fn backlogs(endpoints: &Endpoints, prefix: &str) -> Vec<Backlog> {
+    let verdict = verdict(endpoints).await.ok().flatten();
+    let jobs = verdict.into_iter().flat_map(|verdict| verdict.jobs);
+    jobs.filter(|job| job.name.starts_with(prefix))
+        .flat_map(|job| job.backlogs)
+        .collect()
 }

@@ -54,7 +54,7 @@ fn as_json(replies: &[RebalanceReply], surplus_copies: u64) -> Value {
         json!({
             "id": reply.node_id, "running": reply.running, "held_bytes": reply.held_bytes,
             "share_bytes": reply.share_bytes, "moved_blobs": reply.moved_blobs,
-            "moved_bytes": reply.moved_bytes, "failed": reply.failed,
+            "moved_bytes": reply.moved_bytes, "failed": reply.failed, "backlog": reply.backlog,
         })
     });
     json!({
@@ -79,6 +79,10 @@ fn print_table(replies: &[RebalanceReply], surplus_copies: u64) {
         ]);
     }
     println!("{table}");
+    let backlogs = replies
+        .iter()
+        .map(|one| (one.node_id, one.backlog.as_ref()));
+    crate::backlog::print_by_node(backlogs);
     if surplus_copies > 0 {
         println!(
             "{} waiting to be deleted after a delay (set by repair.trim_delay_ms)",

@@ -1,7 +1,7 @@
 //! `clusterctl repair`.
 
 use clap::Subcommand;
-use proto::admin::{RepairStatusReply, RepairStatusRequest};
+use proto::admin::{Backlog, RepairStatusReply, RepairStatusRequest};
 use serde_json::{Value, json};
 
 use crate::client::{self, CommandError, Endpoints};
@@ -69,7 +69,14 @@ fn as_json(replies: &[RepairStatusReply], broken: &BrokenImages) -> Value {
             "missing_copies": reply.missing_copies, "states": states.collect::<Vec<_>>(),
         })
     });
-    json!({ "nodes": nodes.collect::<Vec<_>>(), "broken": broken.as_json() })
+    json!({
+        "nodes": nodes.collect::<Vec<_>>(), "broken": broken.as_json(), "backlog": backlog(replies),
+    })
+}
+
+/// Returns the cluster's backlog, which only the leader reports.
+fn backlog(replies: &[RepairStatusReply]) -> Option<&Backlog> {
+    current(replies).find_map(|reply| reply.backlog.as_ref())
 }
 
 /// The replies that speak for the cluster: those of nodes with a quorum, if there are any.
@@ -120,6 +127,9 @@ fn print_tables(replies: &[RepairStatusReply]) {
         ]);
     }
     println!("{table}");
+    if let Some(backlog) = backlog(replies) {
+        println!("{}", crate::backlog::line(backlog));
+    }
     for reply in replies {
         println!("node {}: {}", reply.node_id, describe_checks(reply));
         if let Some(copies) = describe_bad_copies(reply) {

@@ -59,6 +59,7 @@ fn as_json(replies: &[ScrubStatusReply]) -> Value {
             "blobs": reply.blobs, "bytes": reply.bytes, "bad": reply.bad,
             "unrecoverable": reply.unrecoverable, "damaged_manifests": reply.damaged_manifests,
             "quarantine_files": reply.quarantine_files, "quarantine_bytes": reply.quarantine_bytes,
+            "backlog": reply.backlog,
         })
     });
     json!({ "nodes": nodes.collect::<Vec<_>>() })
@@ -91,6 +92,10 @@ fn print_tables(replies: &[ScrubStatusReply]) {
         ]);
     }
     println!("{table}");
+    let backlogs = replies
+        .iter()
+        .map(|one| (one.node_id, one.backlog.as_ref()));
+    crate::backlog::print_by_node(backlogs);
     for reply in replies {
         for digest in &reply.unrecoverable {
             println!(

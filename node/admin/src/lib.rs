@@ -68,7 +68,7 @@ pub use change::Change;
 pub use documents::read_offline;
 pub use error::AdminError;
 pub use governance::Governance;
-pub use health::expiring_tokens;
+pub use health::{describe_backlog, expiring_tokens};
 pub use imagesets::image_set_summaries;
 pub use namespaces::{Namespace, QuotaUse};
 pub use plan::{Held, Review, ReviewOptions, Reviewed};

@@ -13,7 +13,7 @@ use metadata::placement::Topology;
 use metadata::query::{self, BlobGroup};
 use metadata::response::Response;
 use oci::Digest;
-use runtime::{Job, Shutdown};
+use runtime::{Job, JobProgress, Shutdown};
 
 use crate::{Bucket, BucketError, Result};
 
@@ -27,8 +27,34 @@ const TICKET_TTL_MS: u64 = 24 * 3_600_000;
 impl Bucket {
     pub(crate) async fn migrate(self: Arc<Self>, work: Shutdown) {
         let mut job = Job::new(&work, "bucket-move", "move blobs to the bucket", INTERVAL);
+        let progress = job.progress();
         loop {
-            job.run(self.pass()).await;
+            let pass = async {
+                tokio::select! {
+                    biased;
+                    error = self.keep_measuring(&progress) => Err(error),
+                    outcome = self.pass() => outcome,
+                }
+            };
+            job.run(pass).await;
+        }
+    }
+
+    /// Reports the backlog of a move to the bucket or out of it, until the state cannot be read. Only the leader reports
+    /// the backlog, because it covers the whole cluster.
+    async fn keep_measuring(&self, progress: &JobProgress) -> BucketError {
+        loop {
+            let (mut inward_bytes, mut outward_bytes) = (0, 0);
+            if self.log.is_leader() && self.is_in_use() {
+                match self.look(crate::status::sizes) {
+                    Ok(sizes) if sizes.is_leaving => outward_bytes = sizes.bytes,
+                    Ok(sizes) => inward_bytes = sizes.bytes_to_move,
+                    Err(error) => return error,
+                }
+            }
+            progress.report_backlog("move to the bucket", inward_bytes, None);
+            progress.report_backlog("move from the bucket", outward_bytes, None);
+            tokio::time::sleep(INTERVAL).await;
         }
     }
 

@@ -10,12 +10,13 @@ use metadata::resource::{self, SINGLETON};
 use metadata::{log, query};
 use oci::Digest;
 use proto::resource::BucketScrub;
-use runtime::{Job, Pacer, Shutdown};
+use runtime::{Job, JobProgress, Pacer, Shutdown};
 use tokio::time::Instant;
 
 use crate::walk::Walk;
 use crate::{Bucket, Result};
 
+const WORK: &str = "scrub of the bucket";
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum number of bytes that a read is counted as, to account for the overhead of the request.
 const READ_MIN_BYTES: u64 = 64 << 10;
@@ -42,15 +43,17 @@ impl Bucket {
     pub(crate) async fn scrub(self: Arc<Self>, work: Shutdown) {
         let mut job = Job::new(&work, "bucket-scrub", "scrub the bucket", INTERVAL)
             .on_leader(log::leading(&self.log));
+        let progress = job.progress();
         loop {
-            job.run(self.scrub_step()).await;
+            job.run(self.scrub_step(&progress)).await;
         }
     }
 
     /// Starts or continues a scrub. The progress is saved in the replicated state, so that a new leader can resume the
     /// scrub.
-    async fn scrub_step(&self) -> Result<()> {
+    async fn scrub_step(&self, progress: &JobProgress) -> Result<()> {
         if !self.is_leased() {
+            progress.report_backlog(WORK, 0, None);
             return Ok(());
         }
         let last = self.look(|view| resource::get::<Scrub>(view, SINGLETON))?;
@@ -80,13 +83,34 @@ impl Bucket {
         } else if is_requested {
             self.wants_walk.store(true, Ordering::Relaxed);
         }
+        self.report_scrub(&pass, progress)?;
         let outcome = self.read_objects(&mut pass).await;
+        self.report_scrub(&pass, progress)?;
         if last.as_ref() != Some(&pass) {
             self.propose(resource::put::<Scrub>(SINGLETON, pass, None)?)
                 .await?;
         }
         self.scrub_requests.fetch_sub(requests, Ordering::Relaxed);
         outcome
+    }
+
+    /// Reports what the pass has left. Under a monthly budget, only what this month's budget allows counts, and the pass
+    /// is never late, because the operator has chosen cost over speed.
+    fn report_scrub(&self, pass: &BucketScrub, progress: &JobProgress) -> Result<()> {
+        let stored = self.look(|view| query::copies_on(view, NodeId::BUCKET))?;
+        let is_running = pass.ended_unix_ms == 0 && pass.resumes_unix_ms == 0;
+        let left_bytes = stored.bytes.saturating_sub(pass.bytes);
+        let budget_bytes = self.upkeep.scrub_bytes_per_month;
+        if !is_running {
+            progress.report_backlog(WORK, 0, None);
+        } else if budget_bytes > 0 && !pass.is_requested {
+            let allowed_bytes = budget_bytes.saturating_sub(pass.month_bytes);
+            progress.report_backlog(WORK, left_bytes.min(allowed_bytes), None);
+        } else {
+            let due_ms = u128::from(pass.started_unix_ms) + self.upkeep.scrub_interval.as_millis();
+            progress.report_backlog(WORK, left_bytes, u64::try_from(due_ms).ok());
+        }
+        Ok(())
     }
 
     async fn read_objects(&self, pass: &mut BucketScrub) -> Result<()> {
@@ -114,6 +138,7 @@ impl Bucket {
             // budget up.
             self.check_object(digest, &pace).await?;
             (read.after, read.blobs) = (digest.to_string(), read.blobs + 1);
+            read.bytes += size_bytes;
             *pass = read;
         }
         Ok(())

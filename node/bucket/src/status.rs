@@ -67,15 +67,20 @@ pub fn status(view: &dyn MetadataView) -> std::result::Result<BucketStatus, View
     let Some(bucket) = used.clone().or(wanted) else {
         return Ok(BucketStatus::default());
     };
-    let mut status = BucketStatus {
+    Ok(BucketStatus {
         is_in_use: used.is_some(),
         waiting_nodes: waiting(view, &bucket)?,
         url: address(view, bucket)?,
         damaged_blobs: damaged(view, None, DAMAGED_COUNTED_MAX)?.len() as u64,
         scrub: resource::get::<Scrub>(view, SINGLETON)?.map(|stored| stored.body),
-        ..BucketStatus::default()
-    };
-    let topology = Topology::load(view)?;
+        ..sizes(view)?
+    })
+}
+
+/// Returns the part of the status that says what is in the bucket, what has yet to move there, and whether the cluster
+/// is leaving the bucket.
+pub(crate) fn sizes(view: &dyn MetadataView) -> std::result::Result<BucketStatus, ViewError> {
+    let (mut status, topology) = (BucketStatus::default(), Topology::load(view)?);
     status.is_leaving = topology.leaves_bucket;
     for group in query::blob_groups(view)? {
         if group.holders.contains(&NodeId::BUCKET) {

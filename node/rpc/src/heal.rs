@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use admin::describe_backlog;
 use metadata::command::NodeState;
 use metadata::ids::NodeId;
 use oci::Digest;
@@ -132,6 +133,7 @@ impl Heal for HealFront {
             lost_blobs: status.loss.lost_blobs,
             unavailable_blobs: status.loss.unavailable_blobs,
             lacks_quorum: !self.registry.has_quorum(),
+            backlog: status.backlog.as_ref().map(describe_backlog),
         }))
     }
 
@@ -155,6 +157,7 @@ impl Heal for HealFront {
             damaged_manifests: names(&status.damaged_manifests),
             quarantine_files: status.quarantine.files,
             quarantine_bytes: status.quarantine.bytes,
+            backlog: status.backlog.as_ref().map(describe_backlog),
         }))
     }
 
@@ -212,6 +215,7 @@ impl Heal for HealFront {
             moved_bytes: status.counts.moved_bytes,
             failed: status.counts.failed,
             surplus_copies: status.surplus_copies,
+            backlog: status.backlog.as_ref().map(describe_backlog),
         }))
     }
 

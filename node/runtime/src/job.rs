@@ -1,5 +1,6 @@
 //! The runner of background jobs: schedule, leadership, back-off, and a status that operators can list.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::sync::{Arc, Weak};
@@ -9,6 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::backlog::{Backlog, Estimator};
 use crate::changes::Announcer;
 use crate::{Backoff, Clock, Shutdown};
 
@@ -37,6 +39,8 @@ pub struct JobStatus {
     /// True if the job has been failing for longer than is tolerated, which is one minute by default. It is always
     /// false for a job whose failures are only warnings (see [`Job::advisory`]).
     pub is_failing: bool,
+    /// The long-running work of the job. Work that has ended stays in the list, with no bytes left.
+    pub backlogs: Vec<Backlog>,
 }
 
 #[derive(Debug, Default)]
@@ -47,6 +51,15 @@ struct State {
     is_advisory: bool,
     has_advanced: bool,
     clock: Clock,
+    backlogs: BTreeMap<&'static str, Estimator>,
+}
+
+impl State {
+    fn backlogs(&self) -> Vec<Backlog> {
+        let all = self.backlogs.iter();
+        all.map(|(work, estimator)| estimator.backlog(work, self.clock.unix_ms()))
+            .collect()
+    }
 }
 
 /// The background jobs that run in one `Shutdown` task group.
@@ -73,6 +86,7 @@ impl Jobs {
                 is_failing: state
                     .tolerated_until
                     .is_some_and(|until| until <= Instant::now() && !state.is_advisory),
+                backlogs: state.backlogs(),
                 ..state.status.clone()
             })
         };
@@ -93,6 +107,20 @@ impl Jobs {
 pub struct JobProgress(Arc<Mutex<State>>);
 
 impl JobProgress {
+    /// Reports how many bytes of `work` are left, from which the job's status estimates a rate and an end. Report 0 when
+    /// the work has ended. For periodic work, `due_ms` is the Unix time at which its next run should begin.
+    pub fn report_backlog(&self, work: &'static str, left_bytes: u64, due_ms: Option<u64>) {
+        let backlogs = &mut self.0.lock().backlogs;
+        let estimator = backlogs.entry(work).or_insert_with(Estimator::new);
+        estimator.report(left_bytes, due_ms);
+    }
+
+    /// Returns the backlog of `work`, or `None` if nothing of it is left.
+    pub fn backlog(&self, work: &str) -> Option<Backlog> {
+        let mut all = self.0.lock().backlogs().into_iter();
+        all.find(|backlog| backlog.work == work && backlog.left_bytes > 0)
+    }
+
     /// Records a failure that the run will retry by itself. It is logged as "failed to" followed by `action`.
     pub fn stalled(&self, action: &str, error: &str) {
         self.record(action, TOLERANCE, error);
@@ -324,6 +352,7 @@ impl Job {
 
     fn stand_by(&self) {
         self.state().is_standing_by = true;
+        self.state().backlogs.clear();
         self.forget_failures();
     }
 

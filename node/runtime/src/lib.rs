@@ -7,6 +7,7 @@
 //! This crate must not know: what the tasks do, the OCI vocabulary, the wire schema, or any other crate of the
 //! workspace.
 
+mod backlog;
 mod backoff;
 mod blocking;
 mod changes;
@@ -25,6 +26,7 @@ mod time;
 pub mod trace;
 mod turns;
 
+pub use backlog::Backlog;
 pub use backoff::Backoff;
 #[cfg(feature = "simulation")]
 pub use blocking::inline::block_inline;

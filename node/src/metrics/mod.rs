@@ -5,6 +5,7 @@
 //! its labels, and its number of series is limited.
 
 mod heal;
+mod jobs;
 mod page;
 mod sites;
 
@@ -19,7 +20,7 @@ use prometheus::proto::MetricFamily;
 use proto::admin::WebhookStatus;
 use registry::{ReadLevel, Registry};
 use replication::obstacles::{Cause, Obstacle};
-use runtime::{JobStatus, Shutdown};
+use runtime::Shutdown;
 use trust::{Credentials, LiveCredentials};
 
 use self::heal::{broken_images, repair, scrub};
@@ -63,7 +64,7 @@ impl Collector {
         backups(&mut page, &self.raft)?;
         sites::image_sets(&mut page, &self.raft, &self.registry)?;
         tokens(&mut page, &self.raft, self.work.clock().unix_ms())?;
-        jobs(&mut page, &self.work.jobs().list());
+        jobs::add(&mut page, &self.work.jobs().list());
         reads(&mut page, &self.registry);
         cache(&mut page, &self.registry);
         // A disk error must not fail the whole scrape, because the other metrics are needed to report that failure.
@@ -113,33 +114,6 @@ fn risks(page: &mut Page, domain: DomainKind, risks: Option<(usize, usize)>) {
         help,
         ["kind"],
         kinds.map(|(kind, count)| ([kind.to_owned()], count)),
-    );
-}
-
-/// Adds the metrics of background jobs. Their label is called `name`, because Prometheus sets the label `job` itself.
-fn jobs(page: &mut Page, jobs: &[JobStatus]) {
-    let mut gauges = |name, help, value: fn(&JobStatus) -> u64| {
-        page.gauges(
-            name,
-            help,
-            ["name"],
-            jobs.iter().map(|job| ([job.name.clone()], value(job))),
-        );
-    };
-    gauges(
-        "argosy_job_failing",
-        "1 while a background job is failing and so makes the cluster unhealthy.",
-        |job| job.is_failing.into(),
-    );
-    gauges(
-        "argosy_job_consecutive_failures",
-        "Failed runs since a job's last success.",
-        |job| job.failures,
-    );
-    gauges(
-        "argosy_job_last_success_timestamp_seconds",
-        "Unix time of a job's last success on this node; 0 if the job has not succeeded yet.",
-        |job| job.last_success_ms.unwrap_or(0) / 1000,
     );
 }
 

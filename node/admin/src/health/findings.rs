@@ -94,6 +94,7 @@ fn job_status(node: NodeId, job: runtime::JobStatus) -> JobStatus {
         _ => "retrying",
     };
     let (last_error_unix_ms, last_error) = job.last_error.unzip();
+    let backlogs = job.backlogs.iter().filter(|one| one.left_bytes > 0);
     JobStatus {
         name: job.name,
         node_id: node.0,
@@ -105,6 +106,7 @@ fn job_status(node: NodeId, job: runtime::JobStatus) -> JobStatus {
         last_error: last_error.unwrap_or_default(),
         failures: job.failures,
         is_failing: job.is_failing,
+        backlogs: backlogs.map(super::describe_backlog).collect(),
     }
 }
 

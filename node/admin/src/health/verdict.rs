@@ -7,7 +7,7 @@ use metadata::mutant::Mutant;
 use proto::admin::{HealthVerdict, JobStatus, Member, StatusReply, StopCheck};
 use proto::status::{absent_line, differing, differing_replication};
 
-use super::edges;
+use super::{backlog, edges};
 
 /// Builds the health report from this node's status (`own`) and the statuses of the other members that responded.
 pub(crate) fn verdict(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
@@ -72,12 +72,8 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     }
     jobs.sort_by(|a, b| a.name.cmp(&b.name));
     note_failed_jobs(&jobs, &mut problems, &mut warnings);
-    // Missing copies are only a warning, because every push leaves a blob under-replicated for a moment.
-    let missing = speaker.totals.unwrap_or_default().missing_copies;
-    warnings.extend((missing > 0).then(|| {
-        let copies = plural(missing, "blob copy is", "blob copies are");
-        format!("{copies} missing and waiting to be replicated")
-    }));
+    warnings.extend(backlog::late_warnings(&jobs));
+    warnings.extend(missing_copies(speaker, &jobs));
     deduplicate(&mut problems);
     deduplicate(&mut warnings);
     HealthVerdict {
@@ -91,6 +87,14 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
         warnings,
         jobs,
     }
+}
+
+/// Missing copies are only a warning, because every push leaves a blob under-replicated for a moment.
+fn missing_copies(speaker: &StatusReply, jobs: &[JobStatus]) -> Option<String> {
+    let missing = speaker.totals.unwrap_or_default().missing_copies;
+    let copies = plural(missing, "blob copy is", "blob copies are");
+    let estimate = String::from_iter(backlog::of_repair(jobs).map(|text| format!(": {text}")));
+    (missing > 0).then(|| format!("{copies} missing and waiting to be replicated{estimate}"))
 }
 
 /// Returns this node's answer to whether a node may stop. That answer assumes that every node is ready, so it only holds

@@ -17,6 +17,7 @@
 //! A node heals itself only: it makes, drops and reports its own copies. So the work of the cluster is bounded by what
 //! each node does at once, and nothing needs to be handed out by a leader.
 
+mod backlog;
 mod check;
 mod damage;
 mod loss;
@@ -33,8 +34,8 @@ mod trim;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use metadata::ids::NodeId;
@@ -45,6 +46,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::Registry;
 use crate::options::HealOptions;
+use backlog::Backlogs;
 pub use loss::{LossKind, LossPage, LostBlob};
 use planner::Planner;
 pub use rebalance::{RebalanceCounts, RebalanceStatus};
@@ -61,6 +63,8 @@ pub(crate) struct Heal {
     /// Held by who changes the list of damaged copies, which is on the disk.
     listing: tokio::sync::Mutex<()>,
     scrub_pacer: Pacer,
+    /// Set when the jobs start.
+    backlogs: OnceLock<Backlogs>,
     inspections: Semaphore,
     /// Saves asking the blob store once it has nothing left to offer.
     has_offered: AtomicBool,
@@ -108,6 +112,7 @@ impl Heal {
             memory: Mutex::new(memory),
             listing: tokio::sync::Mutex::default(),
             scrub_pacer: Pacer::new(options.scrub_bytes_per_second),
+            backlogs: OnceLock::new(),
             inspections: Semaphore::new(INSPECTIONS_AT_ONCE),
             has_offered: AtomicBool::new(false),
             repair_continued: Arc::default(),
@@ -125,13 +130,24 @@ impl Heal {
 pub(crate) fn start(registry: &Arc<Registry>) {
     let (heal, round) = (&registry.heal, registry.options.heal.repair_interval);
     let job = |name, action| registry.job(name, action, round);
+    let repair = job("repair", "repair missing copies").woken_by(heal.repair_continued.clone());
+    let rebalance = Job::new(&registry.shutdown, "rebalance", "rebalance", Duration::ZERO)
+        .retrying(round, round)
+        .woken_by(heal.rebalance_requested.clone());
+    let scrub = job("scrub", "scrub").woken_by(heal.scrub_requested.clone());
+    heal.backlogs
+        .get_or_init(|| Backlogs::of(&repair, &rebalance, &scrub));
     registry.repeat(
-        job("repair", "repair missing copies").woken_by(heal.repair_continued.clone()),
+        repair,
         |registry| async move { registry.repair_round().await },
     );
     registry.repeat(
         job("node-states", "change the state of a node"),
-        |registry| async move { registry.watch_nodes().await },
+        |registry| async move {
+            // This job measures for the job `repair`, whose own rounds can take hours.
+            registry.measure_repair()?;
+            registry.watch_nodes().await
+        },
     );
     let lost_regions = registry.job(
         "lost-regions",
@@ -145,9 +161,6 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     registry.repeat(job("trim", "drop surplus copies"), |registry| async move {
         registry.trim_surplus().await
     });
-    let rebalance = Job::new(&registry.shutdown, "rebalance", "rebalance", Duration::ZERO)
-        .retrying(round, round)
-        .woken_by(heal.rebalance_requested.clone());
     registry.repeat_paced(rebalance, |registry| async move {
         registry.rebalance_if_wanted().await
     });
@@ -170,7 +183,6 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     registry.repeat_paced(check, |registry| async move {
         registry.check_if_current().await.map(Some)
     });
-    let scrub = job("scrub", "scrub").woken_by(heal.scrub_requested.clone());
     registry.repeat(
         scrub,
         |registry| async move { registry.scrub_if_due().await },

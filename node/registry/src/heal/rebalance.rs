@@ -15,7 +15,9 @@ use metadata::query::{self, BlobGroup, BlobRecord};
 use metadata::view::{MetadataView, ViewError};
 use oci::Digest;
 use replication::placement;
+use runtime::Backlog;
 
+use super::backlog::Work;
 use crate::error::{RegistryError, not_copied, not_stored};
 use crate::{Registry, Result};
 
@@ -51,6 +53,8 @@ pub struct RebalanceStatus {
     pub surplus_copies: u64,
     /// The progress of the current or most recent pass.
     pub counts: RebalanceCounts,
+    /// What the running pass has yet to copy to this node.
+    pub backlog: Option<Backlog>,
 }
 
 impl Registry {
@@ -87,6 +91,7 @@ impl Registry {
                 share_bytes: share(&topology, &groups, me),
                 surplus_copies: groups.iter().map(surplus).sum(),
                 counts,
+                backlog: self.heal.backlog(Work::Rebalance),
             })
         });
         Ok(seen?.value)
@@ -105,6 +110,7 @@ impl Registry {
             }
             self.rebalance().await?;
         }
+        self.heal.report_backlog(Work::Rebalance, 0, None);
         Ok(Some(crate::jobs::UNTIL_WOKEN))
     }
 
@@ -116,6 +122,7 @@ impl Registry {
         if lacking < status.share_bytes / TOLERANCE {
             lacking = 0;
         }
+        self.heal.report_backlog(Work::Rebalance, lacking, None);
         let (me, mut after) = (self.log.node_id(), None);
         while lacking > 0 {
             let (blobs, next) = self.look(|view| candidates(view, me, after))?.value;
@@ -164,6 +171,10 @@ impl Registry {
             Ok(()) => {
                 counts.moved_blobs += 1;
                 counts.moved_bytes += blob.size_bytes;
+                let before = self.heal.backlog(Work::Rebalance);
+                let left_bytes =
+                    before.map_or(0, |all| all.left_bytes.saturating_sub(blob.size_bytes));
+                self.heal.report_backlog(Work::Rebalance, left_bytes, None);
             }
             Err(error @ RegistryError::NoSpace) => return Err(error),
             Err(error) => {

@@ -8,6 +8,7 @@ use metadata::query;
 use oci::Digest;
 use storage::blob::ScrubProgress;
 
+use super::backlog::Work;
 use crate::error::not_stored;
 use crate::failpoints::hit;
 use crate::{Registry, Result};
@@ -66,6 +67,7 @@ impl Registry {
                 .await
                 .map_err(not_stored)?;
             for stat in &page {
+                self.report_scrub(&progress)?;
                 let is_fine = self.scrub_blob(&stat.digest).await;
                 progress.after = Some(stat.digest);
                 progress.blobs += 1;
@@ -77,6 +79,7 @@ impl Registry {
             }
             self.note(progress).await?;
             if progress.ended_at_ms > 0 {
+                self.heal.report_backlog(Work::Scrub, 0, None);
                 tracing::info!(
                     pass = progress.pass,
                     blobs = progress.blobs,
@@ -87,6 +90,18 @@ impl Registry {
                 return Ok(());
             }
         }
+    }
+
+    /// Reports what the pass has left. That is an estimate, because blobs come and go during the pass, and because the
+    /// state does not count an edge's cache.
+    fn report_scrub(&self, progress: &ScrubProgress) -> Result<()> {
+        let me = self.log.node_id();
+        let held = self.look(|view| query::copies_on(view, me))?.value;
+        let interval_ms = self.options.heal.scrub_interval.as_millis();
+        let due_ms = u64::try_from(u128::from(progress.started_at_ms) + interval_ms).ok();
+        let left_bytes = held.bytes.saturating_sub(progress.bytes);
+        self.heal.report_backlog(Work::Scrub, left_bytes, due_ms);
+        Ok(())
     }
 
     async fn note(&self, progress: ScrubProgress) -> Result<()> {

@@ -6,9 +6,10 @@ use metadata::command::NodeState;
 use metadata::ids::NodeId;
 use metadata::query;
 use oci::Digest;
-use runtime::Age as _;
+use runtime::{Age as _, Backlog};
 use storage::blob::{BlobHealth, QuarantineUsage, ScrubProgress};
 
+use super::backlog::Work;
 use crate::error::not_stored;
 use crate::{Registry, Result};
 
@@ -73,6 +74,8 @@ pub struct RepairStatus {
     pub checked_ago: Option<Duration>,
     /// How long until it is compared again; zero while it is, or while this node is not up to date.
     pub next_check_in: Duration,
+    /// The copies that the whole cluster has yet to make. Only the leader reports it.
+    pub backlog: Option<Backlog>,
 }
 
 /// Scrub as one node sees it.
@@ -88,6 +91,8 @@ pub struct ScrubStatus {
     pub damaged_manifests: Vec<Digest>,
     /// What is in quarantine.
     pub quarantine: QuarantineUsage,
+    /// What the running pass has yet to read.
+    pub backlog: Option<Backlog>,
 }
 
 impl Registry {
@@ -127,6 +132,7 @@ impl Registry {
             suspect_copies: memory.inspected.len(),
             checked_ago: memory.last_check.map(|at| now.saturating_sub(at)),
             next_check_in: memory.next_check.saturating_sub(now),
+            backlog: self.heal.backlog(Work::Repair),
         })
     }
 
@@ -152,6 +158,7 @@ impl Registry {
             unrecoverable: damaged.into_iter().collect(),
             damaged_manifests: memory.damaged_manifests.iter().copied().collect(),
             quarantine,
+            backlog: self.heal.backlog(Work::Scrub),
         })
     }
 

@@ -123,3 +123,32 @@ async fn the_sweep_fails_until_it_has_removed_the_file() {
     };
     eventually("the file goes", is_swept).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_reports_the_size_of_the_missing_copies_until_they_are_made() {
+    let cluster = Cluster::memory(2, 2, 1);
+    let set_down = |is_down| {
+        let change = SetNodeState::down(NodeId(2), is_down);
+        cluster.log.apply(Command::SetNodeState(change)).unwrap();
+    };
+    let left_bytes = async |node| {
+        let backlog = cluster
+            .registry(node)
+            .repair_status()
+            .await
+            .unwrap()
+            .backlog;
+        backlog.map(|backlog| backlog.left_bytes)
+    };
+    set_down(true);
+    push_image(cluster.registry(1), &repository(), "v1", 1).await;
+    set_down(false);
+    cluster.log.set_failure(Some(LogError::Lagging));
+    sleep(LONG).await;
+    let stats = metadata::query::stats(&cluster.log.snapshot()).unwrap();
+    assert_eq!(left_bytes(1).await, Some(stats.blob_bytes));
+    assert_eq!(left_bytes(2).await, None);
+    cluster.log.set_failure(None);
+    sleep(LONG).await;
+    assert_eq!(left_bytes(1).await, None);
+}

@@ -70,13 +70,12 @@ impl ClusterPage {
             .count() as u64
     }
 
-    /// Splits the background jobs into those that have had errors (currently failing jobs first) and those that have
-    /// not.
+    /// Splits the background jobs into those with errors or a backlog (currently failing jobs first) and the rest.
     fn jobs(&self) -> (Vec<&JobStatus>, Vec<&JobStatus>) {
         let mut all = Vec::from_iter(&self.map.health.jobs);
         all.sort_by_key(|job| !job.is_failing);
         all.into_iter()
-            .partition(|job| job.is_failing || job.failures > 0)
+            .partition(|job| job.is_failing || job.failures > 0 || !job.backlogs.is_empty())
     }
 
     fn repairs(&self) -> u64 {
