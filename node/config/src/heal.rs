@@ -118,5 +118,6 @@ pub(super) fn check(
         check_first: Duration::from_millis(repair.check_first_ms),
         scrub_interval: Duration::from_millis(scrub.interval_ms),
         scrub_bytes_per_second: scrub.bytes_per_second,
+        ..HealOptions::default()
     })
 }

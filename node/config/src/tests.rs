@@ -272,7 +272,8 @@ fn duties_fit_their_cluster() {
     }
 }
 
-const ADAPTIVE_KEYS: [&str; 2] = [
+const ADAPTIVE_KEYS: [&str; 3] = [
+    "scrub.bytes_per_second",
     "repair.busy_bytes_per_second",
     "repair.rebalance_bytes_per_second",
 ];

@@ -132,6 +132,8 @@ pub struct HealOptions {
     pub scrub_interval: Duration,
     /// How fast a scrub reads; 0: no limit.
     pub scrub_bytes_per_second: u64,
+    /// True if `scrub_bytes_per_second` is a limit. Otherwise the scrub reads faster if it must to meet its interval.
+    pub is_scrub_rate_set: bool,
 }
 
 impl Default for HealOptions {
@@ -147,6 +149,7 @@ impl Default for HealOptions {
             check_first: Duration::from_secs(60),
             scrub_interval: Duration::from_millis(14 * 24 * HOUR_MS),
             scrub_bytes_per_second: 20 << 20,
+            is_scrub_rate_set: true,
         }
     }
 }

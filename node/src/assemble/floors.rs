@@ -221,7 +221,10 @@ fn registry_options(config: &Config) -> RegistryOptions {
         uploads_max: raw.limits.uploads_max,
         upload_max_bytes: Some(raw.limits.blob_max_bytes).filter(|bytes| *bytes > 0),
         gc: config.gc.clone(),
-        heal: config.heal.clone(),
+        heal: registry::HealOptions {
+            is_scrub_rate_set: config.is_set("scrub.bytes_per_second"),
+            ..config.heal.clone()
+        },
         prefetch: config.prefetch.clone(),
     }
 }

@@ -1,6 +1,7 @@
 //! Reading everything again: each blob of this node and each manifest in its state, against the digest.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use metadata::ids::RepositoryId;
@@ -67,8 +68,8 @@ impl Registry {
                 .await
                 .map_err(not_stored)?;
             for stat in &page {
-                self.report_scrub(&progress)?;
-                let is_fine = self.scrub_blob(&stat.digest).await;
+                let rate = self.review_scrub(&progress)?;
+                let is_fine = self.scrub_blob(&stat.digest, rate).await;
                 progress.after = Some(stat.digest);
                 progress.blobs += 1;
                 progress.bytes += stat.size_bytes;
@@ -92,16 +93,26 @@ impl Registry {
         }
     }
 
-    /// Reports what the pass has left. That is an estimate, because blobs come and go during the pass, and because the
-    /// state does not count an edge's cache.
-    fn report_scrub(&self, progress: &ScrubProgress) -> Result<()> {
-        let me = self.log.node_id();
+    /// Reports what the pass has left, and returns the rate at which to continue. Both are estimates, because blobs come
+    /// and go during the pass, and because the state does not count an edge's cache.
+    fn review_scrub(&self, progress: &ScrubProgress) -> Result<u64> {
+        let (me, options) = (self.log.node_id(), &self.options.heal);
         let held = self.look(|view| query::copies_on(view, me))?.value;
-        let interval_ms = self.options.heal.scrub_interval.as_millis();
-        let due_ms = u64::try_from(u128::from(progress.started_at_ms) + interval_ms).ok();
+        let due_ms = u128::from(progress.started_at_ms) + options.scrub_interval.as_millis();
         let left_bytes = held.bytes.saturating_sub(progress.bytes);
-        self.heal.report_backlog(Work::Scrub, left_bytes, due_ms);
-        Ok(())
+        self.heal
+            .report_backlog(Work::Scrub, left_bytes, u64::try_from(due_ms).ok());
+        if options.is_scrub_rate_set {
+            return Ok(options.scrub_bytes_per_second);
+        }
+        let now_ms = self.shutdown.clock().unix_ms();
+        let left_blobs = held.blobs.saturating_sub(progress.blobs);
+        let needed = needed_rate(
+            left_bytes + left_blobs * READ_MIN_BYTES,
+            Duration::from_millis(now_ms.saturating_sub(progress.started_at_ms)),
+            options.scrub_interval,
+        );
+        Ok(needed.max(options.scrub_bytes_per_second))
     }
 
     async fn note(&self, progress: ScrubProgress) -> Result<()> {
@@ -113,9 +124,10 @@ impl Registry {
             .map_err(not_stored)
     }
 
-    async fn scrub_blob(self: &Arc<Self>, digest: &Digest) -> bool {
+    async fn scrub_blob(self: &Arc<Self>, digest: &Digest, bytes_per_second: u64) -> bool {
+        let pacer = &self.heal.scrub_pacer;
         let pace = |bytes| -> BoxFuture<'_, ()> {
-            Box::pin(self.heal.scrub_pacer.take(READ_MIN_BYTES.max(bytes)))
+            Box::pin(pacer.take_at(READ_MIN_BYTES.max(bytes), bytes_per_second))
         };
         match self.blobs.verify(digest, &pace).await {
             Ok(verdict) => self.judge(digest, &verdict).await,
@@ -149,6 +161,15 @@ impl Registry {
             self.heal.scrub_pacer.take(bytes).await;
         }
     }
+}
+
+/// Returns the rate in bytes per second that ends a pass after nine tenths of its interval. The rest is a margin for
+/// restarts and new blobs. A pass that has fallen behind spreads its work over at least a twentieth of the interval, so
+/// that a node which was off for weeks does not read at an unlimited rate.
+fn needed_rate(left_bytes: u64, elapsed: Duration, interval: Duration) -> u64 {
+    let time_left = (interval / 10 * 9).saturating_sub(elapsed);
+    let time_left_ms = time_left.max(interval / 20).as_millis().max(1);
+    u64::try_from(u128::from(left_bytes) * 1000 / time_left_ms).unwrap_or(u64::MAX)
 }
 
 /// What a look at the progress says.
@@ -196,6 +217,22 @@ fn next_pass(last: Option<ScrubProgress>, is_wanted: bool, interval_ms: u128, no
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pass_of_65_terabytes_ends_within_its_interval_even_after_a_pause() {
+        let (hour, interval) = (Duration::from_secs(3600), Duration::from_secs(14 * 86_400));
+        for (hours_off, peak_mib) in [(0, 57), (120, 94)] {
+            let (mut left_bytes, mut peak) = (65_000_000_000_000_u64, 0);
+            let mut elapsed = hour * hours_off;
+            while left_bytes > 0 {
+                let rate = needed_rate(left_bytes, elapsed, interval).max(20 << 20);
+                left_bytes = left_bytes.saturating_sub(rate * hour.as_secs());
+                (elapsed, peak) = (elapsed + hour, peak.max(rate));
+            }
+            assert!(elapsed < interval, "{elapsed:?}");
+            assert!(peak >> 20 <= peak_mib, "{peak}");
+        }
+    }
 
     #[test]
     fn a_pass_begins_when_due_or_asked_for_and_goes_on_after_a_restart() {
