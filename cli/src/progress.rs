@@ -1,8 +1,13 @@
 //! Progress bars, which are drawn on standard error if it is a terminal.
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use parking_lot::Mutex;
+use proto::status::BYTES_LEFT;
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Estimates the remaining time from the average rate so far. Returns `None` early in a transfer, when the rate is not
 /// yet reliable.
@@ -21,6 +26,21 @@ pub(crate) struct Progress {
     bar: ProgressBar,
     /// A separate byte counter, present only if the main bar counts blobs.
     bytes: Option<ProgressBar>,
+    /// Present if a scheduled backup runs this command.
+    report: Option<Arc<Mutex<Report>>>,
+}
+
+/// Tells the leader's schedule how many bytes are left.
+struct Report {
+    left_bytes: u64,
+    printed: Instant,
+}
+
+impl Report {
+    fn print(&mut self) {
+        self.printed = Instant::now();
+        eprintln!("{BYTES_LEFT}{}", self.left_bytes);
+    }
 }
 
 fn bar(what: &'static str, length: u64, style: ProgressStyle) -> ProgressBar {
@@ -48,6 +68,7 @@ impl Progress {
         Progress {
             bar: bar(what, blobs, style),
             bytes: Some(bytes),
+            report: None,
         }
     }
 
@@ -61,10 +82,27 @@ if let Some(time) = estimate(state.pos(), bytes_left, state.elapsed()) { let _ =
         Progress {
             bar: bar(what, bytes, style),
             bytes: None,
+            report: None,
         }
     }
 
+    /// Makes [`Progress::add_bytes`] count down from `left_bytes`, and state the rest on standard error once a second.
+    pub(crate) fn report_backlog(&mut self, left_bytes: u64) {
+        let mut report = Report {
+            left_bytes,
+            printed: Instant::now(),
+        };
+        report.print();
+        self.report = Some(Arc::new(Mutex::new(report)));
+    }
+
     pub(crate) fn add_bytes(&self, bytes: u64) {
+        if let Some(mut report) = self.report.as_ref().map(|report| report.lock()) {
+            report.left_bytes = report.left_bytes.saturating_sub(bytes);
+            if report.printed.elapsed() >= REPORT_INTERVAL {
+                report.print();
+            }
+        }
         match &self.bytes {
             Some(counter) => {
                 counter.inc(bytes);

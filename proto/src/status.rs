@@ -6,6 +6,8 @@ use crate::admin::{Member, StatusReply};
 pub const READ_ONLY: &str = "read-only";
 /// The cause of the obstacle that a node reports while it does not vote, because it started from an old copy.
 pub const VOTE_WITHHELD: &str = "vote-withheld";
+/// The start of the lines in which `clusterctl backup` tells the leader's schedule how many bytes it has left.
+pub const BYTES_LEFT: &str = "bytes left: ";
 
 impl StatusReply {
     /// Returns whether the node is in read-only mode, or `None` if it is too old to say.

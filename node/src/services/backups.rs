@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::sync::Arc;
 
 use admin::Admin;
 use admin::backups::Runner;
+use proto::status::BYTES_LEFT;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use trust::LiveCredentials;
@@ -81,6 +83,51 @@ impl Runner for Clusterctl {
         arguments: &[&str],
         variables: &BTreeMap<String, String>,
     ) -> io::Result<serde_json::Value> {
+        self.execute(arguments, variables, None).await
+    }
+
+    async fn run_reporting(
+        &self,
+        arguments: &[&str],
+        variables: &BTreeMap<String, String>,
+        report: &(dyn Fn(u64) + Send + Sync),
+    ) -> io::Result<serde_json::Value> {
+        self.execute(arguments, variables, Some(report)).await
+    }
+}
+
+type Report<'a> = Option<&'a (dyn Fn(u64) + Send + Sync)>;
+
+/// Runs the command to its end. Its lines about the backlog go to `report`, and are left out of its standard error.
+async fn output_of(command: &mut Command, report: Report<'_>) -> io::Result<Output> {
+    let mut child = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let stderr = child.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    let messages = async {
+        let (mut lines, mut kept) = (BufReader::new(stderr).split(b'\n'), Vec::new());
+        while let Some(line) = lines.next_segment().await? {
+            let text = String::from_utf8_lossy(&line);
+            let left_bytes = text.strip_prefix(BYTES_LEFT).and_then(|n| n.parse().ok());
+            match report.zip(left_bytes) {
+                Some((report, left_bytes)) => report(left_bytes),
+                None => kept.extend(line.into_iter().chain([b'\n'])),
+            }
+        }
+        Ok(kept)
+    };
+    let (output, stderr) = tokio::try_join!(child.wait_with_output(), messages)?;
+    Ok(Output { stderr, ..output })
+}
+
+impl Clusterctl {
+    async fn execute(
+        &self,
+        arguments: &[&str],
+        variables: &BTreeMap<String, String>,
+        report: Report<'_>,
+    ) -> io::Result<serde_json::Value> {
         let store = store_in(arguments).unwrap_or_default();
         let directory = input::cloud::directory_of(store).map(PathBuf::from);
         if let Some(directory) = directory.filter(|path| path.is_absolute()) {
@@ -113,11 +160,11 @@ impl Runner for Clusterctl {
         command
             .arg("backup")
             .args(arguments)
+            .args(report.map(|_| "--report-backlog"))
             .envs(variables)
             .stdin(Stdio::null())
             .kill_on_drop(true);
-        let output = command
-            .output()
+        let output = output_of(&mut command, report)
             .await
             .map_err(|error| io::Error::other(format!("{}: {error}", self.program.display())))?;
         if output.status.success() {

@@ -107,7 +107,10 @@ async fn copy_blobs(
     arguments: &CreateArguments,
     summary: &mut Summary,
 ) -> Result<Written, CommandError> {
-    let progress = Progress::new("copied", summary.blobs);
+    let mut progress = Progress::new("copied", summary.blobs);
+    if arguments.report_backlog {
+        progress.report_backlog(absent_bytes(place, &summary.id).await?);
+    }
     let holders = Holders::new(endpoints, client);
     let mut entries = Entries::open(place, &summary.id).await?;
     let mut present = Present::default();
@@ -144,6 +147,18 @@ async fn copy_blobs(
     }
     summary.save(place).await?;
     Ok(written)
+}
+
+/// Returns the total size of the backup's blobs that the store does not have yet.
+async fn absent_bytes(place: &Place, id: &str) -> Result<u64, CommandError> {
+    let (mut entries, mut present) = (Entries::open(place, id).await?, Present::default());
+    let mut bytes = 0;
+    while let Some(entry) = entries.next().await? {
+        if !present.contains(place, &entry).await? {
+            bytes += entry.size_bytes;
+        }
+    }
+    Ok(bytes)
 }
 
 fn check_missing(missing: &[String], allow_missing: bool) -> Result<(), CommandError> {

@@ -71,6 +71,9 @@ pub(crate) struct CreateArguments {
     /// Skip blobs that have no copy on any node, and record them as missing.
     #[arg(long)]
     allow_missing: bool,
+    /// Used by scheduled backups: state on standard error how many bytes are left.
+    #[arg(long, hide = true)]
+    report_backlog: bool,
     /// Number of blobs to copy in parallel.
     #[arg(long, value_name = "N", default_value_t = PARALLEL, value_parser = parse_parallel)]
     parallel: usize,
@@ -87,7 +90,7 @@ pub(crate) struct ListArguments {
 /// The arguments of `backup verify`.
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArguments {
-    /// Backup ID. Defaults to all backups.
+    /// Backup ID, or `latest` for the newest complete backup. Defaults to all backups.
     #[arg(value_name = "ID")]
     id: Option<String>,
     /// Backup store: a directory or s3://BUCKET/PREFIX.
@@ -103,6 +106,12 @@ pub(crate) struct VerifyArguments {
     /// even on failure.
     #[arg(long, hide = true, value_name = "DIGEST")]
     resume_after: Option<String>,
+    /// With `--resume-after`: start no further blobs after this many milliseconds.
+    #[arg(long, hide = true, value_name = "MS", default_value_t = 300_000)]
+    slice_ms: u64,
+    /// Used by scheduled backups: state on standard error how many bytes are left.
+    #[arg(long, hide = true)]
+    report_backlog: bool,
     /// Number of blobs to verify in parallel.
     #[arg(long, value_name = "N", default_value_t = PARALLEL, value_parser = parse_parallel)]
     parallel: usize,

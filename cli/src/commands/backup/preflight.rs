@@ -144,7 +144,7 @@ impl Target {
         Ok((backup, problems.into_iter().flatten().collect()))
     }
 
-    fn latest(&self, all: &[Summary]) -> Result<Summary, CommandError> {
+    pub(super) fn latest(&self, all: &[Summary]) -> Result<Summary, CommandError> {
         match &descent::tips(all)[..] {
             [] => Err(CommandError::Refused(
                 "the backup store has no complete backup; check the path. It must name the store \

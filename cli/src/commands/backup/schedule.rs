@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
-use crate::values;
+use crate::{backlog, values};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) enum Command {
     /// Set the schedule, and wait for its first backup. Exits with 1 if that fails.
     Set(SetArguments),
-    /// Show the schedule, its last backup and its last error.
+    /// Show the schedule, its last backup, its last error, and what a running backup or verification has left.
     Status,
     /// Stop making scheduled backups. Existing backups are kept.
     Remove,
@@ -62,6 +62,7 @@ pub(super) async fn run(
     format: Format,
     command: Command,
 ) -> Result<(), CommandError> {
+    let is_status = matches!(command, Command::Status);
     let status = match command {
         Command::Set(arguments) => set(endpoints, arguments).await?,
         Command::Status => status(endpoints).await?,
@@ -73,11 +74,23 @@ pub(super) async fn run(
             BackupScheduleStatus::default()
         }
     };
-    let schedule = status.schedule.as_ref().filter(|_| format == Format::Table);
+    let schedule = status.schedule.as_ref();
     let directory = schedule
         .and_then(|one| directory_of(&one.store))
         .map(str::to_owned);
-    print(format, status);
+    let backlogs = if is_status && status.progress.is_some() {
+        crate::commands::health::backlogs(endpoints, "backup").await
+    } else {
+        Vec::new()
+    };
+    if format == Format::Json {
+        backlog::print_json(json!(status), &backlogs);
+        return Ok(());
+    }
+    print(status);
+    for one in &backlogs {
+        println!("{}", backlog::line(one));
+    }
     if let Some(directory) = directory {
         let leader = client::status(endpoints).await?.leader_id;
         let leader = leader
@@ -173,10 +186,7 @@ async fn await_first_backup(
     }
 }
 
-fn print(format: Format, status: BackupScheduleStatus) {
-    if format == Format::Json {
-        return println!("{:#}", json!(status));
-    }
+fn print(status: BackupScheduleStatus) {
     let Some(schedule) = status
         .schedule
         .or_else(|| status.progress.clone()?.schedule)

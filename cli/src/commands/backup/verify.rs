@@ -12,6 +12,7 @@ use super::VerifyArguments;
 use super::create::BlobCopy;
 use super::layout::{self, Entry, Summary};
 use super::place::Place;
+use super::preflight::Target;
 use super::source::{self, Entries};
 use crate::client::{self, CommandError, Endpoints};
 use crate::holders::{Fetched, Holders};
@@ -20,8 +21,6 @@ use crate::progress::Progress;
 
 /// Problems that are told; the others are counted.
 const TOLD: usize = 1000;
-/// After this the schedule records how far it has come.
-const SLICE_TIME: Duration = Duration::from_secs(300);
 
 /// Reads backups again and says what is wrong.
 pub(super) async fn run(
@@ -32,6 +31,9 @@ pub(super) async fn run(
     let place = Place::open(&arguments.from)?;
     let mut findings = Findings::default();
     let chosen = match &arguments.id {
+        Some(id) if id.eq_ignore_ascii_case("latest") => {
+            vec![Target::default().latest(&Summary::load_all(&place).await?)?]
+        }
         Some(id) => vec![complete(&place, id).await?],
         None => all(&place, &mut findings).await?,
     };
@@ -41,19 +43,13 @@ pub(super) async fn run(
         .and_then(|text| Digest::parse(text).ok());
     let mut whole = Vec::new();
     for summary in &chosen {
-        let problems = match after {
-            Some(_) => Vec::new(),
-            None => {
-                own_problems(
-                    &place,
-                    summary,
-                    endpoints.filter(|_| arguments.load),
-                    &mut whole,
-                )
-                .await?
-            }
-        };
-        for problem in problems {
+        // An earlier slice has checked this backup's own files, unless the schedule asks to load them.
+        if after.is_some() && !arguments.load {
+            whole.push(summary.clone());
+            continue;
+        }
+        let loader = endpoints.filter(|_| arguments.load);
+        for problem in own_problems(&place, summary, loader, &mut whole).await? {
             findings.add(format!("{}: {problem}", summary.id));
         }
     }
@@ -68,15 +64,14 @@ pub(super) async fn run(
         until: arguments
             .resume_after
             .as_ref()
-            .map(|_| Instant::now() + SLICE_TIME),
+            .map(|_| Instant::now() + Duration::from_millis(arguments.slice_ms)),
+        reports_backlog: arguments.report_backlog,
     };
     let mut read = Read {
         last: after,
         ..Read::default()
     };
-    let outcome = reader
-        .blobs(after.map_or(&whole, |_| &chosen), &mut read, &mut findings)
-        .await;
+    let outcome = reader.blobs(&whole, &mut read, &mut findings).await;
     if arguments.resume_after.is_some() {
         let error = outcome.err().map(|error| error.to_string());
         let document =
@@ -203,9 +198,14 @@ struct Reader<'a> {
     holders: Option<Holders>,
     parallel: usize,
     until: Option<Instant>,
+    reports_backlog: bool,
 }
 
 impl Reader<'_> {
+    fn is_slice_over(&self) -> bool {
+        self.until.is_some_and(|until| Instant::now() >= until)
+    }
+
     /// Reads the blobs of all these backups after `read.last`, each once.
     async fn blobs(
         &self,
@@ -215,21 +215,25 @@ impl Reader<'_> {
     ) -> Result<(), CommandError> {
         let mut merged = Merged::open(self.place, summaries).await?;
         let most = summaries.iter().map(|summary| summary.blobs).max();
-        let progress = Progress::new("verified", most.unwrap_or_default());
+        let mut progress = Progress::new("verified", most.unwrap_or_default());
+        let skipped_bytes = merged.skip_through(read.last).await?;
+        if self.reports_backlog {
+            let all_bytes: u64 = summaries.iter().map(|summary| summary.blob_bytes).sum();
+            progress.report_backlog(all_bytes.saturating_sub(skipped_bytes));
+        }
         loop {
-            let mut batch = Vec::new();
-            while batch.len() < self.parallel * 16 {
-                match merged.next().await? {
-                    Some((entry, _)) if Some(entry.digest) <= read.last => {}
-                    Some(found) => batch.push(found),
-                    None => break,
-                }
-            }
+            let batch = merged.batch(self.parallel * 16).await?;
             if batch.is_empty() {
                 read.last = None;
                 return Ok(());
+            } else if read.blobs > 0 && self.is_slice_over() {
+                return Ok(());
             }
-            let checks = futures::stream::iter(&batch).map(|(entry, ids)| {
+            // Every slice reads some blobs, however short it is, so that the pass ends.
+            let started = batch.iter().enumerate();
+            let started =
+                started.take_while(|(at, _)| *at < self.parallel || !self.is_slice_over());
+            let checks = futures::stream::iter(started).map(|(_, (entry, ids))| {
                 let progress = &progress;
                 async move { (self.check(entry, progress).await, ids, entry) }
             });
@@ -255,7 +259,7 @@ impl Reader<'_> {
                 .map(|(entry, _)| entry.digest)
                 .take_while(|one| done.contains(one));
             read.last = through.last().or(read.last);
-            if failure.is_some() || self.until.is_some_and(|until| Instant::now() >= until) {
+            if failure.is_some() || done.len() < batch.len() {
                 return failure.map_or(Ok(()), Err);
             }
         }
@@ -333,6 +337,28 @@ impl<'a> Merged<'a> {
             lists.push((summary, entries, first));
         }
         Ok(Merged { lists })
+    }
+
+    /// Skips the blobs up to and including `last`, and returns their total size in all lists.
+    async fn skip_through(&mut self, last: Option<Digest>) -> Result<u64, CommandError> {
+        let mut bytes = 0;
+        for (_, entries, head) in &mut self.lists {
+            while let Some(entry) = head.filter(|entry| Some(entry.digest) <= last) {
+                bytes += entry.size_bytes;
+                *head = entries.next().await?;
+            }
+        }
+        Ok(bytes)
+    }
+
+    async fn batch(&mut self, limit: usize) -> Result<Vec<(Entry, Vec<&'a str>)>, CommandError> {
+        let mut batch = Vec::new();
+        while batch.len() < limit
+            && let Some(found) = self.next().await?
+        {
+            batch.push(found);
+        }
+        Ok(batch)
     }
 
     /// Blobs that were missing when the backup was made are known to be.
@@ -419,6 +445,32 @@ mod tests {
         }
         writer.finish().await.unwrap();
         summary
+    }
+
+    #[tokio::test]
+    async fn slices_of_no_length_read_every_blob_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let place = Place::open(directory.path().to_str().unwrap()).unwrap();
+        let summaries = [save(&place, "one", &["a", "b", "c", "d", "e"], &[]).await];
+        let reader = Reader {
+            place: &place,
+            holders: None,
+            parallel: 2,
+            until: Some(Instant::now()),
+            reports_backlog: false,
+        };
+        let (mut last, mut findings) = (None, Findings::default());
+        for expected in [(2, true), (2, true), (1, false)] {
+            let mut read = Read {
+                last,
+                ..Read::default()
+            };
+            let slice = reader.blobs(&summaries, &mut read, &mut findings);
+            slice.await.unwrap();
+            last = read.last;
+            assert_eq!((read.blobs, last.is_some()), expected);
+        }
+        assert_eq!(BTreeSet::from_iter(findings.problems).len(), 5);
     }
 
     #[tokio::test]

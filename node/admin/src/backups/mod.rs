@@ -1,6 +1,7 @@
 //! Scheduled backups. Their progress is replicated, so that a new leader can resume where the previous one stopped.
 
 mod copies;
+mod steps;
 mod worker;
 
 use access::vault::Vault;
@@ -90,7 +91,7 @@ fn fresh(
 /// Returns the start time of the last backup that had no missing blobs and did not fail verification. Returns 0 if
 /// there is no such backup.
 fn last_good_ms(progress: &BackupProgress) -> u64 {
-    if progress.is_pruned && progress.missing_blobs == 0 {
+    if progress.is_pruned && progress.missing_blobs == 0 && progress.damage.is_empty() {
         progress.last_unix_ms
     } else {
         progress.good_unix_ms

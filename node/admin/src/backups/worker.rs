@@ -10,17 +10,21 @@ use metadata::ids::LogIndex;
 use metadata::resource::{self, ABSENT, SINGLETON};
 use metadata::{log, query};
 use proto::resource::{BackupProgress, BackupSchedule};
-use runtime::Job;
+use runtime::{Job, JobProgress};
 
-use super::{Progress, SECRET, Schedule, fresh, has_backups, last_good_ms};
+use super::steps::{Step, VERIFY_INTERVAL_MS, due, note_backup, note_verification};
+use super::{Progress, SECRET, Schedule, fresh, has_backups};
 use crate::{Admin, AdminError, Result, deadline};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum and maximum delay before a failed backup is retried. The delays are long because each attempt leaves a
 /// metadata snapshot in the backup store until the next pruning.
 const RETRY: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3600));
-const REPEAT_FIRST_MS: u64 = 300_000;
-const VERIFY_INTERVAL_MS: u64 = 7 * 86_400_000;
+/// A slice of a verification lasts for a quarter of the backup interval, and at most this long. A backup that becomes
+/// due waits for the end of the slice.
+const SLICE_MAX_MS: u64 = 300_000;
+const BACKUP: &str = "backup";
+const VERIFICATION: &str = "verification";
 
 /// Runs `clusterctl backup` commands against this node (see design decision 43).
 #[async_trait]
@@ -31,45 +35,16 @@ pub trait Runner: Send + Sync + 'static {
         arguments: &[&str],
         variables: &BTreeMap<String, String>,
     ) -> std::io::Result<serde_json::Value>;
-}
 
-#[derive(Debug, PartialEq, Eq)]
-enum Step {
-    Create,
-    Verify,
-    Prune,
-}
-
-/// Returns the backup step that is due, if any. Old backups are not pruned if the latest backup failed verification.
-fn due(
-    schedule: &BackupSchedule,
-    progress: &BackupProgress,
-    has_all_blobs: bool,
-    now_ms: u64,
-) -> Option<Step> {
-    let mut pause_ms = schedule.interval_ms;
-    if progress.missing_blobs > 0 {
-        // Blobs may be missing only because a node or the bucket was down. Repeat the backup early, with exponential
-        // backoff.
-        let since_ms = progress
-            .last_unix_ms
-            .abs_diff(progress.incomplete_since_unix_ms);
-        pause_ms = pause_ms.min(since_ms.max(REPEAT_FIRST_MS));
-    }
-    let is_old = now_ms.abs_diff(progress.last_unix_ms) >= pause_ms
-        || (progress.awaits_blobs && has_all_blobs);
-    if progress.last_id.is_empty() || (is_old && (progress.is_pruned || !progress.error.is_empty()))
-    {
-        Some(Step::Create)
-    } else if progress.is_pruned
-        || (!progress.damage.is_empty() && progress.error == progress.damage)
-    {
-        // A damaged backup is not verified again, because the result would be the same.
-        None
-    } else if now_ms.abs_diff(progress.verified_unix_ms) >= VERIFY_INTERVAL_MS {
-        Some(Step::Verify)
-    } else {
-        Some(Step::Prune)
+    /// Like [`Runner::run`], for `create` and `verify`. It calls `report` with the number of bytes that the command has
+    /// left, whenever the command states it.
+    async fn run_reporting(
+        &self,
+        arguments: &[&str],
+        variables: &BTreeMap<String, String>,
+        _report: &(dyn Fn(u64) + Send + Sync),
+    ) -> std::io::Result<serde_json::Value> {
+        self.run(arguments, variables).await
     }
 }
 
@@ -81,46 +56,26 @@ fn has_vanished(store: &str, listed: &std::io::Result<serde_json::Value>) -> boo
         && !backups.any(|one| one["complete"] == true)
 }
 
-/// Updates `progress` from the JSON output of `backup create`.
-fn note_backup(progress: &mut BackupProgress, made: &serde_json::Value, now_ms: u64) -> Result<()> {
-    let id = made["id"].as_str();
-    let id =
-        id.ok_or_else(|| AdminError::Internal("clusterctl printed no backup ID".to_owned()))?;
-    progress.good_unix_ms = last_good_ms(progress);
-    (progress.last_id, progress.last_unix_ms, progress.is_pruned) = (id.to_owned(), now_ms, false);
-    progress.verified_through.clear();
-    progress.missing_blobs = made["missing"].as_array().map_or(0, Vec::len) as u64;
-    if progress.missing_blobs == 0 {
-        progress.incomplete_since_unix_ms = 0;
-    } else if progress.incomplete_since_unix_ms == 0 {
-        progress.incomplete_since_unix_ms = now_ms;
-    }
-    progress.missing_example = made["missing"][0].as_str().unwrap_or_default().to_owned();
-    Ok(())
-}
-
-/// Updates `progress` from the JSON output of `backup verify --resume-after`. Each run of that command verifies a part
-/// of the backup, for a few minutes.
-fn note_verification(
-    progress: &mut BackupProgress,
-    found: &serde_json::Value,
+/// Continues the verification in the newest backup. The backup's metadata is loaded once, and at the start of a pass.
+async fn verify_slice(
+    runner: &dyn Runner,
+    job: &JobProgress,
+    variables: &BTreeMap<String, String>,
+    schedule: &BackupSchedule,
+    progress: &BackupProgress,
     now_ms: u64,
-) -> Result<()> {
-    let text = |key: &str| found[key].as_str().unwrap_or_default().to_owned();
-    progress.verified_through = text("resume_after");
-    if let Some(first) = found["problems"][0].as_str() {
-        progress.damage = format!("damage in backup {}: {first:.500}", progress.last_id);
-        return Err(AdminError::Precondition(progress.damage.clone()));
-    } else if !text("error").is_empty() {
-        return Err(AdminError::Precondition(format!(
-            "backup verify: {:.500}",
-            text("error")
-        )));
-    } else if progress.verified_through.is_empty() {
-        progress.verified_unix_ms = now_ms;
-        progress.damage.clear();
-    }
-    Ok(())
+) -> std::io::Result<serde_json::Value> {
+    let (id, after) = (&*progress.last_id, &*progress.verified_through);
+    let slice_ms = SLICE_MAX_MS.min(schedule.interval_ms / 4).to_string();
+    let mut words = vec!["verify", id, "--from", &schedule.store, "--repair"];
+    words.extend(["--resume-after", after, "--slice-ms", &slice_ms]);
+    words.extend((after.is_empty() || progress.loaded_id != id).then_some("--load"));
+    // A pass that a version before 0.6.0 began has no start time.
+    let started_ms = Some(progress.verification_started_unix_ms)
+        .filter(|started_ms| *started_ms > 0 && !after.is_empty());
+    let due_ms = started_ms.unwrap_or(now_ms) + VERIFY_INTERVAL_MS;
+    let report = |left_bytes| job.report_backlog(VERIFICATION, left_bytes, Some(due_ms));
+    runner.run_reporting(&words, variables, &report).await
 }
 
 impl Admin {
@@ -157,8 +112,9 @@ impl Admin {
                     let mut job = Job::new(&admin.work, "backup", "make a backup", INTERVAL)
                         .on_leader(log::leading_original(&admin.log))
                         .retrying(RETRY.0, longest);
+                    let status = job.progress();
                     loop {
-                        job.run(admin.back_up(&*runner, revision, schedule.as_ref()))
+                        job.run(admin.back_up(&*runner, &status, revision, schedule.as_ref()))
                             .await;
                     }
                 }
@@ -169,6 +125,7 @@ impl Admin {
     async fn back_up(
         &self,
         runner: &dyn Runner,
+        job: &JobProgress,
         revision: LogIndex,
         schedule: Option<&BackupSchedule>,
     ) -> Result<()> {
@@ -200,11 +157,15 @@ impl Admin {
             };
             let (mut progress, mut outcome) =
                 (stored.map(|stored| stored.body).unwrap_or_default(), Ok(()));
+            let mut is_only_verifying = false;
             let has_all_blobs = progress.awaits_blobs && self.has_all_blobs()?;
             if progress.schedule.as_ref() != Some(schedule) {
                 progress = fresh(schedule, Some(&progress), self.now_ms());
             } else if let Some(step) = due(schedule, &progress, has_all_blobs, self.now_ms()) {
-                outcome = self.take_step(runner, step, schedule, &mut progress).await;
+                is_only_verifying = step == Step::Verify && progress.is_pruned;
+                outcome = self
+                    .take_step(runner, job, step, schedule, &mut progress)
+                    .await;
                 progress.error = outcome
                     .as_ref()
                     .err()
@@ -213,7 +174,7 @@ impl Admin {
             } else {
                 return Ok(());
             }
-            let is_done = progress.is_pruned;
+            let is_done = progress.is_pruned && progress.verified_through.is_empty();
             self.log
                 .propose(
                     resource::put::<Progress>(SINGLETON, progress, expected)?,
@@ -223,6 +184,9 @@ impl Admin {
                 .await?;
             if is_done || outcome.is_err() {
                 return outcome;
+            } else if is_only_verifying {
+                // A pass takes days, and the job must not show an earlier failure for that long.
+                job.succeeded();
             }
         }
     }
@@ -254,6 +218,7 @@ impl Admin {
     async fn take_step(
         &self,
         runner: &dyn Runner,
+        job: &JobProgress,
         step: Step,
         schedule: &BackupSchedule,
         progress: &mut BackupProgress,
@@ -273,29 +238,24 @@ impl Admin {
         match step {
             Step::Create => {
                 let had_all_blobs = self.has_all_blobs()?;
-                let made = runner
-                    .run(&["create", "--to", store, "--allow-missing"], &variables)
-                    .await
-                    .map_err(failed)?;
-                note_backup(progress, &made, now_ms)?;
+                let due_ms = now_ms.saturating_add(schedule.interval_ms);
+                let report = |left_bytes| job.report_backlog(BACKUP, left_bytes, Some(due_ms));
+                let words = ["create", "--to", store, "--allow-missing"];
+                let made = runner.run_reporting(&words, &variables, &report).await;
+                report(0);
+                note_backup(progress, &made.map_err(failed)?, now_ms)?;
                 progress.awaits_blobs =
                     progress.missing_blobs > 0 && !(had_all_blobs && self.has_all_blobs()?);
                 tracing::info!(id = progress.last_id, store, "made a backup");
             }
             Step::Verify => {
-                let (id, after) = (&*progress.last_id, &*progress.verified_through);
-                let words = [
-                    "verify",
-                    id,
-                    "--from",
-                    store,
-                    "--load",
-                    "--repair",
-                    "--resume-after",
-                    after,
-                ];
-                let found = runner.run(&words, &variables).await.map_err(failed)?;
-                note_verification(progress, &found, now_ms)?;
+                let slice = verify_slice(runner, job, &variables, schedule, progress, now_ms);
+                let found = slice.await.map_err(failed)?;
+                let noted = note_verification(progress, &found, now_ms);
+                if progress.verified_through.is_empty() {
+                    job.report_backlog(VERIFICATION, 0, None);
+                }
+                noted?;
             }
             Step::Prune => {
                 let cluster = self.look(|view| Ok(query::cluster(view)?))?;
@@ -346,91 +306,5 @@ impl Admin {
             .value
             .and_then(|json| serde_json::from_slice(&json).ok());
         Ok(variables.ok_or_else(|| VaultError::Unreadable(SECRET.to_owned()))?)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_failed_verification_stops_pruning_but_not_new_backups() {
-        let (schedule, now) = (
-            BackupSchedule {
-                interval_ms: 1000,
-                ..BackupSchedule::default()
-            },
-            VERIFY_INTERVAL_MS,
-        );
-        let mut progress = BackupProgress::default();
-        let steps = |progress: &BackupProgress| {
-            [now, now + 1000].map(|now_ms| due(&schedule, progress, true, now_ms))
-        };
-        assert_eq!(steps(&progress), [Some(Step::Create), Some(Step::Create)]);
-        (progress.last_id, progress.last_unix_ms) = ("one".to_owned(), now);
-        assert_eq!(steps(&progress), [Some(Step::Verify), Some(Step::Verify)]);
-        progress.error = "corrupt".to_owned();
-        assert_eq!(steps(&progress), [Some(Step::Verify), Some(Step::Create)]);
-        (progress.error, progress.verified_unix_ms) = (String::new(), now);
-        assert_eq!(steps(&progress), [Some(Step::Prune), Some(Step::Prune)]);
-        progress.is_pruned = true;
-        assert_eq!(steps(&progress), [None, Some(Step::Create)]);
-        progress.awaits_blobs = true;
-        assert_eq!(steps(&progress), [Some(Step::Create), Some(Step::Create)]);
-        assert_eq!(due(&schedule, &progress, false, now), None);
-    }
-
-    #[test]
-    fn a_verification_resumes_and_does_not_read_a_damaged_backup_again() {
-        let (now, schedule) = (
-            VERIFY_INTERVAL_MS,
-            BackupSchedule {
-                interval_ms: 1000,
-                ..BackupSchedule::default()
-            },
-        );
-        let mut progress = BackupProgress::default();
-        let made = serde_json::json!({"id": "b"});
-        note_backup(&mut progress, &made, now).unwrap();
-        let verify = |progress: &mut BackupProgress, found: &str| {
-            let outcome = note_verification(progress, &found.parse().unwrap(), now);
-            progress.error = outcome
-                .err()
-                .map(|error| error.to_string())
-                .unwrap_or_default();
-            due(&schedule, progress, true, now)
-        };
-        let interrupted = r#"{"resume_after": "sha256:a", "error": "down"}"#;
-        assert_eq!(verify(&mut progress, interrupted), Some(Step::Verify));
-        assert_eq!(progress.verified_through, "sha256:a");
-        assert_eq!(verify(&mut progress, r#"{"problems": ["rot"]}"#), None);
-        assert_eq!(
-            due(&schedule, &progress, true, now + 1000),
-            Some(Step::Create)
-        );
-        note_backup(&mut progress, &made, now).unwrap();
-        assert_eq!(
-            verify(&mut progress, r#"{"resume_after": "sha256:a"}"#),
-            Some(Step::Verify)
-        );
-        assert!(!progress.damage.is_empty());
-        assert_eq!(verify(&mut progress, "{}"), Some(Step::Prune));
-        assert!(progress.damage.is_empty());
-    }
-
-    #[test]
-    fn a_backup_is_good_once_it_is_checked_and_lacks_nothing() {
-        let mut progress = BackupProgress::default();
-        for (now_ms, missing, is_checked, good_ms) in [
-            (1, vec![], true, 1),
-            (2, vec!["sha256:a"], true, 1),
-            (3, vec![], false, 1),
-            (4, vec![], true, 4),
-        ] {
-            let made = serde_json::json!({"id": "b", "missing": missing});
-            note_backup(&mut progress, &made, now_ms).unwrap();
-            progress.is_pruned = is_checked;
-            assert_eq!(last_good_ms(&progress), good_ms);
-        }
     }
 }

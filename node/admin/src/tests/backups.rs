@@ -17,6 +17,47 @@ struct Recorder {
     failing: Mutex<&'static str>,
 }
 
+/// A store whose verification takes one slice of a second for each of its terabytes.
+struct Large {
+    terabytes: u64,
+    commands: Mutex<Vec<String>>,
+}
+
+#[async_trait]
+impl Runner for Large {
+    async fn run(&self, words: &[&str], _: &BTreeMap<String, String>) -> std::io::Result<Value> {
+        if words[0] == "list" {
+            return Ok(json!([{ "complete": true }]));
+        }
+        let mut commands = self.commands.lock().unwrap();
+        commands.push(words[0].to_owned());
+        Ok(json!({ "id": commands.len().to_string() }))
+    }
+
+    async fn run_reporting(
+        &self,
+        words: &[&str],
+        variables: &BTreeMap<String, String>,
+        report: &(dyn Fn(u64) + Send + Sync),
+    ) -> std::io::Result<Value> {
+        let Some(at) = words.iter().position(|word| *word == "--resume-after") else {
+            return self.run(words, variables).await;
+        };
+        let done = words[at + 1].parse().unwrap_or(0);
+        report((self.terabytes - done) << 40);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let load = if words.contains(&"--load") {
+            "load and "
+        } else {
+            ""
+        };
+        let command = format!("{load}verify {done}");
+        self.commands.lock().unwrap().push(command);
+        let next = Some(done + 1).filter(|next| *next < self.terabytes);
+        Ok(json!({ "resume_after": next.map(|next| next.to_string()) }))
+    }
+}
+
 #[async_trait]
 impl Runner for Recorder {
     async fn run(
@@ -165,4 +206,38 @@ async fn a_backup_without_some_blob_fails_health_until_a_later_one_has_it() {
     assert_eq!(daily.after(minutes(10)).await, "create delete");
     assert!(!daily.has_problem("lacks").await);
     assert_eq!(daily.after(minutes(600)).await, "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn backups_and_pruning_continue_between_the_slices_of_a_verification() {
+    let fixture = Fixture::default();
+    let runner = Arc::new(Large {
+        terabytes: 6,
+        commands: Mutex::default(),
+    });
+    let schedule = BackupSchedule {
+        store: "/backups".to_owned(),
+        interval_ms: DAY.as_secs() * 1000,
+        keep: 7,
+    };
+    let admin = start(&fixture);
+    admin.start_backups(runner.clone(), Some(schedule));
+    while runner.commands.lock().unwrap().len() < 4 {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+    }
+    let findings = admin.findings(&fixture.registry()).await.unwrap();
+    let backlogs = Vec::from_iter(findings.jobs.iter().flat_map(|job| &job.backlogs));
+    assert_eq!(
+        (&*backlogs[0].work, backlogs[0].left_bytes),
+        ("verification", 4 << 40)
+    );
+    fixture.jump(DAY);
+    fixture.pass(60).await;
+    assert_eq!(
+        runner.commands.lock().unwrap().join(", "),
+        "create, load and verify 0, delete, verify 1, verify 2, create, load and verify 3, \
+         delete, verify 4, verify 5"
+    );
+    let findings = admin.findings(&fixture.registry()).await.unwrap();
+    assert!(findings.jobs.iter().all(|job| job.backlogs.is_empty()));
 }
