@@ -269,6 +269,8 @@ pub struct Bucket {
     ownership: watch::Sender<Ownership>,
     journal: journal::State,
     suspects: damage::Suspects,
+    /// Called when this node's own copy of a blob cannot be read.
+    report_damage: OnceLock<Box<dyn Fn(oci::Digest) + Send + Sync>>,
     /// A lock for each blob, so that a check and the repair job do not both replace the same damaged object.
     replacing: runtime::Turns<oci::Digest>,
     /// The number of scrub requests that have not started a scrub yet. A boolean would lose a request that arrives
@@ -325,6 +327,7 @@ impl Bucket {
             ownership: watch::Sender::new(Ownership::Unconfirmed),
             journal: journal::State::default(),
             suspects: damage::Suspects::default(),
+            report_damage: OnceLock::new(),
             replacing: runtime::Turns::default(),
             scrub_requests: AtomicU64::new(0),
             wants_walk: AtomicBool::new(false),

@@ -122,7 +122,22 @@ impl Bucket {
         self.copy_from_disk(digest).await
     }
 
+    /// Sets the function that has a copy on this node's disk verified and replaced. Only the first call has an effect.
+    pub fn report_damage_to(&self, report: impl Fn(Digest) + Send + Sync + 'static) {
+        self.report_damage.get_or_init(|| Box::new(report));
+    }
+
+    /// Uploads this node's copy of a blob. A copy that is missing or corrupt is reported, so that it stops counting and
+    /// the blob's next holder moves the blob instead.
     pub(crate) async fn copy_from_disk(&self, digest: Digest) -> Result<()> {
+        let outcome = self.upload_copy(digest).await;
+        if let (Err(BucketError::Source(_)), Some(report)) = (&outcome, self.report_damage.get()) {
+            report(digest);
+        }
+        outcome
+    }
+
+    async fn upload_copy(&self, digest: Digest) -> Result<()> {
         let opened = self
             .blobs
             .open(&digest)

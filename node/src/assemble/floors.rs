@@ -92,6 +92,7 @@ pub(crate) fn start(
     let blob_server = blob_server(&registry, blobs, clients, work);
     blob_server.relay_through(&replication);
     if let Some((_, bucket)) = &bucket {
+        bucket.report_damage_to(damage_reporter(&registry));
         start_bucket(config, raft, bucket, work);
         blob_server.fall_back_to(bucket.clone());
     }
@@ -160,13 +161,18 @@ fn blob_server(
     });
     let options = ServerOptions::default();
     let server = BlobServer::new(blobs, uploads, options, clients.clone(), work.clone());
-    let suspected = Arc::downgrade(registry);
-    server.report_damage_to(Arc::new(move |digest| {
-        if let Some(registry) = suspected.upgrade() {
+    server.report_damage_to(Arc::new(damage_reporter(registry)));
+    server
+}
+
+/// Returns a function that has this node's copy of a blob verified, and replaced if it is damaged.
+fn damage_reporter(registry: &Arc<Registry>) -> impl Fn(oci::Digest) + Send + Sync + use<> {
+    let registry = Arc::downgrade(registry);
+    move |digest| {
+        if let Some(registry) = registry.upgrade() {
             drop(registry.suspect_copy(digest));
         }
-    }));
-    server
+    }
 }
 
 fn replication_options(config: &Config) -> ReplicationOptions {
