@@ -153,6 +153,7 @@ pub const OPERATIONS: &[Operation] = &[
     row("Backup/RestoreState",        Operator, NoPlan,  &[],                      &["backup restore"]),
     row("Backup/SetSchedule",         Operator, NoPlan,  &[],                      &["backup schedule remove", "backup schedule set"]),
     row("Bucket/CheckObjects",        Operator, NoPlan,  &[],                      &[]),
+    row("Bucket/FindArchived",        Operator, NoPlan,  &[],                      &[]),
     row("Bucket/Claim",               Operator, NoPlan,  &[],                      &["bucket claim"]),
     row("Bucket/Leave",               Operator, NoPlan,  &[],                      &["bucket leave"]),
     row("Bucket/Restore",             Operator, NoPlan,  &[],                      &["bucket restore"]),

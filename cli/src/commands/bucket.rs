@@ -157,12 +157,23 @@ pub(super) async fn sweep(endpoints: &Endpoints) -> Result<Option<BucketSweep>, 
 
 /// Asks the node to check that its bucket has an object for every blob, and to record the missing objects.
 pub(crate) async fn check_objects(endpoints: &Endpoints) -> Result<(), CommandError> {
-    let (mut client, mut cursor) = (
-        BucketClient::new(endpoints.channel().await?),
-        ObjectCursor::default(),
-    );
+    let mut client = BucketClient::new(endpoints.channel().await?);
+    each_page(async |cursor| client.check_objects(cursor).await).await
+}
+
+/// Asks the node to record the objects that a lifecycle rule has archived. That takes one request for each object.
+pub(crate) async fn find_archived(endpoints: &Endpoints) -> Result<(), CommandError> {
+    let mut client = BucketClient::new(endpoints.channel().await?);
+    each_page(async |cursor| client.find_archived(cursor).await).await
+}
+
+/// Repeats a call until its cursor is at the end. Does nothing if the node is too old to know the call.
+async fn each_page(
+    mut call: impl AsyncFnMut(ObjectCursor) -> tonic::Result<tonic::Response<ObjectCursor>>,
+) -> Result<(), CommandError> {
+    let mut cursor = ObjectCursor::default();
     loop {
-        cursor = match client.check_objects(cursor).await {
+        cursor = match call(cursor).await {
             Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(()),
             reply => reply?.into_inner(),
         };

@@ -129,6 +129,47 @@ impl Bucket {
         }
     }
 
+    /// Records the archived objects among one page of the blobs after `after`, and returns the cursor for the next page.
+    /// An archived object is listed with its right size, so only a read reveals it. This reads one byte of each object.
+    pub async fn find_archived(&self, after: Option<Digest>) -> Result<Option<Digest>> {
+        if !self.is_leased() {
+            return Ok(None);
+        }
+        let page =
+            self.look(|view| query::blobs_of_node(view, NodeId::BUCKET, after.as_ref(), PAGE))?;
+        let next = page.last().copied().filter(|_| page.len() == PAGE);
+        let probes = stream::iter(page).map(|digest| self.probe_object(digest));
+        let found: Vec<_> = probes
+            .buffer_unordered(CHECKS_AT_ONCE)
+            .try_collect()
+            .await?;
+        self.record(found.into_iter().flatten().collect()).await?;
+        Ok(next)
+    }
+
+    /// Returns the condition of an object that counts as intact, if its first byte cannot be read.
+    async fn probe_object(&self, digest: Digest) -> Result<Option<(Recorded, Condition)>> {
+        let recorded = self.look(|view| Recorded::load(view, digest))?;
+        let Some(recorded) =
+            recorded.filter(|one| one.condition == Condition::Intact && one.object.size_bytes > 0)
+        else {
+            return Ok(None);
+        };
+        let path = self.store.path(&recorded.object.key);
+        if self
+            .store
+            .client
+            .objects
+            .get_range(&path, 0..1)
+            .await
+            .is_ok()
+        {
+            return Ok(None);
+        }
+        let condition = self.examine(&recorded, &Pacer::new(0)).await?;
+        Ok(Some((recorded, condition)))
+    }
+
     /// Checks that every object exists and has the right size. Damaged objects are uploaded again if this node has a
     /// copy. One call checks everything, so the returned cursor is always `None`.
     pub async fn check_sizes(&self, _after: Option<Digest>) -> Result<Option<Digest>> {

@@ -19,6 +19,8 @@ const FULL_CODES: [&str; 3] = [
     "XMinioAdminBucketQuotaExceeded",
     "QuotaExceeded",
 ];
+/// The error codes of S3 and Azure for an object that a lifecycle rule has moved to an offline storage class.
+const ARCHIVED_CODES: [&str; 2] = ["InvalidObjectState", "BlobArchived"];
 /// The maximum length of an error description. Some stores respond with a whole HTML page.
 const SHOWN_CHARACTERS: usize = 600;
 const MESSAGE_CHARACTERS: usize = 200;
@@ -28,8 +30,8 @@ const MESSAGE_CHARACTERS: usize = 200;
 pub enum Failure {
     /// There is no such object.
     Absent,
-    /// This object cannot be read, although other objects can. Only [`Client::read`](crate::Client::read) detects this
-    /// case.
+    /// This object is archived, or it cannot be read although other objects can. Only
+    /// [`Client::read`](crate::Client::read) detects the second case.
     Unreadable,
     /// The store refuses the credentials or the request.
     Denied,
@@ -79,6 +81,11 @@ pub(crate) fn cause<T: std::error::Error + 'static>(error: &Error) -> Option<&T>
 /// Returns true if the store refused a write because it is out of space or quota.
 pub fn is_full(error: &Error) -> bool {
     cause::<Refusal>(error).is_some_and(Refusal::is_full)
+}
+
+/// Returns true if the store refused a read because the object is in an offline storage class.
+pub fn is_archived(error: &Error) -> bool {
+    cause::<Refusal>(error).is_some_and(|refusal| refusal.failure() == Failure::Unreadable)
 }
 
 /// The error for a response that came from a proxy or another web server instead of the object store.
@@ -136,6 +143,8 @@ impl Refusal {
     pub(crate) fn failure(&self) -> Failure {
         if self.status == StatusCode::TOO_MANY_REQUESTS || THROTTLING_CODES.contains(&&*self.code) {
             Failure::Throttled
+        } else if ARCHIVED_CODES.contains(&&*self.code) {
+            Failure::Unreadable
         } else if self.status.is_server_error()
             || self.status == StatusCode::REQUEST_TIMEOUT
             // S3 reports a stalled upload with this code and status 400.
@@ -178,6 +187,9 @@ pub fn describe(error: &Error) -> String {
     }
     let kind = match Failure::of(error) {
         _ if is_full(error) => "the store is full: ",
+        _ if is_archived(error) => {
+            "the object is archived, so restore it or change the store's lifecycle rules: "
+        }
         Failure::Denied => "the store denies the request: ",
         Failure::Throttled => "the store is throttling requests: ",
         _ => "",

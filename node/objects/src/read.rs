@@ -13,7 +13,7 @@ use object_store::path::Path;
 use object_store::{Attribute, Error, GetOptions, GetRange, ObjectMeta, Result};
 
 use crate::Client;
-use crate::failure::{Failure, Page, Unreadable, cause};
+use crate::failure::{Failure, Page, Unreadable, cause, is_archived};
 use crate::transport::SingleAttempt;
 
 /// The number of attempts to read the failing object between two reads of a control object. The numbers vary, so that a
@@ -126,6 +126,8 @@ impl Client {
         let range = (offset_bytes > 0).then_some(GetRange::Offset(offset_bytes));
         let error = match self.attempt(path, range.clone(), false).await {
             Ok(object) => return Ok(object),
+            // The store names this object as the cause, so no comparison is needed. All others may be archived too.
+            Err(error) if is_archived(&error) => return Err(error),
             Err(error) => error,
         };
         if let Some(outcome) = Box::pin(self.diagnose(path, &range, error)).await? {

@@ -120,6 +120,8 @@ async fn a_failure_of_one_object_is_told_from_a_failure_of_the_store() {
             "InvalidObjectState",
             Failure::Unreadable,
         ),
+        ("p/a", "/p/", 403, "InvalidObjectState", Failure::Unreadable),
+        ("p/a", "/p/", 409, "BlobArchived", Failure::Unreadable),
         ("p/a", "/p/a", 503, "SlowDown", Failure::Throttled),
         ("p/a", "/", 429, "", Failure::Throttled),
         ("p/a", "/", 403, "AccessDenied", Failure::Denied),

@@ -284,12 +284,15 @@ impl Transport {
         let mut response = self.send(request).await?;
         let status = response.status();
         // `object_store` handles these statuses itself, so pass the response through.
-        let is_expected = matches!(status.as_u16(), ..400 | 404 | 409 | 412) || is_imds;
+        // The exception is a conflict on a read, which is how Azure refuses an archived object.
+        let is_expected = matches!(status.as_u16(), ..400 | 404 | 412)
+            || (status == StatusCode::CONFLICT && operation != "get")
+            || is_imds;
         if !is_expected {
             let mut refusal = self.refusal(response).await;
             refusal.lacks_checksum = lacks_checksum;
             let kind = match *failure.insert(refusal.failure()) {
-                Failure::Denied => HttpErrorKind::Unknown,
+                Failure::Denied | Failure::Unreadable => HttpErrorKind::Unknown,
                 _ if refusal.is_full() => HttpErrorKind::Unknown,
                 _ => HttpErrorKind::Request,
             };

@@ -99,6 +99,17 @@ impl Bucket for BucketService {
         }))
     }
 
+    async fn find_archived(&self, request: Request<ObjectCursor>) -> Reply<ObjectCursor> {
+        let after = request.get_ref().after.parse().ok();
+        let next = match &self.bucket {
+            Some(restorer) => restorer.bucket.find_archived(after).await.map_err(failed)?,
+            None => None,
+        };
+        reply(Ok(ObjectCursor {
+            after: next.map(|digest| digest.to_string()).unwrap_or_default(),
+        }))
+    }
+
     async fn restore(&self, request: Request<RestoreBucketRequest>) -> Reply<RestoreBucketReply> {
         let (restorer, load) = (
             self.bucket()?.clone(),

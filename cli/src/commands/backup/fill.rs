@@ -31,6 +31,7 @@ pub(super) async fn run(
     let place = Place::open(&arguments.from)?;
     // Check the bucket first, because objects may have vanished from it without any node having noticed.
     crate::commands::bucket::check_objects(endpoints).await?;
+    crate::commands::bucket::find_archived(endpoints).await?;
     let status = client::status(endpoints).await?;
     let totals = status.totals.unwrap_or_default();
     let lost_blobs = totals.lost_blobs + totals.unavailable_blobs + status.damaged_blobs;
