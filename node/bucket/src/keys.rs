@@ -74,20 +74,43 @@ pub(crate) fn locate(
 /// A ticket that this node has not seen yet does not count as closed. A key in an unknown format is never garbage,
 /// since it may belong to a cluster whose prefix is nested inside ours.
 pub(crate) fn is_garbage(view: &dyn MetadataView, key: &str) -> Result<bool, ViewError> {
-    let parts = Vec::from_iter(key.strip_prefix(BLOBS).unwrap_or_default().split('/'));
-    let (Some(ticket), ["", algorithm, hex, _]) = (ticket_of(key), &parts[..]) else {
+    let Some((ticket, content)) = content_of(view, key)? else {
         return Ok(false);
     };
     if query::ticket(view, ticket)? != TicketState::Closed {
         return Ok(false);
     }
+    match content {
+        Some(digest) => Ok(query::object_ticket(view, &digest)? != Some(ticket)),
+        None => Ok(true),
+    }
+}
+
+/// Returns true if the object holds a blob of an image that has not been deleted.
+pub(crate) fn is_of_live_image(view: &dyn MetadataView, key: &str) -> Result<bool, ViewError> {
+    let Some((ticket, Some(digest))) = content_of(view, key)? else {
+        return Ok(false);
+    };
+    Ok(
+        query::object_ticket(view, &digest)? == Some(ticket)
+            && query::is_referenced(view, &digest)?,
+    )
+}
+
+/// Returns the ticket under which an object was written, and its digest. The digest is absent for a streamed object that
+/// was never recorded. Returns `None` for a key in an unknown format.
+fn content_of(
+    view: &dyn MetadataView,
+    key: &str,
+) -> Result<Option<(TicketId, Option<Digest>)>, ViewError> {
+    let parts = Vec::from_iter(key.strip_prefix(BLOBS).unwrap_or_default().split('/'));
+    let (Some(ticket), ["", algorithm, hex, _]) = (ticket_of(key), &parts[..]) else {
+        return Ok(None);
+    };
     let digest = match record_of(view, key)? {
         Some(record) => record.body.digest,
-        None if *algorithm == STREAMED => return Ok(true),
+        None if *algorithm == STREAMED => return Ok(Some((ticket, None))),
         None => format!("{algorithm}:{hex}"),
     };
-    match Digest::parse(&digest) {
-        Ok(digest) => Ok(query::object_ticket(view, &digest)? != Some(ticket)),
-        Err(_) => Ok(false),
-    }
+    Ok(Digest::parse(&digest).ok().map(|one| (ticket, Some(one))))
 }

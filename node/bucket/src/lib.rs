@@ -20,6 +20,7 @@ mod leave;
 mod live;
 mod migrate;
 mod open;
+mod over_quota;
 mod owner;
 mod reserve;
 mod scrub;
@@ -51,7 +52,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 pub use failures::Outage;
 pub use hold::Hold;
-pub use journal::{Load, Loader, Replica};
+pub use journal::{Load, Loader, Replica, ScratchState};
 pub use open::{BucketOptions, Store};
 pub use status::{in_use, status};
 
@@ -104,6 +105,13 @@ pub enum BucketError {
          `clusterctl gc run --now`"
     )]
     Full,
+    /// The bucket refuses all writes, and none of the remaining garbage can be deleted safely without a write.
+    #[error(
+        "the bucket refuses every write, so the cluster cannot record there that these images \
+         were deleted. Raise the bucket's quota or enlarge the store, and run `clusterctl gc run \
+         --now` again"
+    )]
+    OverQuota,
     /// The blobs that are only in the bucket do not fit on the nodes' disks.
     #[error(
         "the blobs in the bucket do not fit on the nodes: the disks need {} more free space for \

@@ -117,11 +117,18 @@ impl Bucket {
         match self.empty_trash(Pass::All, &mut sweep).await {
             Ok(()) => {}
             Err(
-                error @ (BucketError::Store(_) | BucketError::Timeout | BucketError::Failing(_)),
+                error @ (BucketError::Store(_)
+                | BucketError::Timeout
+                | BucketError::Failing(_)
+                | BucketError::OverQuota),
             ) => {
                 sweep.error = error.to_string();
                 self.trash_due_ms.store(now.0 + 1, Ordering::Relaxed);
                 self.count_left(&mut sweep)?;
+                if error.is_full() || matches!(error, BucketError::OverQuota) {
+                    // The journal may need these objects, so the operator must not be told to remove them by hand.
+                    sweep.left.clear();
+                }
             }
             Err(error) => return Err(error),
         }
@@ -135,7 +142,10 @@ impl Bucket {
         Ok(sweep)
     }
 
-    fn trash_page(&self, after: &mut Option<String>) -> Result<Vec<Stored<TrashedObject>>> {
+    pub(crate) fn trash_page(
+        &self,
+        after: &mut Option<String>,
+    ) -> Result<Vec<Stored<TrashedObject>>> {
         let page = self.look(|view| resource::list::<Trash>(view, "", after.as_deref(), BATCH))?;
         *after = page.last().map(|last| last.name.clone());
         Ok(page)
@@ -161,53 +171,80 @@ impl Bucket {
     /// tried and the error is returned at the end.
     async fn empty_trash(&self, pass: Pass, sweep: &mut BucketSweep) -> Result<()> {
         let _turn = self.deleting.lock().await;
-        let (mut after, mut outcome) = (None, Ok(()));
+        let ttl_ms = if pass == Pass::All {
+            0
+        } else {
+            self.upkeep.trash_ttl_ms
+        };
+        let (now, _) = self.look(query::time)?;
+        let due_ms = self.trash_due_ms.load(Ordering::Relaxed);
+        let is_due = |one: &Stored<TrashedObject>| {
+            let since_ms = one.body.since_ms;
+            since_ms.saturating_add(ttl_ms) <= now.0 || since_ms < due_ms
+        };
+        // Retries leave a full bucket alone, because each attempt to free it loads the whole journal.
+        let (mut after, mut outcome, mut may_free) = (None, Ok(()), pass != Pass::Retry);
         while self.is_leased() {
-            let (mut page, (now, _)) = (self.trash_page(&mut after)?, self.look(query::time)?);
+            let mut page = self.trash_page(&mut after)?;
             if page.is_empty() {
                 break;
             }
-            let ttl_ms = if pass == Pass::All {
-                0
-            } else {
-                self.upkeep.trash_ttl_ms
-            };
-            let due_ms = self.trash_due_ms.load(Ordering::Relaxed);
-            page.retain(|one| {
-                let since_ms = one.body.since_ms;
-                since_ms.saturating_add(ttl_ms) <= now.0 || since_ms < due_ms
-            });
+            page.retain(is_due);
             if page.is_empty() {
                 continue;
             }
-            self.prepare_deletes().await?;
-            let keys = Vec::from_iter(page.iter().map(|one| one.name.clone()));
-            let (gone, deleted) = self.delete_each(keys, pass != Pass::Retry).await;
-            page.retain(|one| gone.contains(&one.name));
-            self.forget(&gone).await?;
-            sweep.deleted_objects += page.len() as u64;
-            sweep.deleted_bytes += page.iter().map(|one| one.body.size_bytes).sum::<u64>();
+            match self.prepare_deletes().await {
+                Err(error) if error.is_full() && may_free => {
+                    Box::pin(self.delete_over_quota(&is_due, sweep)).await?;
+                    (after, may_free) = (None, false);
+                    continue;
+                }
+                prepared => prepared?,
+            }
+            let (count, deleted) = self
+                .delete_trashed(page, pass != Pass::Retry, sweep)
+                .await?;
             outcome = outcome.and(deleted);
-            if !gone.is_empty() {
-                self.reserve.look_again();
-            } else if pass == Pass::Retry {
+            if count == 0 && pass == Pass::Retry {
                 break;
             }
         }
         outcome
     }
 
+    /// Deletes objects and their records in the trash. Returns the number of deleted objects and the store's first error.
+    /// `tries_all` is as for [`Bucket::delete_each`].
+    pub(crate) async fn delete_trashed(
+        &self,
+        mut objects: Vec<Stored<TrashedObject>>,
+        tries_all: bool,
+        sweep: &mut BucketSweep,
+    ) -> Result<(usize, Result<()>)> {
+        let keys = Vec::from_iter(objects.iter().map(|one| one.name.clone()));
+        let (gone, deleted) = self.delete_each(keys, tries_all).await;
+        objects.retain(|one| gone.contains(&one.name));
+        self.forget(&gone).await?;
+        sweep.deleted_objects += objects.len() as u64;
+        sweep.deleted_bytes += objects.iter().map(|one| one.body.size_bytes).sum::<u64>();
+        if !gone.is_empty() {
+            self.reserve.look_again();
+        }
+        Ok((gone.len(), deleted))
+    }
+
     /// Writes a heartbeat and the latest metadata before objects are deleted. The heartbeat fences clones of the
     /// cluster that may still use the objects. Saving the metadata ensures that a cluster restored from the bucket does
     /// not need the objects.
+    pub(crate) async fn announce_deletes(&self) -> Result<()> {
+        self.beat(|_| {}).await?;
+        self.flush().await
+    }
+
+    /// Like [`Bucket::announce_deletes`], but frees the reserve if the bucket is full.
     async fn prepare_deletes(&self) -> Result<()> {
         let mut attempts = 0;
         loop {
-            let announce = async {
-                self.beat(|_| {}).await?;
-                self.flush().await
-            };
-            match announce.await {
+            match self.announce_deletes().await {
                 Err(error) if error.is_full() && attempts < ROOM_ATTEMPTS => {
                     self.spend_reserve().await.map_err(|_| error)?;
                     tokio::time::sleep(ROOM_PAUSE).await;

@@ -19,6 +19,9 @@ const FULL_CODES: [&str; 3] = [
     "XMinioAdminBucketQuotaExceeded",
     "QuotaExceeded",
 ];
+/// Garage refuses a write over its quota with the code `AccessDenied`, so only its message tells that from a missing
+/// permission. This is the one place that matches the text of a store's message.
+const GARAGE_QUOTA_TEXTS: [&str; 2] = ["Bucket size quota is reached", "Object quota is reached"];
 /// The error codes of S3 and Azure for an object that a lifecycle rule has moved to an offline storage class.
 const ARCHIVED_CODES: [&str; 2] = ["InvalidObjectState", "BlobArchived"];
 /// The maximum length of an error description. Some stores respond with a whole HTML page.
@@ -137,7 +140,14 @@ impl Refusal {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.status == StatusCode::INSUFFICIENT_STORAGE || FULL_CODES.contains(&&*self.code)
+        let names_quota = || {
+            GARAGE_QUOTA_TEXTS
+                .iter()
+                .any(|text| self.message.contains(text))
+        };
+        self.status == StatusCode::INSUFFICIENT_STORAGE
+            || FULL_CODES.contains(&&*self.code)
+            || (self.code == "AccessDenied" && names_quota())
     }
 
     pub(crate) fn failure(&self) -> Failure {

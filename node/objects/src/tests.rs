@@ -167,6 +167,20 @@ async fn a_page_is_an_outage_and_never_an_object_or_an_empty_listing() {
     assert_eq!(found.as_deref(), Ok(CONTENT));
 }
 
+#[test]
+fn only_garages_quota_makes_a_denial_mean_full() {
+    for (message, expected) in [
+        ("Forbidden: Bucket size quota is reached, maximum", true),
+        ("Forbidden: Object quota is reached, maximum", true),
+        ("Forbidden: Operation is not allowed for this key.", false),
+        ("Access Denied", false),
+    ] {
+        let body = format!("<Error><Code>AccessDenied</Code><Message>{message}</Message></Error>");
+        let refusal = Refusal::new(http::StatusCode::FORBIDDEN, &body);
+        assert_eq!(refusal.is_full(), expected, "{message}");
+    }
+}
+
 #[tokio::test]
 async fn a_full_store_is_named_and_not_asked_again() {
     for (status, code) in [(507, "XMinioStorageFull"), (403, "QuotaExceeded")] {

@@ -133,11 +133,12 @@ fn report_blocked_links(registry: &Arc<Registry>, raft: &Arc<RaftNode>, work: &S
 
 fn upkeep(config: &Config, raft: &Arc<RaftNode>) -> Upkeep {
     let raw = &config.raw;
+    let replica = RaftReplica {
+        raft: raft.clone(),
+        scratch_directory: raw.node.data_dir.join("snapshots/journal"),
+    };
     Upkeep {
-        replica: raw
-            .bucket
-            .metadata
-            .then(|| Arc::new(RaftReplica(raft.clone())) as _),
+        replica: raw.bucket.metadata.then(|| Arc::new(replica) as _),
         heartbeat_ms: u32::try_from(raw.bucket.heartbeat_ms).unwrap_or(u32::MAX),
         trash_ttl_ms: raw.storage.trash_ttl_ms,
         scrub_interval: config.heal.scrub_interval,

@@ -65,9 +65,14 @@ impl InBucket {
                         output::printable(url)
                     );
                 }
+                let remedy = if sweep.left.is_empty() {
+                    ""
+                } else {
+                    ". The objects listed above are unused, so you can remove them by hand and then \
+                     repeat this command"
+                };
                 let left = format!(
-                    "the bucket still has {} of garbage, {}: {}. The objects listed above are \
-                     unused, so you can remove them by hand and then repeat this command",
+                    "the bucket still has {} of garbage, {}: {}{remedy}",
                     counted(sweep.left_objects, "object"),
                     output::size(sweep.left_bytes),
                     sweep.error

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
+use metadata::view::{MetadataView, ViewError};
 use proto::log::Segment;
 use tokio_util::sync::CancellationToken;
 
@@ -23,6 +24,18 @@ pub trait Loader: Send {
     async fn install(&mut self, state: BoxStream<'static, io::Result<Bytes>>) -> io::Result<()>;
     /// Applies the entries of `segment` that have not been applied yet.
     async fn replay(&mut self, segment: Segment) -> io::Result<()>;
+}
+
+/// A temporary state that can be read after the journal has been loaded into it.
+#[async_trait]
+pub trait ScratchState: Loader + Sync {
+    /// Calls `reader` with the loaded state.
+    fn read(
+        &self,
+        reader: &mut dyn FnMut(&dyn MetadataView) -> std::result::Result<(), ViewError>,
+    ) -> Result<()>;
+    /// Frees the disk space that the state takes.
+    async fn discard(self: Box<Self>);
 }
 
 /// The kind of restore from the bucket: who requested it, and whether metadata may be missing.
@@ -188,7 +201,7 @@ impl Bucket {
         })
     }
 
-    async fn read_journal(
+    pub(crate) async fn read_journal(
         &self,
         journal: &Journal,
         load: Load,

@@ -16,7 +16,8 @@ use futures::stream::BoxStream;
 use metadata::ids::LogIndex;
 use tokio::sync::Mutex;
 
-pub use load::{Load, Loader};
+pub(crate) use layout::Listed;
+pub use load::{Load, Loader, ScratchState};
 
 /// This node's copy of the state and the log.
 #[async_trait]
@@ -26,6 +27,11 @@ pub trait Replica: Send + Sync + 'static {
     async fn entries_after(&self, index: LogIndex) -> io::Result<Option<Vec<Bytes>>>;
     /// Returns the log index of the current state, and the whole state as a snapshot stream.
     async fn export_state(&self) -> io::Result<(LogIndex, BoxStream<'static, io::Result<Bytes>>)>;
+    /// Returns an empty temporary state into which the journal can be loaded for inspection, or `None` if this replica
+    /// cannot provide one. The caller uses only one such state at a time.
+    fn scratch_state(&self) -> Option<Box<dyn ScratchState>> {
+        None
+    }
 }
 
 #[derive(Default)]

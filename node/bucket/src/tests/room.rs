@@ -77,7 +77,7 @@ async fn what_a_sweep_has_left_fails_a_job_and_goes_once_deletes_work() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_deleted_without_a_heartbeat_and_the_sweep_names_what_is_left() {
+async fn nothing_is_deleted_without_a_heartbeat_or_the_journals_consent() {
     for operation in [Operation::Put, Operation::Delete] {
         let fixture = Fixture::default();
         let (node, key) = with_garbage(&fixture, 3).await;
@@ -90,7 +90,9 @@ async fn nothing_is_deleted_without_a_heartbeat_and_the_sweep_names_what_is_left
         }));
         let sweep = node.0.sweep_now().await.unwrap();
         assert_eq!((sweep.deleted_objects, sweep.left_bytes), (0, 3));
-        assert_eq!(sweep.left, [format!("s3://memory/{key}")]);
+        // The journal cannot be inspected here, so an object that is left after a refused write may still be needed.
+        let removable = (operation == Operation::Delete).then(|| format!("s3://memory/{key}"));
+        assert_eq!(sweep.left, Vec::from_iter(removable));
         assert_eq!(sweep.refuses_pushes, operation == Operation::Put);
         assert_eq!(fixture.objects.keys(&key).await.len(), 1);
     }

@@ -1,26 +1,19 @@
 //! Restores the metadata from a bucket onto an empty node, which then replaces the cluster that wrote it.
 
-use std::io::{self, BufReader};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bucket::{Bucket, BucketError, Load, Loader};
-use bytes::Bytes;
+use bucket::{Bucket, BucketError, Load};
 use consensus::{FROM_BUCKET, RaftNode, RestoreError};
-use futures::stream::BoxStream;
 use metadata::backup::Keep;
-use metadata::ids::LogIndex;
 use metadata::placement::Topology;
 use proto::admin::RestoreBucketReply;
-use proto::log::Segment;
 use runtime::Backoff;
-use storage::error::StorageError;
-use storage::rocks::{RocksState, StorageOptions};
 use storage::state::StateStore as _;
 use tokio::sync::{Mutex, watch};
-use tokio_util::io::StreamReader;
 
+use super::scratch::Scratch;
 use crate::config::Config;
 
 const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
@@ -34,57 +27,6 @@ pub(crate) enum LoadError {
     Bucket(#[from] BucketError),
     #[error(transparent)]
     Restore(#[from] RestoreError),
-}
-
-/// A temporary database into which the metadata is restored. It is separate from the node's own state, so that a crash
-/// leaves the node empty.
-struct Scratch {
-    raft: Arc<RaftNode>,
-    directory: PathBuf,
-    state: Option<Arc<RocksState>>,
-}
-
-#[async_trait::async_trait]
-impl Loader for Scratch {
-    async fn install(&mut self, state: BoxStream<'static, io::Result<Bytes>>) -> io::Result<()> {
-        let (file, database) = (
-            self.directory.join("checkpoint"),
-            self.directory.join("state"),
-        );
-        drop(tokio::fs::remove_dir_all(&self.directory).await);
-        tokio::fs::create_dir_all(&database).await?;
-        tokio::io::copy_buf(
-            &mut StreamReader::new(state),
-            &mut tokio::fs::File::create(&file).await?,
-        )
-        .await?;
-        let install = move || {
-            let state = RocksState::open(&database, &StorageOptions::default())
-                .map_err(io::Error::other)?;
-            state
-                .install(&mut BufReader::new(std::fs::File::open(&file)?))
-                .map_err(|error| match error {
-                    StorageError::DamagedStream { .. } => {
-                        io::Error::new(io::ErrorKind::InvalidData, error)
-                    }
-                    error => io::Error::other(error),
-                })?;
-            std::fs::remove_file(file).map(|()| Arc::new(state))
-        };
-        self.state = Some(runtime::blocking(install).await??);
-        Ok(())
-    }
-
-    async fn replay(&mut self, segment: Segment) -> io::Result<()> {
-        let (raft, state) = (
-            self.raft.clone(),
-            self.state.clone().ok_or(io::ErrorKind::NotFound)?,
-        );
-        runtime::blocking(move || {
-            raft.replay(&*state, LogIndex(segment.first_index), segment.entries)
-        })
-        .await?
-    }
 }
 
 /// Restores the metadata from the bucket, either automatically at startup or when an operator requests it.
@@ -174,11 +116,7 @@ impl Restorer {
             .load(
                 load,
                 keeps_rules,
-                Scratch {
-                    raft: self.raft.clone(),
-                    directory: directory.clone(),
-                    state: None,
-                },
+                Scratch::new(self.raft.clone(), directory.clone()),
             )
             .await;
         drop(tokio::fs::remove_dir_all(&*directory).await);

@@ -1,0 +1,128 @@
+//! Frees a bucket that refuses every write, because it is further over its quota than the reserve can make up for.
+//!
+//! A deletion normally follows a heartbeat and a flush of the journal. The heartbeat fences clones of the cluster, and
+//! the flush ensures that a restore from the bucket does not need the deleted objects. Without those writes, an object
+//! is deleted only if no live image needs it according to both this cluster's state and the journal. A clone or a
+//! restore therefore loses no image whose deletion the bucket has not recorded.
+
+use std::collections::BTreeSet;
+
+use metadata::resource::Stored;
+use proto::admin::BucketSweep;
+use proto::resource::TrashedObject;
+
+use crate::journal::Listed;
+use crate::{Bucket, BucketError, Load, Result, ScratchState, keys};
+
+/// The number of objects that are deleted before the write is tried again.
+const BATCH: usize = 16;
+
+type Trashed = Stored<TrashedObject>;
+
+/// The journal as a restore would see it.
+struct Recorded {
+    /// The journal's objects at the time of loading. Any change means that the state must be loaded again.
+    listed: Vec<Listed>,
+    /// `None` if the bucket holds no journal.
+    state: Option<Box<dyn ScratchState>>,
+}
+
+impl Recorded {
+    /// Returns the keys of those objects that a live image needs.
+    fn needed(&self, objects: &[Trashed]) -> Result<BTreeSet<String>> {
+        let mut needed = BTreeSet::new();
+        if let Some(state) = &self.state {
+            state.read(&mut |view| {
+                for object in objects {
+                    if keys::is_of_live_image(view, &object.name)? {
+                        needed.insert(object.name.clone());
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        Ok(needed)
+    }
+
+    async fn discard(&mut self) {
+        if let Some(state) = self.state.take() {
+            state.discard().await;
+        }
+    }
+}
+
+impl Bucket {
+    /// Deletes the due objects of the trash until the bucket accepts writes again, or until none is left. Fails with
+    /// `OverQuota` if writes are still refused and the journal needs some of the objects.
+    pub(crate) async fn delete_over_quota(
+        &self,
+        is_due: &(dyn Fn(&Trashed) -> bool + Sync),
+        sweep: &mut BucketSweep,
+    ) -> Result<()> {
+        let mut recorded = Recorded {
+            listed: Vec::new(),
+            state: None,
+        };
+        let outcome = self.delete_unneeded(&mut recorded, is_due, sweep).await;
+        recorded.discard().await;
+        outcome
+    }
+
+    async fn delete_unneeded(
+        &self,
+        recorded: &mut Recorded,
+        is_due: &(dyn Fn(&Trashed) -> bool + Sync),
+        sweep: &mut BucketSweep,
+    ) -> Result<()> {
+        let (mut after, mut has_spared) = (None, false);
+        loop {
+            let mut page = self.trash_page(&mut after)?;
+            page.retain(is_due);
+            for batch in page.chunks(BATCH) {
+                if self.is_writable_again(recorded).await? {
+                    return Ok(());
+                }
+                let needed = recorded.needed(batch)?;
+                has_spared |= !needed.is_empty();
+                let unneeded = batch.iter().filter(|one| !needed.contains(&one.name));
+                let deleted = self.delete_trashed(unneeded.cloned().collect(), false, sweep);
+                deleted.await?.1?;
+            }
+            if after.is_none() {
+                break;
+            }
+        }
+        if has_spared && !self.is_writable_again(recorded).await? {
+            return Err(BucketError::OverQuota);
+        }
+        Ok(())
+    }
+
+    /// Tries the heartbeat and the flush again. If the bucket still refuses them, the attempt has at least read the owner
+    /// object and confirmed that the bucket is this cluster's, and `recorded` is current.
+    async fn is_writable_again(&self, recorded: &mut Recorded) -> Result<bool> {
+        loop {
+            match self.announce_deletes().await {
+                Ok(()) => return Ok(true),
+                Err(error) if error.is_full() => {}
+                Err(error) => return Err(error),
+            }
+            let listed = self.store.list_metadata().await?;
+            if listed == recorded.listed {
+                return Ok(false);
+            }
+            // Loading can take minutes, so check the owner again afterwards.
+            recorded.discard().await;
+            recorded.listed = listed;
+            let head = self.own().await?.0.owner.head.unwrap_or_default();
+            if let Some(journal) = head.journal {
+                let replica = self.upkeep.replica.as_ref();
+                let scratch = replica.and_then(|replica| replica.scratch_state());
+                let state = recorded
+                    .state
+                    .insert(scratch.ok_or(BucketError::OverQuota)?);
+                Box::pin(self.read_journal(&journal, Load::Complete, &mut **state)).await?;
+            }
+        }
+    }
+}
