@@ -89,7 +89,7 @@ def test_a_store_that_denies_deletes_takes_backups_and_a_rotten_blob_is_replaced
         assert attempt(node, "backup", "delete", "--keep", "1", "--from", url).returncode == 1
 
 
-def test_a_full_directory_can_be_freed_or_says_what_to_remove(tmp_path):
+def test_a_full_directory_can_be_freed_with_or_without_its_reserve(tmp_path):
     disk = tmp_path / "disk"
     disk.mkdir()
     run("mount", "-t", "tmpfs", "-o", "size=4m", "argosy-test", disk)
@@ -100,9 +100,8 @@ def test_a_full_directory_can_be_freed_or_says_what_to_remove(tmp_path):
             ids = [admin(node, "backup", "create", "--to", disk)["id"] for _ in range(3)]
             for name in ("one", "two"):
                 (disk / name).write_bytes(bytes(shutil.disk_usage(disk).free))
-                done = attempt(node, "backup", "delete", ids.pop(0), "--from", disk)
-                assert (done.returncode, "by hand" in done.stderr) == ((0, False) if name == "one" else (1, True))
+                admin(node, "backup", "delete", ids.pop(0), "--from", disk)
                 (disk / "reserve").unlink(missing_ok=True)
-            assert len(admin(node, "backup", "list", "--from", disk)) == 2
+            assert len(admin(node, "backup", "list", "--from", disk)) == 1
     finally:
         run("umount", "--lazy", disk)

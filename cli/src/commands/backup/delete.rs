@@ -4,6 +4,8 @@
 //! next run removes. Its blobs go last, those that no other backup names, unfinished ones included: see
 //! [`super::lock`].
 
+mod full;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use input::counted;
@@ -39,9 +41,6 @@ pub(super) async fn run(format: Format, arguments: DeleteArguments) -> Result<()
             println!("{:#}", json!({ "denied_backups": denied.len() }));
             return Ok(());
         }
-        (Err(CommandError::Full(cause)), _) => {
-            return Err(no_room(&place, &arguments, &cause).await);
-        }
         (outcome, _) => outcome?,
     };
     report(format, &arguments, &deleted);
@@ -54,29 +53,19 @@ async fn delete_locked(
 ) -> Result<Deleted, CommandError> {
     // A store that denies deletes would keep the lock for ever.
     place.remove(&[NOTHING.to_owned()]).await?;
-    let lock = Lock::take(place).await?;
-    let deleted = lock.hold(delete(place, arguments, Some(&lock))).await;
-    let released = lock.release().await;
-    let deleted = deleted??;
-    released?;
+    let deleted = match Lock::take(place).await {
+        Ok(lock) => {
+            let deleted = lock.hold(delete(place, arguments, Some(&lock))).await;
+            let released = lock.release().await;
+            let deleted = deleted??;
+            released?;
+            deleted
+        }
+        Err(CommandError::Full(cause)) => full::delete(place, arguments, &cause).await?,
+        Err(error) => return Err(error),
+    };
     super::reserve::fill(place).await;
     Ok(deleted)
-}
-
-/// Names what is safe to remove without the lock: a backup's own files, which no other backup shares.
-async fn no_room(place: &Place, arguments: &DeleteArguments, cause: &str) -> CommandError {
-    let planned = delete(place, arguments, None).await;
-    let remedy = match planned
-        .ok()
-        .and_then(|planned| planned.backups.into_iter().next())
-    {
-        Some(id) => format!("remove the folder {}/{id} by hand", layout::BACKUPS),
-        None => "remove something else from the store, or enlarge the store".to_owned(),
-    };
-    CommandError::Full(format!(
-        "the store has no room for the lock file that must be written before backups are deleted \
-         ({cause}); {remedy}, and repeat this command"
-    ))
 }
 
 /// What went, or would.
@@ -85,6 +74,18 @@ struct Deleted {
     backups: Vec<String>,
     blobs: u64,
     bytes: u64,
+}
+
+impl Deleted {
+    fn count(&mut self, blobs: &[Blob]) {
+        self.blobs += blobs.len() as u64;
+        self.bytes += blobs.iter().map(|blob| blob.size_bytes).sum::<u64>();
+    }
+}
+
+struct Blob {
+    path: String,
+    size_bytes: u64,
 }
 
 fn report(format: Format, arguments: &DeleteArguments, deleted: &Deleted) {
@@ -123,12 +124,33 @@ async fn delete(
     arguments: &DeleteArguments,
     lock: Option<&Lock>,
 ) -> Result<Deleted, CommandError> {
+    let (backups, kept) = choose(place, arguments, claim::needed).await?;
+    let lists = Lists::open(place, &kept).await?;
+    if let Some(lock) = lock {
+        lock.check().await?;
+        remove_backups(place, &backups).await?;
+    }
+    let mut deleted = Deleted {
+        backups,
+        ..Deleted::default()
+    };
+    delete_blobs(place, lists, lock, &mut deleted).await?;
+    Ok(deleted)
+}
+
+/// Returns the IDs of the backups to delete, and of those to keep. `in_use` says which backups are being created or
+/// restored.
+async fn choose(
+    place: &Place,
+    arguments: &DeleteArguments,
+    in_use: impl AsyncFnOnce(&Place, &[String]) -> Result<BTreeSet<String>, CommandError>,
+) -> Result<(Vec<String>, Vec<String>), CommandError> {
     let all = layout::backup_ids(place).await?;
     let mut backups = match arguments.keep {
         Some(count) => older(place, &all, count, arguments.cluster.as_deref()).await?,
         None => named(&all, &arguments.ids)?,
     };
-    let needed = claim::needed(place, &backups).await?;
+    let needed = in_use(place, &backups).await?;
     match needed.first() {
         Some(id) if arguments.keep.is_none() => {
             return Err(CommandError::Refused(format!(
@@ -142,30 +164,53 @@ async fn delete(
     if arguments.keep.is_some() && !backups.is_empty() {
         require_restorable(place, &kept).await?;
     }
-    let mut lists = Lists::open(place, &kept).await?;
-    if let Some(lock) = lock {
-        lock.check().await?;
-        for id in &backups {
-            // One after the other: without the first there is no backup.
-            for path in layout::paths(id) {
-                remove(place, &[path]).await?;
+    Ok((backups, kept))
+}
+
+async fn remove_backups(place: &Place, ids: &[String]) -> Result<(), CommandError> {
+    for id in ids {
+        // One after the other: without the first there is no backup.
+        for path in layout::paths(id) {
+            remove(place, &[path]).await?;
+        }
+        place.remove(&claim::paths(place, id).await?).await?;
+    }
+    Ok(())
+}
+
+/// Deletes the blobs that none of the lists names. Without a lock, it only counts them.
+async fn delete_blobs(
+    place: &Place,
+    mut lists: Lists,
+    lock: Option<&Lock>,
+    deleted: &mut Deleted,
+) -> Result<(), CommandError> {
+    for folder in blob_folders(place).await? {
+        for blobs in unlisted(place, &folder, &mut lists).await?.chunks(BATCH) {
+            if let Some(lock) = lock {
+                lock.check().await?;
+                remove_blobs(place, blobs).await?;
             }
-            place.remove(&claim::paths(place, id).await?).await?;
+            deleted.count(blobs);
         }
     }
-    let mut deleted = Deleted {
-        backups,
-        ..Deleted::default()
-    };
+    Ok(())
+}
+
+/// Returns the folders of blobs in ascending order.
+async fn blob_folders(place: &Place) -> Result<Vec<String>, CommandError> {
+    let mut all = Vec::new();
     for algorithm in place.folders(BLOBS).await? {
         let algorithm = format!("{BLOBS}/{algorithm}");
-        for folder in place.folders(&algorithm).await? {
-            let folder = format!("{algorithm}/{folder}");
-            let needed = lists.names_through(&folder).await?;
-            delete_others(place, &folder, &needed, lock, &mut deleted).await?;
-        }
+        let folders = place.folders(&algorithm).await?;
+        all.extend(folders.iter().map(|folder| format!("{algorithm}/{folder}")));
     }
-    Ok(deleted)
+    Ok(all)
+}
+
+async fn remove_blobs(place: &Place, blobs: &[Blob]) -> Result<(), CommandError> {
+    let paths = Vec::from_iter(blobs.iter().map(|blob| blob.path.clone()));
+    remove(place, &paths).await
 }
 
 /// A proxy may confirm deletes that it does not pass on, so the first is checked.
@@ -267,31 +312,21 @@ async fn with_state(place: &Place, summaries: Vec<Summary>) -> Result<Vec<Summar
     Ok(intact.collect())
 }
 
-/// Deletes from a folder the blobs that nobody needs.
-async fn delete_others(
+/// Returns the blobs of a folder that none of the lists names.
+async fn unlisted(
     place: &Place,
     folder: &str,
-    needed: &BTreeSet<String>,
-    lock: Option<&Lock>,
-    deleted: &mut Deleted,
-) -> Result<(), CommandError> {
-    let mut paths = Vec::new();
+    lists: &mut Lists,
+) -> Result<Vec<Blob>, CommandError> {
+    let (needed, mut blobs) = (lists.names_through(folder).await?, Vec::new());
     for (name, size_bytes) in place.sizes(folder).await? {
         let path = format!("{folder}/{name}");
         // Whatever is no blob was put there by somebody else.
         if !needed.contains(&name) && is_blob(&path) {
-            deleted.blobs += 1;
-            deleted.bytes += size_bytes;
-            paths.push(path);
+            blobs.push(Blob { path, size_bytes });
         }
     }
-    if let Some(lock) = lock {
-        for paths in paths.chunks(BATCH) {
-            lock.check().await?;
-            remove(place, paths).await?;
-        }
-    }
-    Ok(())
+    Ok(blobs)
 }
 
 fn is_blob(path: &str) -> bool {

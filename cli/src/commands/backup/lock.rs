@@ -43,22 +43,27 @@ pub(super) struct Lock {
 impl Lock {
     /// Waits until nobody else deletes.
     pub(super) async fn take(place: &Place) -> Result<Lock, CommandError> {
+        for _ in 0..FULL_ATTEMPTS {
+            match Lock::take_if_room(place).await {
+                Err(CommandError::Full(_)) => super::reserve::spend(place).await?,
+                taken => return taken,
+            }
+            tokio::time::sleep(SETTLING).await;
+        }
+        Lock::take_if_room(place).await
+    }
+
+    /// Like [`Lock::take`], but fails with `Full` as soon as the store has no room for the lock.
+    pub(super) async fn take_if_room(place: &Place) -> Result<Lock, CommandError> {
         let lock = Lock {
             place: place.clone(),
             owner: format!("{:032x}", rand::random::<u128>()),
             renewed: Mutex::new(Instant::now()),
         };
-        let mut full_times = 0;
         loop {
             wait_until_free(place).await?;
             lock.note(Instant::now());
-            match lock.write(0).await {
-                Err(CommandError::Full(_)) if full_times < FULL_ATTEMPTS => {
-                    super::reserve::spend(place).await?;
-                    full_times += 1;
-                }
-                written => written?,
-            }
+            lock.write(0).await?;
             tokio::time::sleep(SETTLING).await;
             if lock.check().await.is_ok() {
                 return Ok(lock);

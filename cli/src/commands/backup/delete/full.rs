@@ -1,0 +1,88 @@
+//! Deletes from a store that has no room for the lock, because it is further over its quota than the reserve can make up
+//! for.
+//!
+//! A new backup must write its list of blobs before it relies on any blob, and a store that refuses the lock refuses that
+//! list too. So each refusal of the lock permits one small batch of deletes. As soon as the store accepts the lock, the
+//! rest is deleted in the usual way.
+
+use std::collections::BTreeSet;
+
+use super::super::lock::Lock;
+use super::super::place::Place;
+use super::super::{DeleteArguments, claim, layout};
+use super::{
+    Deleted, Lists, blob_folders, choose, delete_blobs, remove_backups, remove_blobs, unlisted,
+};
+use crate::client::CommandError;
+
+const BATCH: usize = 16;
+
+/// Removes the chosen backups, and then the blobs that no remaining backup names. `cause` is the store's refusal.
+pub(super) async fn delete(
+    place: &Place,
+    arguments: &DeleteArguments,
+    cause: &str,
+) -> Result<Deleted, CommandError> {
+    let (backups, kept) = choose(place, arguments, marked_in_use).await?;
+    let lists = Lists::open(place, &kept).await?;
+    remove_backups(place, &backups).await?;
+    let mut deleted = Deleted {
+        backups,
+        ..Deleted::default()
+    };
+    if let Some(lock) = delete_until_locked(place, &kept, lists, &mut deleted).await? {
+        let rest = async {
+            let lists = Lists::open(place, &layout::backup_ids(place).await?).await?;
+            delete_blobs(place, lists, Some(&lock), &mut deleted).await
+        };
+        let outcome = lock.hold(rest).await;
+        let released = lock.release().await;
+        outcome?.and(released)?;
+    } else if deleted.backups.is_empty() && deleted.blobs == 0 {
+        return Err(CommandError::Full(format!(
+            "the store is full, and none of its data can be deleted safely ({cause}); raise its \
+             quota, enlarge it, or keep fewer backups"
+        )));
+    }
+    Ok(deleted)
+}
+
+/// Returns the backups that have an in-use marker. Its writer cannot renew a marker in a full store, so even a marker that
+/// never changes counts.
+async fn marked_in_use(place: &Place, ids: &[String]) -> Result<BTreeSet<String>, CommandError> {
+    let mut marked = BTreeSet::new();
+    for id in ids {
+        if !claim::paths(place, id).await?.is_empty() {
+            marked.insert(id.clone());
+        }
+    }
+    Ok(marked)
+}
+
+/// Deletes blobs in batches, and returns the lock once the store accepts it. Returns `None` if no blob is left to delete.
+async fn delete_until_locked(
+    place: &Place,
+    kept: &[String],
+    mut lists: Lists,
+    deleted: &mut Deleted,
+) -> Result<Option<Lock>, CommandError> {
+    for folder in blob_folders(place).await? {
+        for blobs in unlisted(place, &folder, &mut lists).await?.chunks(BATCH) {
+            match Lock::take_if_room(place).await {
+                Err(CommandError::Full(_)) => {}
+                taken => return taken.map(Some),
+            }
+            // A backup that began while the store briefly had room may rely on these blobs.
+            let ids = layout::backup_ids(place).await?;
+            if let Some(id) = ids.iter().find(|id| !kept.contains(id)) {
+                return Err(CommandError::Refused(format!(
+                    "backup {id} began while blobs were being deleted from the full store; repeat \
+                     this command to delete the remaining blobs"
+                )));
+            }
+            remove_blobs(place, blobs).await?;
+            deleted.count(blobs);
+        }
+    }
+    Ok(None)
+}
