@@ -170,6 +170,8 @@ pub const KINDS: &[Declaration] = &[
     // pushing old tags over newer ones.
     kind("sync-progress", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of sync rules and scheduled backups"),
     kind("backup-progress", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of sync rules and scheduled backups"),
+    kind("pending-fill", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of an earlier restore"),
+    kind("absent-from-store", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of an earlier restore"),
     kind("pulls-since", Backup::No, Restore::Dropped, Readers::Cluster, "since when pulls are recorded"),
     kind("logout", Backup::No, Restore::Dropped, Readers::AuditLog, "records of ended logins"),
     kind("user-removal", Backup::No, Restore::Dropped, Readers::AuditLog, "records of ended logins"),

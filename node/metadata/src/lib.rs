@@ -45,6 +45,7 @@ pub mod edges;
 pub mod entry;
 pub mod event;
 pub mod feature_level;
+pub mod fill;
 pub mod fingerprint;
 pub mod floors;
 pub mod former_members;

@@ -50,7 +50,9 @@ pub use lists::{
     DeletedBlob, DeletedManifest, ManifestBody, deleted_blob, deleted_blobs, deleted_images,
     deleted_manifest, deleted_manifests, manifest_bodies, tag_history_before, tag_moves,
 };
-pub use loss::{ImageName, Loss, blobs_outside, blobs_without_live_copy, images_with, loss};
+pub use loss::{
+    ImageName, Loss, Unfilled, blobs_outside, blobs_without_live_copy, images_with, loss, unfilled,
+};
 pub use placement::{
     PlaceStatus, PlacedBlob, PlacedCopy, PlacedRepository, PlacementStatus, RuleStatus,
     placed_blob, placement_status,

@@ -134,6 +134,9 @@ impl Registry {
         if !topology.may_store(&blob.rule_ids(), me) {
             return Err(GcError::Refused(Rejection::NodeOutsideRegions(me)));
         }
+        if self.require_room_for(size_bytes).await.is_err() {
+            return Err(BlobError::NoSpace.into());
+        }
         let registry = self.clone();
         let storing = async move { registry.take_in(digest, size_bytes, body).await };
         let stored = self.shutdown.run("restore a blob", storing).await;

@@ -141,7 +141,7 @@ impl Registry {
     /// Opens the blob for reading (end-2): from this node, else from another holder.
     ///
     /// # Errors
-    /// `BlobUnknown`, `BlobLost`, `Unavailable`; `ContentUnavailable` when no holder can be reached.
+    /// `BlobUnknown`, `BlobLost`, `BlobUnfilled`, `Unavailable`; `ContentUnavailable` when no holder can be reached.
     pub async fn open_blob(
         self: &Arc<Self>,
         caller: &Caller,
@@ -153,12 +153,18 @@ impl Registry {
             .await?;
         // An uncounted copy here, as in an edge's cache, is still worth serving.
         if seen.value.blob.holders.is_empty() && matches!(self.blobs.stat(digest).await, Ok(None)) {
-            let held = |found: Found| match found.blob.holders[..] {
-                [] => Err(RegistryError::BlobLost(*digest)),
-                _ => Ok(found),
+            let query = |view: &dyn MetadataView| {
+                Ok(match self.linked(view, repository, digest)? {
+                    Ok(found) if found.blob.holders.is_empty() => {
+                        if metadata::fill::is_unfilled(view, digest)? {
+                            Err(RegistryError::BlobUnfilled(*digest))
+                        } else {
+                            Err(RegistryError::BlobLost(*digest))
+                        }
+                    }
+                    other => other,
+                })
             };
-            let query =
-                |view: &dyn MetadataView| Ok(self.linked(view, repository, digest)?.and_then(held));
             seen = self.find(caller, query).await?;
         }
         let info = BlobInfo {

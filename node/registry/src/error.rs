@@ -20,6 +20,9 @@ pub enum RegistryError {
     /// The repository names the blob, but no node holds a copy.
     #[error("the blob {0} is lost: no node holds a copy; push the image again")]
     BlobLost(Digest),
+    /// The repository names the blob, and a restore has yet to copy it from the backup store.
+    #[error("the blob {0} has not been restored from the backup yet; try again later")]
+    BlobUnfilled(Digest),
     /// The repository does not have the manifest or tag.
     #[error("the manifest {reference} is unknown to the repository")]
     ManifestUnknown {

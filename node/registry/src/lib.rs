@@ -49,6 +49,7 @@ mod download;
 pub mod error;
 mod facts;
 mod failpoints;
+pub mod fill;
 mod finish;
 mod freshness;
 pub mod gc;
@@ -235,6 +236,7 @@ impl Registry {
         tend::start(&registry);
         confirmed::start(&registry);
         heal::start(&registry);
+        fill::start(&registry);
         absences::start(&registry);
         prefetch::start(&registry);
         gc::start(&registry, rounds);

@@ -264,6 +264,7 @@ fn refusal(error: RegistryError) -> UploadAnswer {
         error @ (RegistryError::RepositoryUnknown
         | RegistryError::BlobUnknown(_)
         | RegistryError::BlobLost(_)
+        | RegistryError::BlobUnfilled(_)
         | RegistryError::ManifestUnknown { .. }
         | RegistryError::ManifestInvalid(_)
         | RegistryError::ManifestTooLarge { .. }

@@ -262,6 +262,7 @@ fn status_and_code(error: &RegistryError) -> (StatusCode, ErrorCode) {
         | RegistryError::OwnerUnreachable
         | RegistryError::BucketUnavailable
         | RegistryError::Unavailable(_)
+        | RegistryError::BlobUnfilled(_)
         | RegistryError::ContentUnavailable(_) => {
             (StatusCode::SERVICE_UNAVAILABLE, ErrorCode::Unavailable)
         }
@@ -271,8 +272,9 @@ fn status_and_code(error: &RegistryError) -> (StatusCode, ErrorCode) {
 
 /// What a client may read of a status of 5xx; the rest is for the log.
 fn public_message(error: &RegistryError, status: StatusCode) -> String {
-    // Trying again does not help before somebody has seen to these nodes: the client is told which.
-    if let RegistryError::NodesDown(_) = error {
+    // Trying again does not help before somebody has seen to these nodes, or before the restore has reached
+    // this blob, so the client is told the cause.
+    if let RegistryError::NodesDown(_) | RegistryError::BlobUnfilled(_) = error {
         return error.to_string();
     }
     let message = match status {

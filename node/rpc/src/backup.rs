@@ -23,6 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::audit::Auditor;
+use super::fill;
 use super::reply::{Reply, reply};
 use super::status;
 
@@ -30,8 +31,8 @@ use super::status;
 const CUT_TIME: Duration = Duration::from_secs(10);
 /// How long a restored node may take to lead its cluster.
 const LEAD_TIME: Duration = Duration::from_secs(60);
-/// Blobs located in one answer.
-const LOCATED_MAX: usize = 1000;
+/// The maximum number of digests in one request.
+const DIGESTS_MAX: usize = 1000;
 /// Longest name of a backup, in bytes.
 const BACKUP_ID_MAX: usize = 128;
 /// Blobs that are restored to this node at once.
@@ -112,6 +113,13 @@ fn malformed(what: &'static str) -> Status {
 
 fn digest(bytes: &[u8]) -> Result<Digest, Status> {
     Digest::from_key(bytes).ok_or_else(|| malformed("digest"))
+}
+
+fn digests(keys: &[impl AsRef<[u8]>]) -> Result<Vec<Digest>, Status> {
+    if keys.len() > DIGESTS_MAX {
+        return Err(malformed("too many digests"));
+    }
+    keys.iter().map(|key| digest(key.as_ref())).collect()
 }
 
 fn backup_id(text: String) -> Result<String, Status> {
@@ -225,25 +233,16 @@ impl Backup for BackupFront {
         &self,
         request: Request<wire::LocateBlobsRequest>,
     ) -> Result<Response<wire::LocateBlobsReply>, Status> {
-        let wanted = request.into_inner().digests;
-        if wanted.len() > LOCATED_MAX {
-            return Err(malformed("too many digests"));
-        }
-        let digests: Result<Vec<Digest>, Status> =
-            wanted.iter().map(|bytes| digest(bytes)).collect();
-        let located = self.registry.locate_blobs(&digests?).await;
+        let wanted = digests(&request.get_ref().digests)?;
+        let located = self.registry.locate_blobs(&wanted).await;
         let (located, nodes) = located.map_err(failed)?;
         let blobs = located.into_iter().map(|blob| wire::LocatedBlob {
             known: blob.is_known,
             holders: blob.holders.iter().map(|node| node.0).collect(),
         });
-        let nodes = nodes.into_iter().map(|node| wire::NodeAddress {
-            id: node.node.0,
-            grpc_address: node.grpc_address,
-        });
         Ok(Response::new(wire::LocateBlobsReply {
             blobs: blobs.collect(),
-            nodes: nodes.collect(),
+            nodes: nodes.into_iter().map(fill::address).collect(),
         }))
     }
 
@@ -261,7 +260,28 @@ impl Backup for BackupFront {
             cluster_id: cluster.unwrap_or_default(),
             key_ids,
             region: Some(self.region.clone()),
+            room_bytes: self.registry.room_bytes().await.ok(),
         }))
+    }
+
+    async fn defer_blobs(
+        &self,
+        request: Request<wire::DeferBlobsRequest>,
+    ) -> Reply<wire::FillStatus> {
+        let id = backup_id(request.into_inner().backup_id)?;
+        fill::status(self.registry.defer_blobs(id).await)
+    }
+
+    async fn plan_fill(&self, request: Request<wire::PlanFillRequest>) -> Reply<wire::FillPage> {
+        fill::plan(&self.registry, request.get_ref()).await
+    }
+
+    async fn note_absent(
+        &self,
+        request: Request<wire::NoteAbsentRequest>,
+    ) -> Reply<wire::FillStatus> {
+        let absent = digests(&request.get_ref().digests)?;
+        fill::status(self.registry.note_absent(&absent).await)
     }
 
     async fn restore_state(

@@ -14,6 +14,7 @@ mod content;
 mod edge;
 mod events;
 mod explain;
+mod fill;
 mod gc;
 mod heal;
 mod health;

@@ -49,11 +49,11 @@ pub(super) fn late_warnings(jobs: &[JobStatus]) -> impl Iterator<Item = String> 
     })
 }
 
-/// Returns the summary of the cluster's backlog of repairs, if a node reports one.
-pub(super) fn of_repair(jobs: &[JobStatus]) -> Option<&str> {
+/// Returns the summary of the backlog of the job `name`, if a node reports one.
+pub(super) fn summary_of<'a>(jobs: &'a [JobStatus], name: &str) -> Option<&'a str> {
     let job = jobs
         .iter()
-        .find(|job| job.name == "repair" && !job.backlogs.is_empty())?;
+        .find(|job| job.name == name && !job.backlogs.is_empty())?;
     Some(&job.backlogs.first()?.summary)
 }
 

@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytesize::ByteSize;
 use input::counted;
 use metadata::ids::NodeId;
+use metadata::query::{self, Unfilled};
 use proto::admin::{Findings, JobStatus, SkippedImages};
 use registry::Registry;
+use registry::fill::RESTORE_JOB;
 use registry::heal::{LossKind, LossPage};
 
 use crate::{Admin, Result, backups, blocking, skipped};
@@ -29,11 +32,14 @@ impl Admin {
             findings.jobs = jobs
                 .map(|job| job_status(admin.log.node_id(), job))
                 .collect();
+            let unfilled =
+                admin.look(|view| Ok(query::unfilled(view, Unfilled::MARKS_COUNTED_MAX)?))?;
+            note_restore(&mut findings, unfilled);
             note_loss(&mut findings, &loss);
             findings
                 .cluster_problems
                 .extend(admin.unsatisfiable_rules()?);
-            if let Some(reason) = admin.look(|view| Ok(metadata::query::gc(view)?))?.paused {
+            if let Some(reason) = admin.look(|view| Ok(query::gc(view)?))?.paused {
                 findings
                     .cluster_warnings
                     .push(format!("garbage collection is paused: {reason}"));
@@ -110,7 +116,29 @@ fn job_status(node: NodeId, job: runtime::JobStatus) -> JobStatus {
     }
 }
 
+fn note_restore(findings: &mut Findings, unfilled: Option<Unfilled>) {
+    let Some(unfilled) = unfilled.filter(|left| left.blobs > 0) else {
+        return;
+    };
+    let progress = super::backlog::summary_of(&findings.jobs, RESTORE_JOB).map_or_else(
+        || ByteSize(unfilled.bytes).display().iec().to_string(),
+        str::to_owned,
+    );
+    findings.cluster_problems.push(format!(
+        "the restore of backup {} still lacks {} ({progress}). Unless it is running already, join \
+         all nodes and run `clusterctl backup fill --from STORE`",
+        unfilled.backup_id,
+        counted(unfilled.blobs, "blob")
+    ));
+}
+
 fn note_loss(findings: &mut Findings, loss: &LossPage) {
+    // A pending restore is one problem, however many images wait for it.
+    let lost = || {
+        loss.blobs
+            .iter()
+            .filter(|blob| blob.kind != LossKind::Unfilled)
+    };
     // Corrupt copies are reported as a problem of this node, because only the node that stores a copy knows that it is
     // corrupt.
     for (lines, is_local) in [
@@ -118,16 +146,13 @@ fn note_loss(findings: &mut Findings, loss: &LossPage) {
         (&mut findings.cluster_problems, false),
     ] {
         let mut images = BTreeMap::<_, BTreeSet<_>>::new();
-        for blob in loss
-            .blobs
-            .iter()
-            .filter(|blob| (blob.kind == LossKind::Damaged) == is_local)
-        {
+        for blob in lost().filter(|blob| (blob.kind == LossKind::Damaged) == is_local) {
             for image in &blob.images {
                 images.entry(image).or_default().insert(blob.kind.name());
             }
         }
-        let has_more = images.len() > IMAGES_SHOWN || loss.next.is_some();
+        let has_more =
+            images.len() > IMAGES_SHOWN || (loss.next.is_some() && lost().next().is_some());
         let named = images.into_iter().take(IMAGES_SHOWN);
         lines.extend(named.map(|(image, kinds)| {
             format!(

@@ -93,7 +93,8 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
 fn missing_copies(speaker: &StatusReply, jobs: &[JobStatus]) -> Option<String> {
     let missing = speaker.totals.unwrap_or_default().missing_copies;
     let copies = plural(missing, "blob copy is", "blob copies are");
-    let estimate = String::from_iter(backlog::of_repair(jobs).map(|text| format!(": {text}")));
+    let estimate = backlog::summary_of(jobs, "repair").map(|text| format!(": {text}"));
+    let estimate = estimate.unwrap_or_default();
     (missing > 0).then(|| format!("{copies} missing and waiting to be replicated{estimate}"))
 }
 

@@ -9,14 +9,16 @@ use super::repository_name;
 use crate::ids::{NodeId, RepositoryId};
 use crate::key::{self, Reader, Table};
 use crate::placement::Topology;
+use crate::resource::{self, SINGLETON};
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
-use crate::{bucket, codec};
+use crate::{bucket, codec, fill};
 
 /// How many blobs have no live copy. Condemned blobs do not count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
-    /// The number of blobs that no node holds, or whose object in the bucket is missing or corrupt.
+    /// The number of blobs that no node holds, or whose object in the bucket is missing or corrupt. Blobs that are
+    /// [`Unfilled`] do not count.
     pub lost_blobs: u64,
     /// The number of blobs whose only copies are on nodes that are down or in a lost region.
     pub unavailable_blobs: u64,
@@ -39,10 +41,62 @@ pub fn loss(view: &dyn MetadataView) -> Result<Loss, ViewError> {
             loss.unavailable_blobs += group.held.blobs;
         }
     }
+    if let Some(unfilled) = unfilled(view, Unfilled::MARKS_COUNTED_MAX)? {
+        loss.lost_blobs -= unfilled.blobs;
+    }
     Ok(loss)
 }
 
-/// Returns a page of the blobs that [`loss`] counts, in digest order.
+/// The blobs that a restore has yet to copy from its backup store.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Unfilled {
+    /// The backup that is being restored.
+    pub backup_id: String,
+    /// The number of these blobs.
+    pub blobs: u64,
+    /// Their total size.
+    pub bytes: u64,
+}
+
+impl Unfilled {
+    /// The number of absent blobs that a status reads at most. Any further ones still count as unfilled.
+    pub const MARKS_COUNTED_MAX: usize = 10_000;
+}
+
+/// Returns what a pending restore has left, or `None` if no restore is pending. It reads up to `marks_max` of the marks
+/// of blobs that the store lacks.
+///
+/// # Errors
+/// [`ViewError`].
+pub fn unfilled(view: &dyn MetadataView, marks_max: usize) -> Result<Option<Unfilled>, ViewError> {
+    let Some(pending) = resource::get::<fill::Pending>(view, SINGLETON)? else {
+        return Ok(None);
+    };
+    let (mut blobs, mut bytes) = (0, 0);
+    for group in blob_groups(view)?
+        .iter()
+        .filter(|one| one.holders.is_empty())
+    {
+        (blobs, bytes) = (blobs + group.held.blobs, bytes + group.held.bytes);
+    }
+    let marks = resource::list::<fill::Absent>(view, "", None, marks_max)?;
+    for digest in marks.iter().flat_map(|mark| Digest::parse(&mark.name)) {
+        // A push may have brought the blob since it was marked, or garbage collection may have taken it.
+        if let Some(blob) = super::blob(view, &digest)?
+            && blob.holders.is_empty()
+            && blob.condemned_since.is_none()
+        {
+            (blobs, bytes) = (blobs - 1, bytes - blob.size_bytes);
+        }
+    }
+    Ok(Some(Unfilled {
+        backup_id: pending.body.backup_id,
+        blobs,
+        bytes,
+    }))
+}
+
+/// Returns a page of the blobs that [`loss`] and [`unfilled`] count, in digest order.
 ///
 /// # Errors
 /// [`ViewError`].

@@ -62,6 +62,7 @@ fn is_absent(error: &RegistryError) -> bool {
         RegistryError::RepositoryUnknown
             | RegistryError::BlobUnknown(_)
             | RegistryError::BlobLost(_)
+            | RegistryError::BlobUnfilled(_)
     )
 }
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use metadata::bucket;
 use metadata::ids::NodeId;
 use metadata::placement::Topology;
 use metadata::query::{self, ImageName};
 use metadata::view::{MetadataView, ViewError};
+use metadata::{bucket, fill};
 use oci::Digest;
 
 use crate::error::{RegistryError, unreadable};
@@ -28,6 +28,8 @@ pub enum LossKind {
     Unavailable,
     /// The only remaining copy is on this node, and it is corrupt.
     Damaged,
+    /// A restore has yet to copy the blob from its backup store.
+    Unfilled,
 }
 
 impl LossKind {
@@ -37,6 +39,7 @@ impl LossKind {
             LossKind::Lost => "lost",
             LossKind::Unavailable => "unavailable",
             LossKind::Damaged => "damaged",
+            LossKind::Unfilled => "unfilled",
         }
     }
 }
@@ -150,7 +153,9 @@ fn page(
         let Some(blob) = query::blob(view, digest)? else {
             continue;
         };
-        let kind = if blob.holders.is_empty() || bucket::is_damaged(view, digest)? {
+        let kind = if blob.holders.is_empty() && fill::is_unfilled(view, digest)? {
+            LossKind::Unfilled
+        } else if blob.holders.is_empty() || bucket::is_damaged(view, digest)? {
             LossKind::Lost
         } else if topology.present(&blob.holders).is_empty() {
             LossKind::Unavailable

@@ -4,14 +4,21 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use metadata::backup;
+use metadata::command::{Command, ReportLost};
+use metadata::fill::{Absent, Pending};
 use metadata::ids::TicketId;
 use metadata::key::Table;
+use metadata::pattern::RepositoryPattern;
+use metadata::resource::{self, SINGLETON};
 use metadata::view::MetadataView as _;
+use metadata::{backup, query};
+use proto::resource::PendingFill;
 
 use super::fixture::*;
 use super::gc::{at_once, blobs_of, delete_manifest};
+use crate::fill::FillError;
 use crate::gc::GcError;
+use crate::heal::LossKind;
 use crate::{BodyStream, HOLD_TTL_MS, is_hold_open};
 
 fn body(bytes: &Bytes) -> BodyStream {
@@ -138,4 +145,65 @@ async fn a_blob_comes_back_once_and_only_with_its_own_bytes() {
     read(registry, &repository(), &sha256(&layer))
         .await
         .unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_blob_is_unfilled_until_it_is_restored_or_the_store_is_known_to_lack_it() {
+    let cluster = Cluster::memory(3, 1, 1);
+    let registry = cluster.registry(1);
+    let other = oci::RepositoryName::parse("other").unwrap();
+    let blobs = [pattern(500, 1), pattern(600, 2)];
+    for (name, blob) in [repository(), other.clone()].iter().zip(&blobs) {
+        push(registry, name, blob).await.unwrap();
+        let digest = sha256(blob);
+        let (located, _) = registry.locate_blobs(&[digest]).await.unwrap();
+        let lost = ReportLost {
+            node: located[0].holders[0],
+            digest,
+            is_gone: true,
+        };
+        cluster.log.apply(Command::ReportLost(lost)).unwrap();
+    }
+    let [found, absent] = blobs.each_ref().map(|blob| sha256(blob));
+    assert_eq!(registry.defer_blobs("b".into()).await.unwrap(), None);
+    let pending = PendingFill {
+        backup_id: "b".into(),
+    };
+    let put = resource::put::<Pending>(SINGLETON, pending, None).unwrap();
+    cluster.log.apply(put).unwrap();
+    let lost_blobs = || query::loss(&cluster.log.snapshot()).unwrap().lost_blobs;
+    let kinds = async || {
+        let page = registry.lost_blobs(None, false).await.unwrap();
+        let absent = page.blobs.iter().find(|blob| blob.digest == absent);
+        (page.blobs.len(), absent.unwrap().kind)
+    };
+    assert_eq!((lost_blobs(), kinds().await), (0, (2, LossKind::Unfilled)));
+
+    let only = |text| [RepositoryPattern::parse(text).unwrap()];
+    let page = registry.plan_fill(None, &only("other")).await.unwrap();
+    let [planned] = &page.blobs[..] else {
+        panic!("{page:?}")
+    };
+    assert_eq!(
+        (planned.digest, planned.copies, planned.nodes.len()),
+        (absent, 1, 3)
+    );
+    let mistyped = registry.plan_fill(None, &only("otter")).await;
+    assert!(matches!(mistyped, Err(FillError::NoRepository(_))));
+
+    registry.note_absent(&[absent]).await.unwrap();
+    let left = registry.note_absent(&[]).await.unwrap().unwrap();
+    assert_eq!((left.blobs, left.bytes), (1, 500));
+    assert_eq!((lost_blobs(), kinds().await), (1, (2, LossKind::Lost)));
+
+    let restored = registry.restore_blob(found, 500, body(&blobs[0]));
+    assert!(restored.await.unwrap());
+    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+    let view = cluster.log.snapshot();
+    assert_eq!(query::unfilled(&view, 1).unwrap(), None);
+    assert!(
+        resource::list::<Absent>(&view, "", None, 1)
+            .unwrap()
+            .is_empty()
+    );
 }

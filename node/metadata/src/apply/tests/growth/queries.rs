@@ -78,6 +78,7 @@ fn lookups(state: &State) -> Costs {
         blobs_outside(view, &[one]),
         gc(view),
         loss(view),
+        unfilled(view, PAGE),
         under_replicated(view, PAGE),
         under_replicated_for(view, one, PAGE),
         blobs_without_live_copy(view, None, PAGE),

@@ -1,0 +1,235 @@
+//! Serves `clusterctl backup fill`: it says which blobs lack a copy and where each should go, and tracks a restore whose
+//! blobs did not fit on its first node (decision 76).
+
+use std::sync::Arc;
+
+use metadata::command::{ChangeResources, Command};
+use metadata::fill::{Absent, Pending};
+use metadata::ids::NodeId;
+use metadata::pattern::RepositoryPattern;
+use metadata::placement::Topology;
+use metadata::query::{self, NodeRecord, Unfilled};
+use metadata::resource::{self, Invalid, SINGLETON};
+use metadata::view::{MetadataView, ViewError};
+use oci::Digest;
+use proto::resource::{AbsentFromStore, PendingFill};
+use runtime::JobProgress;
+
+use crate::Registry;
+use crate::gc::GcError;
+use crate::heal::{LossKind, LostBlob};
+
+/// The name of the job, and of its backlog.
+pub const RESTORE_JOB: &str = "restore";
+/// The number of marks that one log entry deletes.
+const MARKS_AT_ONCE: usize = 256;
+
+/// An error from a step of a fill.
+#[derive(Debug, thiserror::Error)]
+pub enum FillError {
+    /// The pattern is probably mistyped.
+    #[error("no repository matches {0}")]
+    NoRepository(String),
+    /// A record cannot be stored.
+    #[error(transparent)]
+    Invalid(#[from] Invalid),
+    /// The list of lost blobs cannot be read.
+    #[error(transparent)]
+    Registry(#[from] crate::error::RegistryError),
+    /// The state, the log or the blob directory failed.
+    #[error(transparent)]
+    Cluster(#[from] GcError),
+}
+
+/// A blob without a readable copy, and the nodes that should receive it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PlannedBlob {
+    /// The blob's digest.
+    pub digest: Digest,
+    /// The blob's size.
+    pub size_bytes: u64,
+    /// The reachable nodes that may store the blob. Those that repair would choose come first.
+    pub nodes: Vec<NodeId>,
+    /// The number of copies that the blob will have on disks once repair has finished.
+    pub copies: u32,
+}
+
+/// One page of the blobs to fill in.
+#[derive(Clone, Debug)]
+pub struct FillPage {
+    /// The blobs in the order of their digests. A page can be empty without being the last.
+    pub blobs: Vec<PlannedBlob>,
+    /// The cursor for the next page, or `None` if this is the last page.
+    pub next: Option<Digest>,
+    /// All nodes, for their addresses.
+    pub nodes: Vec<NodeRecord>,
+}
+
+pub(crate) fn start(registry: &Arc<Registry>) {
+    let interval = registry.options.heal.repair_interval;
+    let job = registry.job(RESTORE_JOB, "track the restore", interval);
+    let progress = job.progress();
+    registry.repeat(job, move |registry| {
+        let progress = progress.clone();
+        async move { registry.track_restore(&progress).await }
+    });
+}
+
+impl Registry {
+    /// Returns the number of bytes that this node can still store.
+    pub async fn room_bytes(&self) -> Result<u64, GcError> {
+        let disk = self.blobs.usage().await?;
+        let free_bytes = disk
+            .free_bytes
+            .saturating_add(self.displaceable_bytes().await);
+        Ok(free_bytes.saturating_sub(disk.min_free_bytes))
+    }
+
+    /// Leaves the blobs of a restored backup to `clusterctl backup fill`, unless those that belong on this node fit on it.
+    /// Returns what is left to fill, or `None` if the caller should send the blobs to this node now.
+    pub async fn defer_blobs(&self, backup_id: String) -> Result<Option<Unfilled>, FillError> {
+        self.gc_barrier().await?;
+        let me = self.log.node_id();
+        let needed_bytes: u64 = self.gc_look(|view| {
+            let (topology, mut groups) = (Topology::load(view)?, query::blob_groups(view)?);
+            groups.retain(|group| group.holders.is_empty() && topology.may_store(&group.rules, me));
+            Ok(groups.iter().map(|group| group.held.bytes).sum())
+        })?;
+        if needed_bytes > self.room_bytes().await? {
+            let put = resource::put::<Pending>(SINGLETON, PendingFill { backup_id }, None)?;
+            self.gc_propose(put, "").await?;
+        }
+        self.end_restore_if_done(Unfilled::MARKS_COUNTED_MAX).await
+    }
+
+    /// Returns the page of blobs that follows `after`. With `repositories`, it has only the blobs that a matching
+    /// repository links.
+    pub async fn plan_fill(
+        &self,
+        after: Option<Digest>,
+        repositories: &[RepositoryPattern],
+    ) -> Result<FillPage, FillError> {
+        if after.is_none() && !repositories.is_empty() {
+            let names = self.gc_look(|view| query::repositories(view, None, usize::MAX))?;
+            let mut patterns = repositories.iter();
+            if let Some(unused) = patterns.find(|one| !names.iter().any(|name| one.matches(name))) {
+                return Err(FillError::NoRepository(unused.as_str().to_owned()));
+            }
+        }
+        let lost = self.lost_blobs(after, false).await?;
+        let is_wanted = |name: &_| repositories.iter().any(|pattern| pattern.matches(name));
+        Ok(self.gc_look(|view| {
+            let (topology, mut blobs) = (Topology::load(view)?, Vec::new());
+            for blob in &lost.blobs {
+                if repositories.is_empty() || query::is_linked_by(view, &blob.digest, is_wanted)? {
+                    blobs.push(self.plan_blob(view, &topology, blob)?);
+                }
+            }
+            Ok(FillPage {
+                blobs,
+                next: lost.next,
+                nodes: query::nodes(view)?,
+            })
+        })?)
+    }
+
+    fn plan_blob(
+        &self,
+        view: &dyn MetadataView,
+        topology: &Topology,
+        lost: &LostBlob,
+    ) -> Result<PlannedBlob, ViewError> {
+        let blob = query::blob(view, &lost.digest)?;
+        let rules = blob.map(|blob| blob.rule_ids()).unwrap_or_default();
+        let order = replication::placement::order(&lost.digest.to_key(), topology, &topology.up());
+        let mut nodes = topology.choose(&rules, &[], &order);
+        nodes.retain(|node| *node != NodeId::BUCKET);
+        let copies = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
+        let others = Vec::from_iter(order.into_iter().filter(|node| !nodes.contains(node)));
+        nodes.extend(others);
+        nodes.retain(|node| {
+            *node != NodeId::BUCKET && topology.may_store(&rules, *node) && self.reaches(*node)
+        });
+        if lost.kind == LossKind::Damaged {
+            // Only this node knows that its copy is corrupt, so any other node would refuse the blob as not needed.
+            nodes.clear();
+        }
+        Ok(PlannedBlob {
+            digest: lost.digest,
+            size_bytes: lost.size_bytes,
+            nodes,
+            copies,
+        })
+    }
+
+    /// Records that the backup store lacks these blobs, which makes them count as lost. Returns what is left to fill, or
+    /// `None` if no restore is pending any more.
+    pub async fn note_absent(&self, digests: &[Digest]) -> Result<Option<Unfilled>, FillError> {
+        self.gc_barrier().await?;
+        if self.gc_look(|view| query::unfilled(view, 0))?.is_none() {
+            return Ok(None);
+        }
+        for digests in digests.chunks(MARKS_AT_ONCE) {
+            let mark = |digest: &Digest| {
+                resource::put_command::<Absent>(&digest.to_string(), AbsentFromStore {}, None)
+            };
+            let change = ChangeResources {
+                puts: digests.iter().map(mark).collect::<Result<_, _>>()?,
+                deletes: Vec::new(),
+            };
+            self.gc_propose(Command::ChangeResources(change), "")
+                .await?;
+        }
+        // A fill asks without digests at its start and its end, so only then are all marks counted.
+        let marks_max = if digests.is_empty() { usize::MAX } else { 0 };
+        self.end_restore_if_done(marks_max).await
+    }
+
+    async fn end_restore_if_done(&self, marks_max: usize) -> Result<Option<Unfilled>, FillError> {
+        let unfilled = self.gc_look(|view| query::unfilled(view, marks_max))?;
+        if unfilled.as_ref().is_none_or(|left| left.blobs > 0) {
+            return Ok(unfilled);
+        }
+        match self
+            .gc_propose(resource::delete::<Pending>(SINGLETON, None), "")
+            .await
+        {
+            // A refusal means that another node has just ended the restore.
+            Ok(_) | Err(GcError::Refused(_)) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// On the leader, reports the backlog of a pending restore, ends the restore if pushes or deletes have left nothing to
+    /// fill, and afterwards deletes its marks.
+    async fn track_restore(&self, progress: &JobProgress) -> Result<(), FillError> {
+        let mut left_bytes = 0;
+        if self.log.is_leader() {
+            match self
+                .end_restore_if_done(Unfilled::MARKS_COUNTED_MAX)
+                .await?
+            {
+                Some(unfilled) => left_bytes = unfilled.bytes,
+                None => self.delete_some_marks().await?,
+            }
+        }
+        progress.report_backlog(RESTORE_JOB, left_bytes, None);
+        Ok(())
+    }
+
+    async fn delete_some_marks(&self) -> Result<(), GcError> {
+        let marks = self.gc_look(|view| resource::list::<Absent>(view, "", None, MARKS_AT_ONCE))?;
+        let deletes = marks
+            .iter()
+            .map(|mark| resource::delete_command::<Absent>(&mark.name, None));
+        let change = ChangeResources {
+            puts: Vec::new(),
+            deletes: deletes.collect(),
+        };
+        if !marks.is_empty() {
+            self.gc_propose(Command::ChangeResources(change), "")
+                .await?;
+        }
+        Ok(())
+    }
+}
