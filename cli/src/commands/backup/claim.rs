@@ -17,6 +17,9 @@ use crate::client::CommandError;
 
 /// How the names of these objects begin.
 const NAME: &str = "used-";
+/// The start of the marker that a restore leaves until its blobs are filled in. The new cluster's ID follows. Nothing
+/// renews this marker, so versions before 0.6.0 take it for the leftover of a process that died.
+const FILL_NAME: &str = "used-for-fill-";
 const MAX_BYTES: u64 = 1000;
 /// Between two writes.
 const RENEWAL: Duration = Duration::from_secs(2);
@@ -66,6 +69,33 @@ impl Claim {
         let _ = self.renewing.await;
         let _ = self.place.remove(std::slice::from_ref(&self.path)).await;
     }
+}
+
+fn fill_path(id: &str, cluster_id: &str) -> String {
+    format!("{BACKUPS}/{id}/{FILL_NAME}{cluster_id}")
+}
+
+/// Protects a backup from pruning until the cluster that was restored from it has all its blobs.
+pub(super) async fn mark_for_fill(
+    place: &Place,
+    id: &str,
+    cluster_id: &str,
+) -> Result<(), CommandError> {
+    write(place, &fill_path(id, cluster_id), 0).await
+}
+
+pub(super) async fn unmark_for_fill(
+    place: &Place,
+    id: &str,
+    cluster_id: &str,
+) -> Result<(), CommandError> {
+    place.remove(&[fill_path(id, cluster_id)]).await
+}
+
+/// Returns true if some restored cluster has yet to fill in the backup's blobs.
+pub(super) async fn awaits_fill(place: &Place, id: &str) -> Result<bool, CommandError> {
+    let (start, markers) = (fill_path(id, ""), paths(place, id).await?);
+    Ok(markers.iter().any(|path| path.starts_with(&start)))
 }
 
 async fn write(place: &Place, path: &str, renewals: u64) -> Result<(), CommandError> {

@@ -147,7 +147,10 @@ async fn choose(
 ) -> Result<(Vec<String>, Vec<String>), CommandError> {
     let all = layout::backup_ids(place).await?;
     let mut backups = match arguments.keep {
-        Some(count) => older(place, &all, count, arguments.cluster.as_deref()).await?,
+        Some(count) => {
+            let older = older(place, &all, count, arguments.cluster.as_deref()).await?;
+            without_pending_fills(place, older).await?
+        }
         None => named(&all, &arguments.ids)?,
     };
     let needed = in_use(place, &backups).await?;
@@ -165,6 +168,25 @@ async fn choose(
         require_restorable(place, &kept).await?;
     }
     Ok((backups, kept))
+}
+
+async fn without_pending_fills(
+    place: &Place,
+    ids: Vec<String>,
+) -> Result<Vec<String>, CommandError> {
+    let mut others = Vec::new();
+    for id in ids {
+        if claim::awaits_fill(place, &id).await? {
+            eprintln!(
+                "clusterctl: backup {id} is kept, because a cluster that was restored from it has \
+                 yet to finish `backup fill`. If that cluster no longer exists, delete the backup \
+                 by its ID"
+            );
+        } else {
+            others.push(id);
+        }
+    }
+    Ok(others)
 }
 
 async fn remove_backups(place: &Place, ids: &[String]) -> Result<(), CommandError> {

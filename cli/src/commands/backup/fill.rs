@@ -1,18 +1,30 @@
-//! Implements `clusterctl backup fill`, which copies a running cluster's lost blobs from a backup store.
+//! Implements `clusterctl backup fill`, which copies the blobs that a running cluster lacks from a backup store. Each
+//! blob goes to one node, and repair makes its other copies.
+
+mod plan;
+mod room;
+mod targets;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use input::{counted, plural};
 use oci::Digest;
-use proto::admin::{CountOutsideRequest, ListLostRequest, LostBlob};
+use proto::admin::backup_client::BackupClient;
+use proto::admin::{CountOutsideRequest, FillStatus, NoteAbsentRequest};
 use serde::Serialize;
+use tonic::Code;
+use tonic::transport::Channel;
 
-use super::FillArguments;
-use super::layout::Entry;
 use super::place::Place;
-use super::send::{Sender, Sent};
+use super::send::Sent;
+use super::{FillArguments, claim, layout};
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
 use crate::progress::Progress;
+use plan::Plan;
+use targets::Targets;
+
+/// The number of absent blobs that are reported to the cluster in one request.
+const ABSENT_AT_ONCE: usize = 256;
 
 #[derive(Default, Serialize)]
 struct Filled {
@@ -20,9 +32,10 @@ struct Filled {
     restored_bytes: u64,
     /// One message for each blob that could not be restored, with the reason.
     missing: Vec<String>,
+    /// The number of blobs that a pending restore still lacks, such as those of other repositories.
+    unfilled_blobs: u64,
 }
 
-/// Asks the first reachable node which blobs are lost, and sends it those blobs from the backup store.
 pub(super) async fn run(
     endpoints: &Endpoints,
     format: Format,
@@ -32,37 +45,87 @@ pub(super) async fn run(
     // Check the bucket first, because objects may have vanished from it without any node having noticed.
     crate::commands::bucket::check_objects(endpoints).await?;
     crate::commands::bucket::find_archived(endpoints).await?;
-    let status = client::status(endpoints).await?;
-    let totals = status.totals.unwrap_or_default();
-    let lost_blobs = totals.lost_blobs + totals.unavailable_blobs + status.damaged_blobs;
-    let progress = Progress::new("filled", lost_blobs);
-    let mut heal = client::heal(endpoints).await?;
     let client = client::backup(endpoints).await?;
-    let sender = Sender { client, place };
-    let (mut request, mut filled) = (ListLostRequest::default(), Filled::default());
-    loop {
-        let page = heal
-            .list_lost(client::request(request.clone()))
+    let plan = Plan::new(endpoints, client.clone(), &arguments.repos);
+    let pending = note_absent(&client, &[]).await?;
+    let (needs, nodes) = plan.needs().await?;
+    let targets = Targets::connect(endpoints, client.clone(), &place, nodes).await;
+    let is_restoring = !pending.backup_id.is_empty();
+    if is_restoring {
+        needs.require(&targets.rooms())?;
+    }
+    // A blob that is absent from some other store may still be in the one that is being restored.
+    let is_source = is_restoring
+        && layout::backup_ids(&place)
             .await?
-            .into_inner();
-        let sends = page.blobs.iter().map(|blob| send(&sender, blob, &progress));
-        let mut sends = futures::stream::iter(sends).buffer_unordered(arguments.parallel);
-        while let Some((sent, size_bytes)) = sends.try_next().await? {
-            match sent {
-                Sent::Stored => {
-                    filled.restored_blobs += 1;
-                    filled.restored_bytes += size_bytes;
-                }
-                Sent::NotWanted => {}
-                Sent::Damaged(problem) => filled.missing.push(problem),
+            .contains(&pending.backup_id);
+
+    let progress = Progress::of_bytes("filled", needs.bytes);
+    let sends = plan.blobs().map_ok(|blob| targets.send(blob, &progress));
+    let mut sends = sends.try_buffer_unordered(arguments.parallel).boxed_local();
+    let (mut filled, mut absent) = (Filled::default(), Vec::new());
+    while let Some((entry, sent)) = sends.try_next().await? {
+        match sent {
+            Sent::Stored => {
+                filled.restored_blobs += 1;
+                filled.restored_bytes += entry.size_bytes;
+            }
+            Sent::NotWanted => {}
+            Sent::Unplaced(problem) => filled.missing.push(problem),
+            Sent::Damaged(problem) => {
+                filled.missing.push(problem);
+                absent.extend(is_source.then_some(entry.digest));
             }
         }
-        if page.next.is_empty() {
-            report(format, &filled)?;
-            return require_reachable_copies(endpoints).await;
+        if absent.len() == ABSENT_AT_ONCE {
+            note_absent(&client, &std::mem::take(&mut absent)).await?;
         }
-        request.after.clone_from(&page.next);
     }
+    if !absent.is_empty() {
+        note_absent(&client, &absent).await?;
+    }
+    filled.unfilled_blobs = note_absent(&client, &[]).await?.unfilled_blobs;
+    if is_source && filled.unfilled_blobs == 0 {
+        release_backup(endpoints, &place, &pending.backup_id).await?;
+    } else if is_restoring && !is_source && !filled.missing.is_empty() {
+        let text = format!(
+            "this store does not have backup {}, which is being restored",
+            pending.backup_id
+        );
+        output::remark("warning", &text);
+    }
+    report(format, &filled)?;
+    require_reachable_copies(endpoints).await
+}
+
+/// Tells the cluster that the store lacks these blobs, and returns what a pending restore has left.
+async fn note_absent(
+    client: &BackupClient<Channel>,
+    digests: &[Digest],
+) -> Result<FillStatus, CommandError> {
+    let digests = digests.iter().map(|one| one.to_key().into()).collect();
+    let request = client::request(NoteAbsentRequest { digests });
+    match client.clone().note_absent(request).await {
+        // A node older than 0.6.0 has no pending restores.
+        Err(status) if status.code() == Code::Unimplemented => Ok(FillStatus::default()),
+        reply => Ok(reply?.into_inner()),
+    }
+}
+
+/// Lets the restored backup be pruned again.
+async fn release_backup(
+    endpoints: &Endpoints,
+    place: &Place,
+    id: &str,
+) -> Result<(), CommandError> {
+    let cluster_id = client::status(endpoints).await?.cluster_id;
+    if claim::awaits_fill(place, id).await?
+        && let Err(error) = claim::unmark_for_fill(place, id, &cluster_id).await
+    {
+        let text = format!("{error}; backup {id} will not be pruned, so delete it by its ID");
+        output::remark("warning", &text);
+    }
+    Ok(())
 }
 
 /// Fails if some blobs are stored only on unreachable nodes. `backup fill` cannot restore those yet, because a blob
@@ -92,21 +155,6 @@ async fn require_reachable_copies(endpoints: &Endpoints) -> Result<(), CommandEr
     }
 }
 
-async fn send(
-    sender: &Sender,
-    blob: &LostBlob,
-    progress: &Progress,
-) -> Result<(Sent, u64), CommandError> {
-    let digest = Digest::parse(&blob.digest);
-    let entry = Entry {
-        digest: digest.map_err(|error| CommandError::Refused(error.to_string()))?,
-        size_bytes: blob.size_bytes,
-    };
-    let sent = sender.blob(&entry, progress).await?;
-    progress.add_blob();
-    Ok((sent, entry.size_bytes))
-}
-
 fn report(format: Format, filled: &Filled) -> Result<(), CommandError> {
     if format == Format::Json {
         println!("{:#}", serde_json::json!(filled));
@@ -117,6 +165,10 @@ fn report(format: Format, filled: &Filled) -> Result<(), CommandError> {
             "{} restored, {size}",
             counted(filled.restored_blobs, "blob")
         );
+        if filled.unfilled_blobs > 0 {
+            let left = counted(filled.unfilled_blobs, "blob");
+            println!("the restore is not complete: it still lacks {left}");
+        }
     }
     match filled.missing.len() {
         0 => Ok(()),

@@ -6,6 +6,7 @@
 //! backups/<id>/blobs                              which blobs belong to it: lines of digest and size, ascending
 //! backups/<id>/backup.json                        what it is, and the checksums of the other two; written last
 //! backups/<id>/used-…                             there while somebody makes the backup, or restores it
+//! backups/<id>/used-for-fill-…                    there until a cluster restored from it has all its blobs
 //! deleting                                        there while somebody deletes from the place
 //! reserve                                         space for that lock in a full store
 //! ```
@@ -16,7 +17,6 @@ mod create;
 mod delete;
 mod descent;
 mod fill;
-
 mod layout;
 mod list;
 mod lock;
@@ -52,8 +52,8 @@ pub(crate) enum Command {
     /// Restore a backup as a new cluster, on an empty node running with cluster.wait_for_init. Safe to retry if
     /// interrupted.
     Restore(RestoreArguments),
-    /// Copy the blobs that a running cluster has lost from a backup store. Changes no tag. Exits with 1 if some remain
-    /// lost.
+    /// Copy the blobs that a running cluster lacks from a backup store, after a loss or after a restore that did not fit
+    /// on one node. Changes no tag. Safe to retry if interrupted. Exits with 1 if some blobs remain lost.
     Fill(FillArguments),
     /// Print a backup's placement rules as a file for `placement set`.
     Rules(RulesArguments),
@@ -154,6 +154,9 @@ pub(crate) struct FillArguments {
     /// Backup store: a directory or s3://BUCKET/PREFIX. The blobs of all its backups are used.
     #[arg(long, value_name = "URL")]
     from: String,
+    /// Copy only the blobs of repositories that match, such as 'prod/*'. Repeatable.
+    #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
+    repos: Vec<String>,
     /// Number of blobs to copy in parallel.
     #[arg(long, value_name = "N", default_value_t = PARALLEL, value_parser = parse_parallel)]
     parallel: usize,

@@ -116,8 +116,8 @@ impl Target {
                 "this node {place}, so the placement rules do not let it hold the blobs of {}. \
                  Restore on a node in an allowed region ({setting}), or pass \
                  --drop-placement-rules to restore without the rules. To keep the rules and skip \
-                 those blobs, pass --allow-missing, and later run `clusterctl backup fill` \
-                 against a node in an allowed region",
+                 those blobs, pass --allow-missing, and run `clusterctl backup fill` once \
+                 a node in an allowed region has joined",
                 excluding.join(", ")
             )
         })
@@ -230,20 +230,20 @@ pub(super) async fn for_init(arguments: &RestoreArguments) -> Result<(), Command
         allows_missing: arguments.allow_missing,
         is_init: true,
     };
-    let (mut id, mut blob_bytes, mut problems) = (None, 0, Vec::new());
+    let (mut id, mut blob_bytes, mut state_bytes, mut problems) = (None, 0, 0, Vec::new());
     let check = async {
         let (place, backup);
         place = Place::open(&arguments.from)?;
         (backup, problems) = target.choose(&place, &arguments.id).await?;
         problems.extend(target.blob_problems(&place, &backup).await?);
-        (id, blob_bytes) = (Some(backup.id), backup.blob_bytes);
+        (id, blob_bytes, state_bytes) = (Some(backup.id), backup.blob_bytes, backup.state.bytes);
         Ok::<_, CommandError>(())
     };
     let failure = check.await.err();
     problems.extend(failure.map(|error| error.to_string()));
     println!(
         "{:#}",
-        json!({ "id": id, "blob_bytes": blob_bytes, "problems": problems })
+        json!({ "id": id, "blob_bytes": blob_bytes, "state_bytes": state_bytes, "problems": problems })
     );
     Ok(())
 }

@@ -2,11 +2,13 @@
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use input::{counted, plural};
-use proto::admin::{PrepareRestoreReply, PrepareRestoreRequest, RestoreStateReply};
+use proto::admin::{
+    DeferBlobsRequest, FillStatus, PrepareRestoreReply, PrepareRestoreRequest, RestoreStateReply,
+};
 use serde_json::json;
 
 use super::RestoreArguments;
-use super::claim::Claim;
+use super::claim::{self, Claim};
 use super::layout::{Entry, Summary};
 use super::place::Place;
 use super::preflight::Target;
@@ -116,7 +118,11 @@ async fn restore(
         summary,
         parallel: arguments.parallel,
     };
-    if !is_checked {
+    // Blobs that do not fit on this node are read later, by `backup fill`, which verifies them then.
+    let may_fit = prepared
+        .room_bytes
+        .is_none_or(|room_bytes| restore.summary.blob_bytes <= room_bytes);
+    if !is_checked && may_fit {
         restore.check(&restore.verify(is_resumed).await?, arguments.allow_missing)?;
     }
     let mut state = RestoreStateReply {
@@ -129,7 +135,7 @@ async fn restore(
     let rules_restored = placement::await_recount(endpoints).await?;
     let done = Done {
         rules_restored,
-        ..restore.blobs().await?
+        ..restore.blobs_if_they_fit(&state.cluster_id).await?
     };
     report(format, &restore.summary, &state, &done);
     if format == Format::Table {
@@ -137,6 +143,10 @@ async fn restore(
             "add the other nodes: {}",
             endpoints.command("member add ID=HOST:PORT")
         );
+        if done.unfilled.unfilled_blobs > 0 {
+            let fill = format!("backup fill --from {}", input::shell_word(&arguments.from));
+            println!("then copy the blobs: {}", endpoints.command(&fill));
+        }
     }
     crate::old_secret::adopt(endpoints, old_secret).await?;
     crate::commands::bucket::require_unfenced(endpoints).await?;
@@ -160,6 +170,8 @@ struct Done {
     missing: Vec<String>,
     /// The placement rules that the new cluster has.
     rules_restored: usize,
+    /// The blobs that did not fit on the node, and are left to `backup fill`.
+    unfilled: FillStatus,
 }
 
 struct Restore {
@@ -260,6 +272,31 @@ impl Restore {
         Ok(reply?.into_inner())
     }
 
+    /// Sends the blobs if they fit on the node. Otherwise it protects the backup from pruning until they are filled in.
+    async fn blobs_if_they_fit(&self, cluster_id: &str) -> Result<Done, CommandError> {
+        let (id, mut client) = (&self.summary.id, self.sender.client.clone());
+        let request = client::request(DeferBlobsRequest {
+            backup_id: id.clone(),
+        });
+        let unfilled = match client.defer_blobs(request).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => FillStatus::default(),
+            reply => reply?.into_inner(),
+        };
+        if unfilled.unfilled_blobs == 0 {
+            return self.blobs().await;
+        }
+        if let Err(error) = claim::mark_for_fill(&self.sender.place, id, cluster_id).await {
+            eprintln!(
+                "clusterctl: {error}; make sure that backup {id} is not deleted before `backup \
+                 fill` has ended"
+            );
+        }
+        Ok(Done {
+            unfilled,
+            ..Done::default()
+        })
+    }
+
     /// Sends the blobs that the node lacks.
     async fn blobs(&self) -> Result<Done, CommandError> {
         let progress = Progress::new("restored", self.summary.blobs);
@@ -288,7 +325,7 @@ impl Restore {
                         done.bytes += size_bytes;
                     }
                     Sent::NotWanted => done.present += 1,
-                    Sent::Damaged(problem) => done.missing.push(problem),
+                    Sent::Damaged(problem) | Sent::Unplaced(problem) => done.missing.push(problem),
                 }
             }
         }
@@ -309,7 +346,8 @@ fn report(format: Format, summary: &Summary, state: &RestoreStateReply, done: &D
                 "id": summary.id, "cluster_id": cluster_id, "log_index": summary.log_index,
                 "restored_blobs": done.restored, "restored_bytes": done.bytes,
                 "present_blobs": done.present, "missing": done.missing, "rules_left_out": rules_left_out,
-                "rules_restored": done.rules_restored,
+                "rules_restored": done.rules_restored, "unfilled_blobs": done.unfilled.unfilled_blobs,
+                "unfilled_bytes": done.unfilled.unfilled_bytes,
             });
             println!("{document:#}");
         }
@@ -327,6 +365,13 @@ fn report(format: Format, summary: &Summary, state: &RestoreStateReply, done: &D
                 done.present,
                 done.missing.len()
             );
+            if done.unfilled.unfilled_blobs > 0 {
+                println!(
+                    "NOT COMPLETE: the backup's blobs ({}) do not fit on this node, so only the \
+                     metadata was restored",
+                    output::size(done.unfilled.unfilled_bytes)
+                );
+            }
             if rules_left_out > 0 {
                 println!(
                     "{rules_left_out} placement rules were not restored; print them with `clusterctl backup rules` and set \

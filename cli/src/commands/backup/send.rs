@@ -44,6 +44,7 @@ impl Sender {
                 }
                 Ok(false) => return Ok(Sent::NotWanted),
                 Err(Refusal::Damaged(problem)) => return Ok(Sent::Damaged(problem)),
+                Err(Refusal::Unplaced(problem)) => return Ok(Sent::Unplaced(problem)),
                 Err(Refusal::Node(status)) => {
                     let may_pass = matches!(status.code(), Code::Unavailable | Code::Unknown);
                     if !may_pass || attempt == TRIES {
@@ -91,7 +92,7 @@ impl Sender {
                 "blob {digest} does not match its digest"
             ))),
             // A placement rule forbids storing this blob on this node. Report the blob and continue with the others.
-            Err(status) if status.code() == Code::FailedPrecondition => Err(Refusal::Damaged(
+            Err(status) if status.code() == Code::FailedPrecondition => Err(Refusal::Unplaced(
                 format!("blob {digest}: {}", status.message()),
             )),
             Err(status) => Err(Refusal::Node(status)),
@@ -134,11 +135,15 @@ pub(super) async fn state(
 pub(super) enum Sent {
     Stored,
     NotWanted,
+    /// The store has no intact copy of the blob.
     Damaged(String),
+    /// The node may not store the blob.
+    Unplaced(String),
 }
 
 enum Refusal {
     Damaged(String),
+    Unplaced(String),
     Node(Status),
 }
 

@@ -205,9 +205,11 @@ fn report_restore(machine: &Machine, identity: &Identity, restored: &Restored) -
         )
     });
     let notes = Vec::from_iter(restored.notes.iter().cloned().chain(ca).chain(balancer)).join("\n");
+    let fill = restored.fill_step.iter().map(|step| format!("\n{step}\n"));
     format!(
-        "{notes}\n\n{}",
-        first_steps(machine, &restored.config, &restored.token)
+        "{notes}\n\n{}{}",
+        first_steps(machine, &restored.config, &restored.token),
+        String::from_iter(fill)
     )
 }
 

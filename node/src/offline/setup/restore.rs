@@ -13,6 +13,7 @@ use access::Mode;
 use access::vault::Vault;
 use admin::Principal;
 use bucket::Hold;
+use bytesize::ByteSize;
 use input::counted;
 use metadata::{log, query};
 use serde_json::Value;
@@ -40,12 +41,15 @@ pub struct Restored {
     pub ca_file: Option<PathBuf>,
     /// Messages that tell the operator what was restored and what is left to do.
     pub notes: Vec<String>,
+    /// The instructions for copying the blobs after all nodes have joined, if the blobs did not fit on this machine.
+    pub fill_step: Option<String>,
 }
 
 struct Outcome {
     token: String,
     authority: Option<String>,
     notes: Vec<String>,
+    fill_step: Option<String>,
 }
 
 async fn run_clusterctl(
@@ -199,6 +203,7 @@ async fn commit(
         config: installation.finish()?,
         token: outcome.token,
         notes: outcome.notes,
+        fill_step: outcome.fill_step,
     })
 }
 
@@ -215,7 +220,7 @@ async fn run(
     let restore = async {
         let report = load(&secluded, &node, source, checked).await?;
         between_steps()?;
-        complete(config, &node, (checked, source.new_ca), &report).await
+        complete(config, &node, (checked, source), &report).await
     };
     let mut outcome = tokio::select! {
         outcome = Box::pin(restore) => outcome,
@@ -274,7 +279,7 @@ async fn load(
 async fn complete(
     config: &Config,
     node: &Node,
-    (checked, wants_new_ca): (&Checked, bool),
+    (checked, source): (&Checked, &Source),
     report: &Value,
 ) -> Result<Outcome, SetupError> {
     let (admin, access) = (&node.security.admin, &node.security.access);
@@ -291,7 +296,7 @@ async fn complete(
     }
     let (ca, mut authority) = (tls::Authority(access.vault().clone()), None);
     if config.raw.tls.uses_cluster_ca() {
-        authority = ca.certificate().map_err(failed)?.filter(|_| !wants_new_ca);
+        authority = ca.certificate().map_err(failed)?.filter(|_| !source.new_ca);
         if authority.is_some() {
             notes.push(
                 "The CA was restored too. Clients that trusted it need no change.".to_owned(),
@@ -322,7 +327,22 @@ async fn complete(
         token: found::invite(config, &node.raft, &credentials).await?,
         authority,
         notes,
+        fill_step: fill_step(source, report),
     })
+}
+
+fn fill_step(source: &Source, report: &Value) -> Option<String> {
+    if report["unfilled_blobs"].as_u64()? == 0 {
+        return None;
+    }
+    Some(format!(
+        "The restore is NOT COMPLETE. The backup's blobs ({}) do not fit on this machine, so only \
+         the metadata was restored. Once all nodes have joined, copy the blobs to them:\n\n    \
+         clusterctl backup fill --from {}\n\nAdd --repos to copy some repositories first. Until \
+         a blob is copied, its pulls fail with 503.",
+        ByteSize(report["unfilled_bytes"].as_u64()?).display().iec(),
+        input::shell_word(source.store())
+    ))
 }
 
 /// Turns the JSON report of `backup restore` or `bucket restore` into messages for the operator.

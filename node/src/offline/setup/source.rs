@@ -50,19 +50,19 @@ pub(super) struct Checked {
     /// The `[bucket]` section for the new configuration. It is empty when restoring a backup.
     pub(super) settings: Table,
     pub(super) notes: Vec<String>,
-    /// The total size of the blobs to copy to this machine. It is 0 when restoring from a bucket, and with
-    /// `--allow-missing`.
-    blob_bytes: u64,
+    /// The size of the backup's metadata, which must fit on this machine even if the blobs do not. It is 0 when restoring
+    /// from a bucket.
+    state_bytes: u64,
 }
 
 impl Checked {
     pub(super) fn require_space(&self, data: &Path) -> Result<(), SetupError> {
-        let blobs = std::path::absolute(data.join("blobs")).map_err(failed)?;
-        let mut disks = blobs.ancestors().map(rustix::fs::statvfs);
+        let state = std::path::absolute(data.join("state")).map_err(failed)?;
+        let mut disks = state.ancestors().map(rustix::fs::statvfs);
         let free_bytes = disks
             .find_map(Result::ok)
             .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-        let needed_bytes = self.blob_bytes.saturating_add(DATABASES_BYTES);
+        let needed_bytes = self.state_bytes.saturating_add(DATABASES_BYTES);
         match free_bytes.filter(|free| *free < needed_bytes) {
             Some(free_bytes) => Err(failed(format!(
                 "{} has {} MiB free, and the restore needs at least {} MiB; make room, or pass another --data",
@@ -93,7 +93,7 @@ pub(super) fn texts(list: &Value) -> impl Iterator<Item = &str> {
 }
 
 impl Source {
-    fn store(&self) -> &str {
+    pub(super) fn store(&self) -> &str {
         self.restore.as_deref().unwrap_or_default()
     }
 
@@ -139,9 +139,7 @@ impl Source {
             match self.check_backup(region, is_secret_usable).await {
                 Ok(report) => {
                     checked.backup = report["id"].as_str().map(str::to_owned);
-                    if !self.allow_missing {
-                        checked.blob_bytes = report["blob_bytes"].as_u64().unwrap_or(0);
-                    }
+                    checked.state_bytes = report["state_bytes"].as_u64().unwrap_or(0);
                     problems.extend(texts(&report["problems"]).map(failed));
                 }
                 Err(error) => problems.push(error),

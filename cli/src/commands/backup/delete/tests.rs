@@ -211,3 +211,18 @@ async fn what_another_backup_needs_stays() {
     delete(&place, &both, Some(&lock)).await.unwrap();
     assert_eq!(blobs(&place, &all).await, "c");
 }
+
+#[tokio::test(start_paused = true)]
+async fn pruning_keeps_a_backup_until_its_restore_has_filled_in_the_blobs() {
+    let directory = tempfile::tempdir().unwrap();
+    let place = Place::open(directory.path().to_str().unwrap()).unwrap();
+    save(&place, "1", "one", &["a"], true).await;
+    save(&place, "2", "one", &["b"], true).await;
+    let keeping = arguments(&directory, &[], Some(1));
+    claim::mark_for_fill(&place, "1", "two").await.unwrap();
+    delete_locked(&place, &keeping).await.unwrap();
+    assert_eq!(blobs(&place, &["a", "b"]).await, "ab");
+    claim::unmark_for_fill(&place, "1", "two").await.unwrap();
+    delete_locked(&place, &keeping).await.unwrap();
+    assert_eq!(blobs(&place, &["a", "b"]).await, "b");
+}

@@ -1,0 +1,124 @@
+//! Sends each blob to the first of its planned nodes that takes it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use oci::Digest;
+use parking_lot::Mutex;
+use proto::admin::backup_client::BackupClient;
+use proto::admin::{PlannedBlob, PrepareRestoreRequest};
+use tokio::time::Instant;
+use tonic::transport::Channel;
+
+use super::super::layout::Entry;
+use super::super::place::Place;
+use super::super::send::{Sender, Sent};
+use crate::client::{self, CommandError, Endpoints};
+use crate::output;
+use crate::progress::Progress;
+
+/// After a node has failed to take a blob, it is tried last for this long. Otherwise each blob would wait for its retries.
+const SHUNNED_FOR: Duration = Duration::from_secs(60);
+
+struct Target {
+    sender: Sender,
+    /// `None` if the node is too old to state its room.
+    room_bytes: Option<u64>,
+    failed: Mutex<Option<Instant>>,
+}
+
+impl Target {
+    fn is_shunned(&self) -> bool {
+        let failed = *self.failed.lock();
+        failed.is_some_and(|at| at.elapsed() < SHUNNED_FOR)
+    }
+}
+
+pub(super) struct Targets {
+    by_id: BTreeMap<u64, Target>,
+    /// The node that the command is connected to. It receives a blob if none of the blob's planned nodes can be reached.
+    fallback: Sender,
+}
+
+impl Targets {
+    /// Connects to the nodes at these addresses. A node that cannot be reached from this machine is left out.
+    pub(super) async fn connect(
+        endpoints: &Endpoints,
+        client: BackupClient<Channel>,
+        place: &Place,
+        addresses: BTreeMap<u64, String>,
+    ) -> Targets {
+        let sender = |client| Sender {
+            client,
+            place: place.clone(),
+        };
+        let connect = async |id, address: &str| {
+            let mut client = client::backup(&endpoints.of_node(id, address)).await?;
+            let request = client::request(PrepareRestoreRequest::default());
+            let room_bytes = match client.prepare_restore(request).await {
+                // A node older than 0.5.0 refuses to describe itself.
+                Err(status) if status.code() == tonic::Code::InvalidArgument => None,
+                reply => reply?.into_inner().room_bytes,
+            };
+            Ok::<_, CommandError>(Target {
+                sender: sender(client),
+                room_bytes,
+                failed: Mutex::default(),
+            })
+        };
+        let attempts = addresses.iter().map(|(id, address)| connect(*id, address));
+        let mut by_id = BTreeMap::new();
+        for (id, outcome) in addresses
+            .keys()
+            .zip(futures::future::join_all(attempts).await)
+        {
+            match outcome {
+                Ok(target) => drop(by_id.insert(*id, target)),
+                Err(error) => {
+                    output::remark("warning", &format!("node {id} gets no blobs: {error}"))
+                }
+            }
+        }
+        Targets {
+            by_id,
+            fallback: sender(client),
+        }
+    }
+
+    /// Returns the free bytes of each node that responds.
+    pub(super) fn rooms(&self) -> BTreeMap<u64, u64> {
+        let targets = self.by_id.iter();
+        targets
+            .map(|(id, target)| (*id, target.room_bytes.unwrap_or(u64::MAX)))
+            .collect()
+    }
+
+    /// Sends one blob. Fails with the first node's error if every node fails.
+    pub(super) async fn send(
+        &self,
+        blob: PlannedBlob,
+        progress: &Progress,
+    ) -> Result<(Entry, Sent), CommandError> {
+        let digest = Digest::parse(&blob.digest);
+        let entry = Entry {
+            digest: digest.map_err(|error| CommandError::Refused(error.to_string()))?,
+            size_bytes: blob.size_bytes,
+        };
+        let mut targets = Vec::from_iter(blob.nodes.iter().filter_map(|id| self.by_id.get(id)));
+        targets.sort_by_cached_key(|target| target.is_shunned());
+        let mut first_error = None;
+        for target in targets {
+            match target.sender.blob(&entry, progress).await {
+                Ok(sent) => return Ok((entry, sent)),
+                Err(error) => {
+                    *target.failed.lock() = Some(Instant::now());
+                    first_error.get_or_insert(error);
+                }
+            }
+        }
+        match first_error {
+            Some(error) => Err(error),
+            None => Ok((entry, self.fallback.blob(&entry, progress).await?)),
+        }
+    }
+}
