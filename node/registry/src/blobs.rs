@@ -328,7 +328,7 @@ impl Registry {
         Ok(present)
     }
 
-    fn is_stalled(&self, node: NodeId) -> bool {
+    pub(crate) fn is_stalled(&self, node: NodeId) -> bool {
         if node == self.log.node_id() {
             self.blobs.stalled_directory().is_some()
         } else {

@@ -75,13 +75,14 @@ impl Promise {
     }
 }
 
-/// Returns true if the leader may declare the node's region or zone lost, because every holder there is off or has a
-/// damaged link to the leader.
+/// Returns true if the leader may declare the node's region or zone lost, because every holder there is off, has a
+/// hung disk, or has a damaged link to the leader.
 fn may_be_lost(cluster: &Cluster, facts: &Facts, member: &Member) -> bool {
     let leader = facts.leader.and_then(|id| facts.member(id)?.machine);
     let is_reached = |holder: &Member| {
         holder.machine.is_some_and(|machine| {
             cluster.machines[machine].is_running()
+                && !cluster.machines[machine].parts().is_hung
                 && leader.is_none_or(|leader| cluster.site.net.is_sound(leader, machine))
         })
     };

@@ -1,5 +1,5 @@
-//! The leader marks a region or zone as lost when it cannot reach any of its storage nodes, so that pushes no longer
-//! wait for a copy there.
+//! The leader marks a region or zone as lost when each of its storage nodes is unreachable or has a stalled disk, so that
+//! pushes no longer wait for a copy there.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -56,6 +56,24 @@ fn lost(
         .collect()
 }
 
+/// Makes a holder whose blob disk is stalled count as unreachable, because it takes copies no better than a dead node.
+/// If no holder works at all, marking domains as lost would help no push, so the stalls are then ignored.
+fn counting_stalls(
+    topology: &Topology,
+    heard: impl Fn(NodeId) -> Heard,
+    is_stalled: impl Fn(NodeId) -> bool,
+) -> impl Fn(NodeId) -> Heard {
+    let works = |node| heard(node) != Heard::Not && !is_stalled(node);
+    let has_working_holder = topology.up().into_iter().any(works);
+    move |node| {
+        if has_working_holder && is_stalled(node) {
+            Heard::Not
+        } else {
+            heard(node)
+        }
+    }
+}
+
 impl Registry {
     pub(super) async fn watch_regions(&self) -> Result<()> {
         let last = self.heal.memory().lost_regions.take();
@@ -70,10 +88,14 @@ impl Registry {
     async fn record_lost_regions(&self, last: Option<LostRegions>) -> Result<()> {
         let seen = self.look(|view| Ok((Topology::load(view)?, placement::lost_domains(view)?)));
         let (topology, before) = seen?.value;
-        let heard = |node| self.heard(node);
+        let heard = counting_stalls(
+            &topology,
+            |node| self.heard(node),
+            |node| self.is_stalled(node),
+        );
         let now = LostRegions {
-            regions: lost(DomainKind::Region, &topology, &before.regions, heard),
-            zones: lost(DomainKind::Zone, &topology, &before.zones, heard),
+            regions: lost(DomainKind::Region, &topology, &before.regions, &heard),
+            zones: lost(DomainKind::Zone, &topology, &before.zones, &heard),
         };
         if now != before && last.as_ref() == Some(&now) {
             tracing::warn!(
@@ -156,6 +178,19 @@ mod tests {
         );
         topology.goal = Some(Goal::Zone);
         assert!(!is_lost(&topology, &["eu"], [Not, Not]));
+    }
+
+    #[test]
+    fn a_stalled_disk_counts_as_silence_unless_every_holder_has_one() {
+        let mut topology = Topology::default();
+        let nodes = [NodeId(1), NodeId(2)];
+        topology
+            .nodes
+            .extend(nodes.map(|node| (node, Standing::default())));
+        let one = counting_stalls(&topology, |_| Steadily, |node| node == NodeId(2));
+        assert_eq!(nodes.map(one), [Steadily, Not]);
+        let all = counting_stalls(&topology, |_| Steadily, |_| true);
+        assert_eq!(nodes.map(all), [Steadily, Steadily]);
     }
 
     #[test]

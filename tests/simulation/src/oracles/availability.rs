@@ -121,10 +121,11 @@ fn cliques(machines: &[usize], are_linked: impl Fn(usize, usize) -> bool) -> Vec
 fn has_enough_holders(cluster: &Cluster, facts: &Facts, group: &[usize], team: &str) -> bool {
     let rule = facts.rule(team);
     let allowed = facts.holders_for(team);
+    // A holder whose disk hangs must do no more harm than a dead one, so it counts as absent.
     let present = Vec::from_iter(allowed.iter().filter(|member| {
-        member
-            .machine
-            .is_some_and(|machine| group.contains(&machine))
+        member.machine.is_some_and(|machine| {
+            group.contains(&machine) && !cluster.machines[machine].parts().is_hung
+        })
     }));
     let has_room = |member: &Member| {
         member
