@@ -86,7 +86,8 @@ if let Some(time) = estimate(state.pos(), bytes_left, state.elapsed()) { let _ =
         }
     }
 
-    /// Makes [`Progress::add_bytes`] count down from `left_bytes`, and state the rest on standard error once a second.
+    /// Makes [`Progress::add_bytes`] count down from `left_bytes` and print the remaining bytes to standard error once
+    /// a second.
     pub(crate) fn report_backlog(&mut self, left_bytes: u64) {
         let mut report = Report {
             left_bytes,

@@ -6,7 +6,7 @@ use crate::admin::{Member, StatusReply};
 pub const READ_ONLY: &str = "read-only";
 /// The cause of the obstacle that a node reports while it does not vote, because it started from an old copy.
 pub const VOTE_WITHHELD: &str = "vote-withheld";
-/// The start of the lines in which `clusterctl backup` tells the leader's schedule how many bytes it has left.
+/// The prefix of the lines on standard error in which `clusterctl backup` reports its remaining bytes to the leader.
 pub const BYTES_LEFT: &str = "bytes left: ";
 
 impl StatusReply {

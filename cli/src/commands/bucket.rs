@@ -118,7 +118,7 @@ async fn show_status(endpoints: &Endpoints, format: Format) -> Result<(), Comman
     let status = status(endpoints).await?;
     let is_scrubbing = status.scrub.iter().any(|pass| pass.ended_unix_ms == 0);
     let is_moving = status.is_leaving || status.blobs_to_move > 0;
-    // Asking for the backlogs involves every node, so do it only when there can be any.
+    // Fetching the backlogs sends a request to every node, so do it only during a scrub or a move.
     let backlogs = if status.is_in_use && (is_scrubbing || is_moving) {
         super::health::backlogs(endpoints, "bucket-").await
     } else {

@@ -275,8 +275,8 @@ pub(crate) async fn list_jobs(endpoints: &Endpoints, format: Format) -> Result<(
     Ok(())
 }
 
-/// Returns the backlogs of the jobs whose names start with `prefix`. They are only an addition to a status, so this
-/// returns none if the cluster's health cannot be read.
+/// Returns the backlogs of the jobs whose names start with `prefix`. If the cluster's health cannot be read,
+/// returns an empty list, so that the `status` command still works.
 pub(super) async fn backlogs(endpoints: &Endpoints, prefix: &str) -> Vec<Backlog> {
     let verdict = verdict(endpoints).await.ok().flatten();
     let jobs = verdict.into_iter().flat_map(|verdict| verdict.jobs);

@@ -107,9 +107,9 @@ pub enum BucketError {
     Full,
     /// The bucket refuses all writes, and none of the remaining garbage can be deleted safely without a write.
     #[error(
-        "the bucket refuses every write, so the cluster cannot record there that these images \
-         were deleted. Raise the bucket's quota or enlarge the store, and run `clusterctl gc run \
-         --now` again"
+        "the bucket refuses every write, so the cluster cannot update the bucket's copy of the \
+         metadata, which may still need these objects. Raise the bucket's quota or enlarge the \
+         store, and run `clusterctl gc run --now` again"
     )]
     OverQuota,
     /// The blobs that are only in the bucket do not fit on the nodes' disks.

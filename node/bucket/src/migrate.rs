@@ -40,8 +40,8 @@ impl Bucket {
         }
     }
 
-    /// Reports the backlog of a move to the bucket or out of it, until the state cannot be read. Only the leader reports
-    /// the backlog, because it covers the whole cluster.
+    /// Periodically reports the backlog of a move to or from the bucket. It returns only if reading the state fails.
+    /// Only the leader reports the backlog, because the backlog covers the whole cluster.
     async fn keep_measuring(&self, progress: &JobProgress) -> BucketError {
         loop {
             let (mut inward_bytes, mut outward_bytes) = (0, 0);
@@ -122,7 +122,8 @@ impl Bucket {
         self.copy_from_disk(digest).await
     }
 
-    /// Sets the function that has a copy on this node's disk verified and replaced. Only the first call has an effect.
+    /// Sets the callback for a local copy that cannot be read. The callback triggers the copy's verification and
+    /// repair. Only the first call has an effect.
     pub fn report_damage_to(&self, report: impl Fn(Digest) + Send + Sync + 'static) {
         self.report_damage.get_or_init(|| Box::new(report));
     }

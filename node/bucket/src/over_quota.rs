@@ -1,4 +1,4 @@
-//! Frees a bucket that refuses every write, because it is further over its quota than the reserve can make up for.
+//! Deletes garbage from a bucket that is so far over its quota that it refuses writes even after the reserve is freed.
 //!
 //! A deletion normally follows a heartbeat and a flush of the journal. The heartbeat fences clones of the cluster, and
 //! the flush ensures that a restore from the bucket does not need the deleted objects. Without those writes, an object
@@ -98,8 +98,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Tries the heartbeat and the flush again. If the bucket still refuses them, the attempt has at least read the owner
-    /// object and confirmed that the bucket is this cluster's, and `recorded` is current.
+    /// Retries the heartbeat and the flush, and returns true if they succeed. If it returns false, it has confirmed
+    /// from the owner object that this cluster still owns the bucket, and has brought `recorded` up to date.
     async fn is_writable_again(&self, recorded: &mut Recorded) -> Result<bool> {
         loop {
             match self.announce_deletes().await {

@@ -94,8 +94,8 @@ impl Bucket {
         outcome
     }
 
-    /// Reports what the pass has left. Under a monthly budget, only what this month's budget allows counts, and the pass
-    /// is never late, because the operator has chosen cost over speed.
+    /// Reports the backlog of the scrub pass. With a monthly budget, the backlog is capped at the rest of this month's
+    /// budget, and the pass is never reported as late, because the operator has chosen cost over speed.
     fn report_scrub(&self, pass: &BucketScrub, progress: &JobProgress) -> Result<()> {
         let stored = self.look(|view| query::copies_on(view, NodeId::BUCKET))?;
         let is_running = pass.ended_unix_ms == 0 && pass.resumes_unix_ms == 0;

@@ -182,7 +182,7 @@ impl Bucket {
             let since_ms = one.body.since_ms;
             since_ms.saturating_add(ttl_ms) <= now.0 || since_ms < due_ms
         };
-        // Retries leave a full bucket alone, because each attempt to free it loads the whole journal.
+        // A retry does not try to free a bucket that is over its quota, because each attempt loads the whole journal.
         let (mut after, mut outcome, mut may_free) = (None, Ok(()), pass != Pass::Retry);
         while self.is_leased() {
             let mut page = self.trash_page(&mut after)?;

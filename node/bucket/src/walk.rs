@@ -129,7 +129,7 @@ impl Bucket {
         }
     }
 
-    /// Records the archived objects among one page of the blobs after `after`, and returns the cursor for the next page.
+    /// Checks one page of blobs, starting after `after`, and records the archived objects. Returns the next cursor.
     /// An archived object is listed with its right size, so only a read reveals it. This reads one byte of each object.
     pub async fn find_archived(&self, after: Option<Digest>) -> Result<Option<Digest>> {
         if !self.is_leased() {
@@ -147,7 +147,7 @@ impl Bucket {
         Ok(next)
     }
 
-    /// Returns the condition of an object that counts as intact, if its first byte cannot be read.
+    /// Reads the first byte of an object that is recorded as intact. If that fails, returns the object's condition.
     async fn probe_object(&self, digest: Digest) -> Result<Option<(Recorded, Condition)>> {
         let recorded = self.look(|view| Recorded::load(view, digest))?;
         let Some(recorded) =

@@ -19,8 +19,8 @@ const FULL_CODES: [&str; 3] = [
     "XMinioAdminBucketQuotaExceeded",
     "QuotaExceeded",
 ];
-/// Garage refuses a write over its quota with the code `AccessDenied`, so only its message tells that from a missing
-/// permission. This is the one place that matches the text of a store's message.
+/// Garage refuses a write over its quota with the code `AccessDenied`, so only the message distinguishes a full
+/// bucket from a missing permission. This is the one place that matches the text of a store's message.
 const GARAGE_QUOTA_TEXTS: [&str; 2] = ["Bucket size quota is reached", "Object quota is reached"];
 /// The error codes of S3 and Azure for an object that a lifecycle rule has moved to an offline storage class.
 const ARCHIVED_CODES: [&str; 2] = ["InvalidObjectState", "BlobArchived"];

@@ -126,7 +126,8 @@ impl Client {
         let range = (offset_bytes > 0).then_some(GetRange::Offset(offset_bytes));
         let error = match self.attempt(path, range.clone(), false).await {
             Ok(object) => return Ok(object),
-            // The store names this object as the cause, so no comparison is needed. All others may be archived too.
+            // The store says that this object is archived, so do not compare it with a control object. That object may
+            // be archived too.
             Err(error) if is_archived(&error) => return Err(error),
             Err(error) => error,
         };

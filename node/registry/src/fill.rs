@@ -1,5 +1,5 @@
-//! Serves `clusterctl backup fill`: it says which blobs lack a copy and where each should go, and tracks a restore whose
-//! blobs did not fit on its first node (decision 76).
+//! The node's side of `clusterctl backup fill`. It lists the blobs that have no copy, chooses nodes for each of them,
+//! and tracks a restore whose blobs did not fit on its first node (decision 76).
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::heal::{LossKind, LostBlob};
 
 /// The name of the job, and of its backlog.
 pub const RESTORE_JOB: &str = "restore";
-/// The number of marks that one log entry deletes.
+/// The maximum number of [`Absent`] marks that one log entry writes or deletes.
 const MARKS_AT_ONCE: usize = 256;
 
 /// An error from a step of a fill.
@@ -85,7 +85,7 @@ impl Registry {
         Ok(free_bytes.saturating_sub(disk.min_free_bytes))
     }
 
-    /// Leaves the blobs of a restored backup to `clusterctl backup fill`, unless those that belong on this node fit on it.
+    /// Defers a restored backup's blobs to `clusterctl backup fill` if this node lacks room for those it may store.
     /// Returns what is left to fill, or `None` if the caller should send the blobs to this node now.
     pub async fn defer_blobs(&self, backup_id: String) -> Result<Option<Unfilled>, FillError> {
         self.gc_barrier().await?;
@@ -102,8 +102,8 @@ impl Registry {
         self.end_restore_if_done(Unfilled::MARKS_COUNTED_MAX).await
     }
 
-    /// Returns the page of blobs that follows `after`. With `repositories`, it has only the blobs that a matching
-    /// repository links.
+    /// Returns the page of blobs that follows `after`. If `repositories` is not empty, the page includes only
+    /// the blobs that are linked in a matching repository.
     pub async fn plan_fill(
         &self,
         after: Option<Digest>,
@@ -180,7 +180,8 @@ impl Registry {
             self.gc_propose(Command::ChangeResources(change), "")
                 .await?;
         }
-        // A fill asks without digests at its start and its end, so only then are all marks counted.
+        // Counting all marks is expensive, so do it only for a request without digests. `backup fill` sends such a
+        // request when it starts and when it ends.
         let marks_max = if digests.is_empty() { usize::MAX } else { 0 };
         self.end_restore_if_done(marks_max).await
     }
@@ -200,8 +201,8 @@ impl Registry {
         }
     }
 
-    /// On the leader, reports the backlog of a pending restore, ends the restore if pushes or deletes have left nothing to
-    /// fill, and afterwards deletes its marks.
+    /// On the leader, reports the backlog of a pending restore. It ends the restore when no blob is left to fill, for
+    /// example because the last ones were pushed or deleted. Later runs then delete the restore's [`Absent`] marks.
     async fn track_restore(&self, progress: &JobProgress) -> Result<(), FillError> {
         let mut left_bytes = 0;
         if self.log.is_leader() {

@@ -132,7 +132,7 @@ pub struct HealOptions {
     pub scrub_interval: Duration,
     /// How fast a scrub reads; 0: no limit.
     pub scrub_bytes_per_second: u64,
-    /// True if `scrub_bytes_per_second` is a limit. Otherwise the scrub reads faster if it must to meet its interval.
+    /// True if the operator has set `scrub_bytes_per_second`. Otherwise the scrub may read faster to meet its interval.
     pub is_scrub_rate_set: bool,
 }
 

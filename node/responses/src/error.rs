@@ -272,8 +272,8 @@ fn status_and_code(error: &RegistryError) -> (StatusCode, ErrorCode) {
 
 /// What a client may read of a status of 5xx; the rest is for the log.
 fn public_message(error: &RegistryError, status: StatusCode) -> String {
-    // Trying again does not help before somebody has seen to these nodes, or before the restore has reached
-    // this blob, so the client is told the cause.
+    // Tell the client the cause, because a retry cannot succeed until the nodes are back or the restore has copied
+    // this blob.
     if let RegistryError::NodesDown(_) | RegistryError::BlobUnfilled(_) = error {
         return error.to_string();
     }

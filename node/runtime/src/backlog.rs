@@ -29,7 +29,7 @@ pub struct Backlog {
     pub is_late: bool,
 }
 
-/// Follows one kind of work. It forgets the rate whenever no work is left.
+/// Estimates the rate of one kind of work. The estimate is reset whenever no work is left.
 #[derive(Debug)]
 pub(crate) struct Estimator {
     left_bytes: u64,
@@ -70,7 +70,7 @@ impl Estimator {
         }
     }
 
-    /// The average extends to the present, so the rate of stalled work falls and its end recedes.
+    /// Returns the average rate from the oldest sample until now, so that the rate falls while the work is stalled.
     fn bytes_per_second(&self) -> Option<u64> {
         let (at, done_before) = self.samples.front()?;
         let done_bytes = u128::from(self.done_bytes - done_before);

@@ -14,10 +14,10 @@ const PAUSE: Duration = Duration::from_secs(2);
 const LOAD_WINDOW: Duration = Duration::from_secs(1);
 /// Each request counts as this many bytes of work, in addition to its bodies.
 const REQUEST_BYTES: u64 = 64 << 10;
-/// Clients that cause this much work load the node, however quickly it serves them.
+/// At this rate of client traffic, the node counts as busy, however quickly it serves the requests.
 const HEAVY_BYTES_PER_SECOND: f64 = (128 << 20) as f64;
-/// Clients that cause this much work load the node if a request is also open for half of the time. That detects a slow
-/// or contended machine. Below this rate, open requests only show that the clients themselves are slow.
+/// At this rate of client traffic, the node counts as busy if a request is also open for half of the time. That detects
+/// a slow or contended machine. Below this rate, open requests only show that the clients themselves are slow.
 const STEADY_BYTES_PER_SECOND: f64 = (4 << 20) as f64;
 
 /// The clients of one process. Cheap to clone; clones count together.
@@ -69,8 +69,8 @@ impl Clients {
         self.0.work_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Returns true if the clients load this node, or did a moment ago. A few requests or a few slow clients do not. The
-    /// load is averaged over the time since the previous call, so call this about once a second.
+    /// Returns true if clients keep this node busy, or did a moment ago. A few requests or slow clients are not enough.
+    /// The load is averaged over the time since the previous call, so call this about once a second.
     pub fn are_busy(&self) -> bool {
         let (mut seen, now) = (self.seen(), Instant::now());
         let window = seen.window_began.map(|began| now - began);

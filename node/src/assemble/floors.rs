@@ -166,7 +166,7 @@ fn blob_server(
     server
 }
 
-/// Returns a function that has this node's copy of a blob verified, and replaced if it is damaged.
+/// Returns a callback that asks the registry to verify this node's copy of a blob, and to replace it if it is damaged.
 fn damage_reporter(registry: &Arc<Registry>) -> impl Fn(oci::Digest) + Send + Sync + use<> {
     let registry = Arc::downgrade(registry);
     move |digest| {

@@ -98,7 +98,8 @@ impl Runner for Clusterctl {
 
 type Report<'a> = Option<&'a (dyn Fn(u64) + Send + Sync)>;
 
-/// Runs the command to its end. Its lines about the backlog go to `report`, and are left out of its standard error.
+/// Runs the command and returns its output. Lines on standard error that report the backlog are passed to `report` and
+/// removed from the output.
 async fn output_of(command: &mut Command, report: Report<'_>) -> io::Result<Output> {
     let mut child = command
         .stdout(Stdio::piped())

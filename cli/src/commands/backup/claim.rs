@@ -17,8 +17,8 @@ use crate::client::CommandError;
 
 /// How the names of these objects begin.
 const NAME: &str = "used-";
-/// The start of the marker that a restore leaves until its blobs are filled in. The new cluster's ID follows. Nothing
-/// renews this marker, so versions before 0.6.0 take it for the leftover of a process that died.
+/// The name prefix of the marker that exists until a restore's blobs are filled in. The rest of the name is the new
+/// cluster's ID. No process renews this marker, so versions before 0.6.0 treat it as stale and ignore it.
 const FILL_NAME: &str = "used-for-fill-";
 const MAX_BYTES: u64 = 1000;
 /// Between two writes.

@@ -138,8 +138,8 @@ async fn delete(
     Ok(deleted)
 }
 
-/// Returns the IDs of the backups to delete, and of those to keep. `in_use` says which backups are being created or
-/// restored.
+/// Returns the IDs of the backups to delete and the IDs of the backups to keep. `in_use` returns the backups that are
+/// being created or restored.
 async fn choose(
     place: &Place,
     arguments: &DeleteArguments,
@@ -200,7 +200,7 @@ async fn remove_backups(place: &Place, ids: &[String]) -> Result<(), CommandErro
     Ok(())
 }
 
-/// Deletes the blobs that none of the lists names. Without a lock, it only counts them.
+/// Deletes the blobs that are in none of the remaining backups' lists. Without a lock, it only counts them.
 async fn delete_blobs(
     place: &Place,
     mut lists: Lists,
@@ -334,7 +334,7 @@ async fn with_state(place: &Place, summaries: Vec<Summary>) -> Result<Vec<Summar
     Ok(intact.collect())
 }
 
-/// Returns the blobs of a folder that none of the lists names.
+/// Returns the blobs in `folder` that are in none of the remaining backups' lists.
 async fn unlisted(
     place: &Place,
     folder: &str,

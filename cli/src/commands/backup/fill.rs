@@ -54,7 +54,8 @@ pub(super) async fn run(
     if is_restoring {
         needs.require(&targets.rooms())?;
     }
-    // A blob that is absent from some other store may still be in the one that is being restored.
+    // Mark blobs as lost only if this store holds the backup that is being restored. If `--from` names another store,
+    // the blobs that it lacks may still be in the right one.
     let is_source = is_restoring
         && layout::backup_ids(&place)
             .await?

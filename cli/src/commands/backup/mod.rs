@@ -6,7 +6,7 @@
 //! backups/<id>/blobs                              which blobs belong to it: lines of digest and size, ascending
 //! backups/<id>/backup.json                        what it is, and the checksums of the other two; written last
 //! backups/<id>/used-…                             there while somebody makes the backup, or restores it
-//! backups/<id>/used-for-fill-…                    there until a cluster restored from it has all its blobs
+//! backups/<id>/used-for-fill-…                    exists until a cluster restored from the backup has all blobs
 //! deleting                                        there while somebody deletes from the place
 //! reserve                                         space for that lock in a full store
 //! ```
@@ -71,7 +71,7 @@ pub(crate) struct CreateArguments {
     /// Skip blobs that have no copy on any node, and record them as missing.
     #[arg(long)]
     allow_missing: bool,
-    /// Used by scheduled backups: state on standard error how many bytes are left.
+    /// Print the number of remaining bytes to standard error. Used by scheduled backups.
     #[arg(long, hide = true)]
     report_backlog: bool,
     /// Number of blobs to copy in parallel.
@@ -109,7 +109,7 @@ pub(crate) struct VerifyArguments {
     /// With `--resume-after`: start no further blobs after this many milliseconds.
     #[arg(long, hide = true, value_name = "MS", default_value_t = 300_000)]
     slice_ms: u64,
-    /// Used by scheduled backups: state on standard error how many bytes are left.
+    /// Print the number of remaining bytes to standard error. Used by scheduled backups.
     #[arg(long, hide = true)]
     report_backlog: bool,
     /// Number of blobs to verify in parallel.

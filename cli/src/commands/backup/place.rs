@@ -288,7 +288,7 @@ impl Place {
         let message = format!("cannot {action} {name}: {}{hint}", describe(error));
         match Failure::of(error) {
             _ if is_full || objects::is_full(error) => CommandError::Full(message),
-            // An archived backup is not damaged. Calling it so would make `verify --repair` upload all of it again.
+            // Do not report an archived object as damaged, or `verify --repair` would upload the whole backup again.
             _ if objects::is_archived(error) => CommandError::Refused(message),
             Failure::Unreadable => CommandError::Unreadable(message),
             Failure::Denied => CommandError::Denied(message),

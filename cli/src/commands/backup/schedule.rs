@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) enum Command {
     /// Set the schedule, and wait for its first backup. Exits with 1 if that fails.
     Set(SetArguments),
-    /// Show the schedule, its last backup, its last error, and what a running backup or verification has left.
+    /// Show the schedule, its last backup, its last error, and the backlog of a running backup or verification.
     Status,
     /// Stop making scheduled backups. Existing backups are kept.
     Remove,

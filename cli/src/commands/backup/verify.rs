@@ -43,7 +43,8 @@ pub(super) async fn run(
         .and_then(|text| Digest::parse(text).ok());
     let mut whole = Vec::new();
     for summary in &chosen {
-        // An earlier slice has checked this backup's own files, unless the schedule asks to load them.
+        // When resuming, skip the backup's metadata files, because an earlier slice has checked them. The schedule
+        // passes `--load` if this backup is new and has not been checked yet.
         if after.is_some() && !arguments.load {
             whole.push(summary.clone());
             continue;
@@ -229,7 +230,7 @@ impl Reader<'_> {
             } else if read.blobs > 0 && self.is_slice_over() {
                 return Ok(());
             }
-            // Every slice reads some blobs, however short it is, so that the pass ends.
+            // Always start the first `parallel` blobs, so that even a very short slice makes progress.
             let started = batch.iter().enumerate();
             let started =
                 started.take_while(|(at, _)| *at < self.parallel || !self.is_slice_over());

@@ -1,8 +1,8 @@
 //! Decides which step of the backup schedule is due, and records the outcome of each step.
 //!
 //! A pass of verification can take days, so it runs in slices, between which new backups are made and old ones pruned.
-//! All backups share their blobs, and each lists them in the order of their digests. The pass therefore continues at the
-//! same digest in the newest backup.
+//! All backups share their blobs, and each backup lists them in digest order. After a new backup, the pass can
+//! therefore resume in that backup's list, at the digest where it stopped.
 
 use proto::resource::{BackupProgress, BackupSchedule};
 
@@ -41,7 +41,7 @@ pub(super) fn due(
         !progress.damage.is_empty(),
         progress.loaded_id == progress.last_id,
     );
-    // Each backup gets its turn at verification and pruning first, even if the next backup is due already.
+    // Even if the next backup is due, first run the last backup's verification slice and pruning, unless they fail.
     let has_had_turn =
         progress.is_pruned || !progress.error.is_empty() || (is_damaged && is_loaded);
     if progress.last_id.is_empty() || (is_old && has_had_turn) {

@@ -36,8 +36,8 @@ pub trait Runner: Send + Sync + 'static {
         variables: &BTreeMap<String, String>,
     ) -> std::io::Result<serde_json::Value>;
 
-    /// Like [`Runner::run`], for `create` and `verify`. It calls `report` with the number of bytes that the command has
-    /// left, whenever the command states it.
+    /// Like [`Runner::run`], for `create` and `verify`. It calls `report` each time the command prints its number of
+    /// remaining bytes.
     async fn run_reporting(
         &self,
         arguments: &[&str],
@@ -56,7 +56,8 @@ fn has_vanished(store: &str, listed: &std::io::Result<serde_json::Value>) -> boo
         && !backups.any(|one| one["complete"] == true)
 }
 
-/// Continues the verification in the newest backup. The backup's metadata is loaded once, and at the start of a pass.
+/// Runs one slice of the verification on the newest backup. The slice also loads the backup's metadata if it starts a
+/// pass, or if no earlier slice has loaded this backup.
 async fn verify_slice(
     runner: &dyn Runner,
     job: &JobProgress,
@@ -70,7 +71,7 @@ async fn verify_slice(
     let mut words = vec!["verify", id, "--from", &schedule.store, "--repair"];
     words.extend(["--resume-after", after, "--slice-ms", &slice_ms]);
     words.extend((after.is_empty() || progress.loaded_id != id).then_some("--load"));
-    // A pass that a version before 0.6.0 began has no start time.
+    // Versions before 0.6.0 did not record when a pass started.
     let started_ms = Some(progress.verification_started_unix_ms)
         .filter(|started_ms| *started_ms > 0 && !after.is_empty());
     let due_ms = started_ms.unwrap_or(now_ms) + VERIFY_INTERVAL_MS;

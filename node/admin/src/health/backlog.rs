@@ -25,7 +25,7 @@ pub fn describe_backlog(backlog: &runtime::Backlog) -> Backlog {
     }
 }
 
-/// Rounds a duration up to at most two units, because an estimate is no more exact than that.
+/// Formats a duration with at most two units, such as "3 days 4 hours". It rounds up, because this is an estimate.
 fn roughly(seconds: u64) -> String {
     let step_seconds = match seconds {
         ..60 => 1,
@@ -36,7 +36,7 @@ fn roughly(seconds: u64) -> String {
     input::duration_in_words(rounded.saturating_mul(1000))
 }
 
-/// Returns a warning for each periodic work that will not end before its next run is due.
+/// Returns a warning for each backlog of a periodic job that will not be finished before the job's next run is due.
 pub(super) fn late_warnings(jobs: &[JobStatus]) -> impl Iterator<Item = String> {
     jobs.iter().flat_map(|job| {
         let late = job.backlogs.iter().filter(|backlog| backlog.is_late);

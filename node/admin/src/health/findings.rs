@@ -125,8 +125,8 @@ fn note_restore(findings: &mut Findings, unfilled: Option<Unfilled>) {
         str::to_owned,
     );
     findings.cluster_problems.push(format!(
-        "the restore of backup {} still lacks {} ({progress}). Unless it is running already, join \
-         all nodes and run `clusterctl backup fill --from STORE`",
+        "the restore of backup {} still lacks {} ({progress}). Join all nodes and run \
+         `clusterctl backup fill --from STORE`, unless that command is already running",
         unfilled.backup_id,
         counted(unfilled.blobs, "blob")
     ));

@@ -59,12 +59,13 @@ pub struct Unfilled {
 }
 
 impl Unfilled {
-    /// The number of absent blobs that a status reads at most. Any further ones still count as unfilled.
+    /// The maximum number of [`fill::Absent`] marks that a status query reads. Blobs with marks beyond this limit are
+    /// counted as unfilled instead of lost.
     pub const MARKS_COUNTED_MAX: usize = 10_000;
 }
 
-/// Returns what a pending restore has left, or `None` if no restore is pending. It reads up to `marks_max` of the marks
-/// of blobs that the store lacks.
+/// Counts the blobs that a pending restore still has to copy, or returns `None` if no restore is pending. Blobs that
+/// are marked as absent from the store do not count, but at most `marks_max` of those marks are read.
 ///
 /// # Errors
 /// [`ViewError`].

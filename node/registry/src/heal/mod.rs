@@ -144,7 +144,7 @@ pub(crate) fn start(registry: &Arc<Registry>) {
     registry.repeat(
         job("node-states", "change the state of a node"),
         |registry| async move {
-            // This job measures for the job `repair`, whose own rounds can take hours.
+            // Update the backlog of the job `repair` here, because one round of that job can take hours.
             registry.measure_repair()?;
             registry.watch_nodes().await
         },

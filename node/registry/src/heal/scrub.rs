@@ -93,8 +93,8 @@ impl Registry {
         }
     }
 
-    /// Reports what the pass has left, and returns the rate at which to continue. Both are estimates, because blobs come
-    /// and go during the pass, and because the state does not count an edge's cache.
+    /// Reports the backlog of the pass, and returns the read rate in bytes per second. Both are estimates, because
+    /// blobs are added and deleted during the pass, and because the state does not count an edge's cache.
     fn review_scrub(&self, progress: &ScrubProgress) -> Result<u64> {
         let (me, options) = (self.log.node_id(), &self.options.heal);
         let held = self.look(|view| query::copies_on(view, me))?.value;

@@ -11,7 +11,7 @@ use crate::{Replication, ReplicationOptions};
 /// What a copy costs besides its bytes: log entries, a staged file, syncs. Small copies are no free ride.
 pub(super) const START_BYTES: u64 = 64 * 1024;
 
-/// What a transfer competes with, at either of its ends.
+/// The conditions that decide which rate limits apply to a transfer. Clients and load count on both of its nodes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Competition {
     has_clients: bool,
@@ -56,7 +56,7 @@ impl Replication {
         let competition = Competition {
             has_clients: ends.iter().any(|&node| self.peers.serves_clients(node)),
             is_busy: ends.iter().any(|&node| self.peers.is_busy(node)),
-            // An edge gets all its blobs from other regions, and its clients will soon need what it prefetches.
+            // Edges are exempt: all their blobs come from other regions, and their clients will soon need those blobs.
             crosses_regions: self.options.cache_max_bytes == 0 && self.is_in_other_region(source),
         };
         let limits = limits(&self.options, competition);

@@ -1,9 +1,8 @@
-//! Deletes from a store that has no room for the lock, because it is further over its quota than the reserve can make up
-//! for.
+//! Deletes backups from a store that is too full to accept the lock object, even after the reserve has been deleted.
 //!
-//! A new backup must write its list of blobs before it relies on any blob, and a store that refuses the lock refuses that
-//! list too. So each refusal of the lock permits one small batch of deletes. As soon as the store accepts the lock, the
-//! rest is deleted in the usual way.
+//! A new backup must write its list of blobs before it relies on any blob. While the store refuses to write the lock,
+//! it refuses that list too, so no new backup can start. This module therefore tries to take the lock before each small
+//! batch of deletes. As soon as it gets the lock, it deletes the rest in the usual way.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +16,8 @@ use crate::client::CommandError;
 
 const BATCH: usize = 16;
 
-/// Removes the chosen backups, and then the blobs that no remaining backup names. `cause` is the store's refusal.
+/// Removes the chosen backups, and then the blobs that no remaining backup needs. `cause` is the error message with
+/// which the store refused the lock.
 pub(super) async fn delete(
     place: &Place,
     arguments: &DeleteArguments,
@@ -47,8 +47,8 @@ pub(super) async fn delete(
     Ok(deleted)
 }
 
-/// Returns the backups that have an in-use marker. Its writer cannot renew a marker in a full store, so even a marker that
-/// never changes counts.
+/// Returns the backups that have an in-use marker. A running process cannot renew its marker in a full store, so a
+/// marker counts as in use even if it never changes.
 async fn marked_in_use(place: &Place, ids: &[String]) -> Result<BTreeSet<String>, CommandError> {
     let mut marked = BTreeSet::new();
     for id in ids {

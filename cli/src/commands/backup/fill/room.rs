@@ -39,8 +39,8 @@ impl Needs {
         self.by_nodes.keys().any(|nodes| nodes.contains(&node))
     }
 
-    /// Returns the bytes that `nodes` lack for the blobs that no other node may store. A node can take only one copy of
-    /// each blob, so one large disk does not make up for a small one.
+    /// Returns how many more free bytes `nodes` need to hold the blobs that only they may store. A node can hold only
+    /// one copy of each blob, so a large disk does not compensate for a small one.
     fn lacking_bytes(&self, nodes: &[u64], rooms: &BTreeMap<u64, u64>) -> u64 {
         let is_confined = |allowed: &[u64]| allowed.iter().all(|node| nodes.contains(node));
         let shares = || {

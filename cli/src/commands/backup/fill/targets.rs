@@ -17,12 +17,13 @@ use crate::client::{self, CommandError, Endpoints};
 use crate::output;
 use crate::progress::Progress;
 
-/// After a node has failed to take a blob, it is tried last for this long. Otherwise each blob would wait for its retries.
+/// For this long after a node has failed to store a blob, the other nodes are tried first. Otherwise every blob would
+/// be delayed by the retries against the failing node.
 const SHUNNED_FOR: Duration = Duration::from_secs(60);
 
 struct Target {
     sender: Sender,
-    /// `None` if the node is too old to state its room.
+    /// The node's free space, or `None` if its version is too old to report it.
     room_bytes: Option<u64>,
     failed: Mutex<Option<Instant>>,
 }
@@ -56,7 +57,7 @@ impl Targets {
             let mut client = client::backup(&endpoints.of_node(id, address)).await?;
             let request = client::request(PrepareRestoreRequest::default());
             let room_bytes = match client.prepare_restore(request).await {
-                // A node older than 0.5.0 refuses to describe itself.
+                // A node older than 0.5.0 rejects this request, because it has no backup ID.
                 Err(status) if status.code() == tonic::Code::InvalidArgument => None,
                 reply => reply?.into_inner().room_bytes,
             };
@@ -75,7 +76,8 @@ impl Targets {
             match outcome {
                 Ok(target) => drop(by_id.insert(*id, target)),
                 Err(error) => {
-                    output::remark("warning", &format!("node {id} gets no blobs: {error}"))
+                    let text = format!("failed to reach node {id}, so it is skipped: {error}");
+                    output::remark("warning", &text)
                 }
             }
         }
