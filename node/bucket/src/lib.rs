@@ -112,6 +112,9 @@ pub enum BucketError {
          store, and run `clusterctl gc run --now` again"
     )]
     OverQuota,
+    /// The bucket refuses all writes, and another request failed while its garbage was being deleted.
+    #[error("failed to free the bucket, which refuses every write: {0}")]
+    NotFreed(String),
     /// The blobs that are only in the bucket do not fit on the nodes' disks.
     #[error(
         "the blobs in the bucket do not fit on the nodes: the disks need {} more free space for \

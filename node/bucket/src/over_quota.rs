@@ -19,62 +19,62 @@ const BATCH: usize = 16;
 
 type Trashed = Stored<TrashedObject>;
 
-/// The journal as a restore would see it.
+/// The state that a restore from the journal would get.
 struct Recorded {
     /// The journal's objects at the time of loading. Any change means that the state must be loaded again.
     listed: Vec<Listed>,
-    /// `None` if the bucket holds no journal.
-    state: Option<Box<dyn ScratchState>>,
+    state: Box<dyn ScratchState>,
 }
 
 impl Recorded {
     /// Returns the keys of those objects that a live image needs.
     fn needed(&self, objects: &[Trashed]) -> Result<BTreeSet<String>> {
         let mut needed = BTreeSet::new();
-        if let Some(state) = &self.state {
-            state.read(&mut |view| {
-                for object in objects {
-                    if keys::is_of_live_image(view, &object.name)? {
-                        needed.insert(object.name.clone());
-                    }
+        self.state.read(&mut |view| {
+            for object in objects {
+                if keys::is_of_live_image(view, &object.name)? {
+                    needed.insert(object.name.clone());
                 }
-                Ok(())
-            })?;
-        }
+            }
+            Ok(())
+        })?;
         Ok(needed)
     }
+}
 
-    async fn discard(&mut self) {
-        if let Some(state) = self.state.take() {
-            state.discard().await;
-        }
+async fn discard(recorded: &mut Option<Recorded>) {
+    if let Some(recorded) = recorded.take() {
+        recorded.state.discard().await;
     }
 }
 
 impl Bucket {
     /// Deletes the due objects of the trash until the bucket accepts writes again, or until none is left. Fails with
-    /// `OverQuota` if writes are still refused and the journal needs some of the objects.
+    /// `OverQuota` if writes are still refused and the journal needs some of the objects, or if there is no journal.
     pub(crate) async fn delete_over_quota(
         &self,
         is_due: &(dyn Fn(&Trashed) -> bool + Sync),
         sweep: &mut BucketSweep,
     ) -> Result<()> {
-        let mut recorded = Recorded {
-            listed: Vec::new(),
-            state: None,
-        };
+        let mut recorded = None;
         let outcome = self.delete_unneeded(&mut recorded, is_due, sweep).await;
-        recorded.discard().await;
-        outcome
+        discard(&mut recorded).await;
+        outcome.map_err(|error| match error {
+            BucketError::Store(_) | BucketError::Timeout | BucketError::Failing(_) => {
+                BucketError::NotFreed(error.to_string())
+            }
+            other => other,
+        })
     }
 
+    /// If one object cannot be deleted, the others are still tried and the error is returned at the end.
     async fn delete_unneeded(
         &self,
-        recorded: &mut Recorded,
+        recorded: &mut Option<Recorded>,
         is_due: &(dyn Fn(&Trashed) -> bool + Sync),
         sweep: &mut BucketSweep,
     ) -> Result<()> {
-        let (mut after, mut has_spared) = (None, false);
+        let (mut after, mut outcome) = (None, Ok(()));
         loop {
             let mut page = self.trash_page(&mut after)?;
             page.retain(is_due);
@@ -82,25 +82,30 @@ impl Bucket {
                 if self.is_writable_again(recorded).await? {
                     return Ok(());
                 }
-                let needed = recorded.needed(batch)?;
-                has_spared |= !needed.is_empty();
+                let needed = recorded
+                    .as_ref()
+                    .ok_or(BucketError::OverQuota)?
+                    .needed(batch)?;
                 let unneeded = batch.iter().filter(|one| !needed.contains(&one.name));
-                let deleted = self.delete_trashed(unneeded.cloned().collect(), false, sweep);
-                deleted.await?.1?;
+                let deleted = self.delete_trashed(unneeded.cloned().collect(), true, sweep);
+                outcome = outcome.and(deleted.await?.1);
+                if !needed.is_empty() {
+                    outcome = outcome.and(Err(BucketError::OverQuota));
+                }
             }
             if after.is_none() {
                 break;
             }
         }
-        if has_spared && !self.is_writable_again(recorded).await? {
-            return Err(BucketError::OverQuota);
+        if outcome.is_err() && self.is_writable_again(recorded).await? {
+            return Ok(());
         }
-        Ok(())
+        outcome
     }
 
     /// Retries the heartbeat and the flush, and returns true if they succeed. If it returns false, it has confirmed
     /// from the owner object that this cluster still owns the bucket, and has brought `recorded` up to date.
-    async fn is_writable_again(&self, recorded: &mut Recorded) -> Result<bool> {
+    async fn is_writable_again(&self, recorded: &mut Option<Recorded>) -> Result<bool> {
         loop {
             match self.announce_deletes().await {
                 Ok(()) => return Ok(true),
@@ -108,21 +113,23 @@ impl Bucket {
                 Err(error) => return Err(error),
             }
             let listed = self.store.list_metadata().await?;
-            if listed == recorded.listed {
+            if recorded
+                .as_ref()
+                .is_some_and(|known| known.listed == listed)
+            {
                 return Ok(false);
             }
-            // Loading can take minutes, so check the owner again afterwards.
-            recorded.discard().await;
-            recorded.listed = listed;
+            discard(recorded).await;
             let head = self.own().await?.0.owner.head.unwrap_or_default();
-            if let Some(journal) = head.journal {
-                let replica = self.upkeep.replica.as_ref();
-                let scratch = replica.and_then(|replica| replica.scratch_state());
-                let state = recorded
-                    .state
-                    .insert(scratch.ok_or(BucketError::OverQuota)?);
-                Box::pin(self.read_journal(&journal, Load::Complete, &mut **state)).await?;
-            }
+            let replica = self.upkeep.replica.as_ref();
+            // Without a journal, nothing would keep a clone of this cluster from deleting the original's images.
+            let (journal, state) = head
+                .journal
+                .zip(replica.and_then(|replica| replica.scratch_state()))
+                .ok_or(BucketError::OverQuota)?;
+            let state = &mut *recorded.insert(Recorded { listed, state }).state;
+            // Loading can take minutes, so the loop then checks the owner again.
+            Box::pin(self.read_journal(&journal, Load::Complete, state)).await?;
         }
     }
 }

@@ -120,12 +120,15 @@ impl Bucket {
                 error @ (BucketError::Store(_)
                 | BucketError::Timeout
                 | BucketError::Failing(_)
+                | BucketError::NotFreed(_)
                 | BucketError::OverQuota),
             ) => {
                 sweep.error = error.to_string();
                 self.trash_due_ms.store(now.0 + 1, Ordering::Relaxed);
                 self.count_left(&mut sweep)?;
-                if error.is_full() || matches!(error, BucketError::OverQuota) {
+                if error.is_full()
+                    || matches!(error, BucketError::OverQuota | BucketError::NotFreed(_))
+                {
                     // The journal may need these objects, so the operator must not be told to remove them by hand.
                     sweep.left.clear();
                 }

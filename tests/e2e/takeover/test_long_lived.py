@@ -52,6 +52,18 @@ def test_a_bucket_over_its_quota_gives_up_only_what_its_journal_does_not_need(st
 
 
 @pytest.mark.full
+def test_a_bucket_over_its_quota_without_a_journal_is_left_alone(store):
+    with tap(store.url) as link, Cluster(1, store.settings(link.url) + "metadata = false\n" + UNCACHED) as cluster:
+        node, registry = cluster.nodes[0], cluster.registry()
+        wait_for_bucket(node)
+        image = registry.image("app", "v1")
+        link.before = refusing("PUT", "", *GARAGE_QUOTA)
+        expect(registry.manifest("app", image.digest, "DELETE"), 202)
+        assert "Raise the bucket's quota" in attempt(node, "gc", "run", "--now", "--yes").stderr
+        assert has_object(store, image.layers[0])
+
+
+@pytest.mark.full
 @pytest.mark.parametrize("deletes_until_room", [2 * 3, 1000])
 def test_backups_are_deleted_from_a_store_over_its_quota(store, monkeypatch, deletes_until_room):
     with tap(store.url) as link, Cluster(1) as cluster:

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use super::super::layout::Summary;
 use super::super::lock::Lock;
 use super::super::place::Place;
 use super::super::{DeleteArguments, claim, layout};
@@ -24,13 +25,14 @@ pub(super) async fn delete(
     cause: &str,
 ) -> Result<Deleted, CommandError> {
     let (backups, kept) = choose(place, arguments, marked_in_use).await?;
-    let lists = Lists::open(place, &kept).await?;
+    let listed = with_lists(place, kept).await?;
+    let lists = Lists::open(place, &listed).await?;
     remove_backups(place, &backups).await?;
     let mut deleted = Deleted {
         backups,
         ..Deleted::default()
     };
-    if let Some(lock) = delete_until_locked(place, &kept, lists, &mut deleted).await? {
+    if let Some(lock) = delete_until_locked(place, &listed, lists, &mut deleted).await? {
         let rest = async {
             let lists = Lists::open(place, &layout::backup_ids(place).await?).await?;
             delete_blobs(place, lists, Some(&lock), &mut deleted).await
@@ -59,10 +61,23 @@ async fn marked_in_use(place: &Place, ids: &[String]) -> Result<BTreeSet<String>
     Ok(marked)
 }
 
+/// Leaves out the unfinished backups that have not saved their list of blobs yet.
+async fn with_lists(place: &Place, ids: Vec<String>) -> Result<Vec<String>, CommandError> {
+    let mut found = Vec::new();
+    for id in ids {
+        let has_list = place.size(&layout::list_path(&id)).await?.is_some();
+        // A complete backup without its list stays in the result, so that opening the lists reports the damage.
+        if has_list || Summary::load(place, &id).await?.is_some() {
+            found.push(id);
+        }
+    }
+    Ok(found)
+}
+
 /// Deletes blobs in batches, and returns the lock once the store accepts it. Returns `None` if no blob is left to delete.
 async fn delete_until_locked(
     place: &Place,
-    kept: &[String],
+    listed: &[String],
     mut lists: Lists,
     deleted: &mut Deleted,
 ) -> Result<Option<Lock>, CommandError> {
@@ -73,8 +88,9 @@ async fn delete_until_locked(
                 taken => return taken.map(Some),
             }
             // A backup that began while the store briefly had room may rely on these blobs.
-            let ids = layout::backup_ids(place).await?;
-            if let Some(id) = ids.iter().find(|id| !kept.contains(id)) {
+            let mut others = layout::backup_ids(place).await?;
+            others.retain(|id| !listed.contains(id));
+            if let Some(id) = with_lists(place, others).await?.first() {
                 return Err(CommandError::Refused(format!(
                     "backup {id} began while blobs were being deleted from the full store; repeat \
                      this command to delete the remaining blobs"
