@@ -8,6 +8,11 @@ pub const READ_ONLY: &str = "read-only";
 pub const VOTE_WITHHELD: &str = "vote-withheld";
 /// The prefix of the lines on standard error in which `clusterctl backup` reports its remaining bytes to the leader.
 pub const BYTES_LEFT: &str = "bytes left: ";
+/// The variable with which a schedule asks for those lines. This option and the next are passed as variables, because an
+/// older `clusterctl` would refuse an unknown flag, and backups would stop.
+pub const BACKLOG_VARIABLE: &str = "ARGOSY_BACKUP_REPORT_BACKLOG";
+/// The variable with which a schedule sets the length of one slice of a verification, in milliseconds.
+pub const SLICE_VARIABLE: &str = "ARGOSY_BACKUP_SLICE_MS";
 
 impl StatusReply {
     /// Returns whether the node is in read-only mode, or `None` if it is too old to say.

@@ -87,7 +87,7 @@ pub fn is_full(error: &Error) -> bool {
 }
 
 /// Returns true if the store refused a read because the object is in an offline storage class.
-pub fn is_archived(error: &Error) -> bool {
+pub(crate) fn is_archived(error: &Error) -> bool {
     cause::<Refusal>(error).is_some_and(|refusal| refusal.failure() == Failure::Unreadable)
 }
 

@@ -22,7 +22,7 @@ use object_store::path::Path;
 use object_store::signer::Signer;
 use object_store::{BackoffConfig, ClientOptions, Error, ObjectStore, Result, RetryConfig};
 
-pub use failure::{Failure, Refusal, describe, is_archived, is_full};
+pub use failure::{Failure, Refusal, describe, is_full};
 pub use read::Object;
 pub use settings::{further_settings, is_harmless, overridden_variables};
 pub use transport::{Ended, Observer};

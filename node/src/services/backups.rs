@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use admin::Admin;
 use admin::backups::Runner;
-use proto::status::BYTES_LEFT;
+use proto::status::{BACKLOG_VARIABLE, BYTES_LEFT};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -161,7 +161,7 @@ impl Clusterctl {
         command
             .arg("backup")
             .args(arguments)
-            .args(report.map(|_| "--report-backlog"))
+            .envs(report.map(|_| (BACKLOG_VARIABLE, "true")))
             .envs(variables)
             .stdin(Stdio::null())
             .kill_on_drop(true);

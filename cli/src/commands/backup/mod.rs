@@ -31,6 +31,7 @@ mod source;
 mod verify;
 
 use clap::{Args, Subcommand};
+use proto::status::{BACKLOG_VARIABLE, SLICE_VARIABLE};
 
 use crate::client::{CommandError, Endpoints};
 use crate::output::Format;
@@ -72,7 +73,7 @@ pub(crate) struct CreateArguments {
     #[arg(long)]
     allow_missing: bool,
     /// Print the number of remaining bytes to standard error. Used by scheduled backups.
-    #[arg(long, hide = true)]
+    #[arg(long, hide = true, env = BACKLOG_VARIABLE)]
     report_backlog: bool,
     /// Number of blobs to copy in parallel.
     #[arg(long, value_name = "N", default_value_t = PARALLEL, value_parser = parse_parallel)]
@@ -107,10 +108,10 @@ pub(crate) struct VerifyArguments {
     #[arg(long, hide = true, value_name = "DIGEST")]
     resume_after: Option<String>,
     /// With `--resume-after`: start no further blobs after this many milliseconds.
-    #[arg(long, hide = true, value_name = "MS", default_value_t = 300_000)]
+    #[arg(long, hide = true, value_name = "MS", env = SLICE_VARIABLE, default_value_t = 300_000)]
     slice_ms: u64,
     /// Print the number of remaining bytes to standard error. Used by scheduled backups.
-    #[arg(long, hide = true)]
+    #[arg(long, hide = true, env = BACKLOG_VARIABLE)]
     report_backlog: bool,
     /// Number of blobs to verify in parallel.
     #[arg(long, value_name = "N", default_value_t = PARALLEL, value_parser = parse_parallel)]

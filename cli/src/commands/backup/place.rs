@@ -288,8 +288,6 @@ impl Place {
         let message = format!("cannot {action} {name}: {}{hint}", describe(error));
         match Failure::of(error) {
             _ if is_full || objects::is_full(error) => CommandError::Full(message),
-            // Do not report an archived object as damaged, or `verify --repair` would upload the whole backup again.
-            _ if objects::is_archived(error) => CommandError::Refused(message),
             Failure::Unreadable => CommandError::Unreadable(message),
             Failure::Denied => CommandError::Denied(message),
             _ => CommandError::Refused(message),

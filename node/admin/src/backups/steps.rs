@@ -47,7 +47,8 @@ pub(super) fn due(
     if progress.last_id.is_empty() || (is_old && has_had_turn) {
         Some(Step::Create)
     } else if !progress.verified_through.is_empty() {
-        if is_loaded && !is_damaged && !progress.is_pruned {
+        // After a failed pruning, a slice comes first. Otherwise a lasting failure would stop the verification.
+        if is_loaded && !is_damaged && !progress.is_pruned && progress.error.is_empty() {
             Some(Step::Prune)
         } else {
             Some(Step::Verify)
@@ -226,6 +227,23 @@ mod tests {
             progress.error = String::from_iter(outcome.err().map(|error| error.to_string()));
             assert_eq!(!progress.damage.is_empty(), is_damaged, "{progress:?}");
         }
+    }
+
+    #[test]
+    fn a_pruning_that_keeps_failing_does_not_stop_the_verification() {
+        let schedule = BackupSchedule {
+            interval_ms: 1000,
+            ..BackupSchedule::default()
+        };
+        let mut progress = BackupProgress {
+            last_id: "one".to_owned(),
+            loaded_id: "one".to_owned(),
+            verified_through: "sha256:a".to_owned(),
+            ..BackupProgress::default()
+        };
+        assert_eq!(due(&schedule, &progress, true, 0), Some(Step::Prune));
+        progress.error = "the list of an old backup is damaged".to_owned();
+        assert_eq!(due(&schedule, &progress, true, 0), Some(Step::Verify));
     }
 
     #[test]

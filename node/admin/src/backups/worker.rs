@@ -10,6 +10,7 @@ use metadata::ids::LogIndex;
 use metadata::resource::{self, ABSENT, SINGLETON};
 use metadata::{log, query};
 use proto::resource::{BackupProgress, BackupSchedule};
+use proto::status::SLICE_VARIABLE;
 use runtime::{Job, JobProgress};
 
 use super::steps::{Step, VERIFY_INTERVAL_MS, due, note_backup, note_verification};
@@ -67,16 +68,20 @@ async fn verify_slice(
     now_ms: u64,
 ) -> std::io::Result<serde_json::Value> {
     let (id, after) = (&*progress.last_id, &*progress.verified_through);
-    let slice_ms = SLICE_MAX_MS.min(schedule.interval_ms / 4).to_string();
+    let (mut variables, slice_ms) = (
+        variables.clone(),
+        SLICE_MAX_MS.min(schedule.interval_ms / 4),
+    );
+    variables.insert(SLICE_VARIABLE.to_owned(), slice_ms.to_string());
     let mut words = vec!["verify", id, "--from", &schedule.store, "--repair"];
-    words.extend(["--resume-after", after, "--slice-ms", &slice_ms]);
+    words.extend(["--resume-after", after]);
     words.extend((after.is_empty() || progress.loaded_id != id).then_some("--load"));
     // Versions before 0.6.0 did not record when a pass started.
     let started_ms = Some(progress.verification_started_unix_ms)
         .filter(|started_ms| *started_ms > 0 && !after.is_empty());
     let due_ms = started_ms.unwrap_or(now_ms) + VERIFY_INTERVAL_MS;
     let report = |left_bytes| job.report_backlog(VERIFICATION, left_bytes, Some(due_ms));
-    runner.run_reporting(&words, variables, &report).await
+    runner.run_reporting(&words, &variables, &report).await
 }
 
 impl Admin {
@@ -281,7 +286,9 @@ impl Admin {
     }
 
     fn has_all_blobs(&self) -> Result<bool> {
-        self.look(|view| Ok(query::loss(view)? == query::Loss::default()))
+        self.look(|view| {
+            Ok(query::loss(view)? == query::Loss::default() && query::unfilled(view, 0)?.is_none())
+        })
     }
 
     /// Returns true if the store has a backup with this cluster's ID and a log index that this cluster has not reached.
