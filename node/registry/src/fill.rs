@@ -143,13 +143,19 @@ impl Registry {
         let rules = blob.map(|blob| blob.rule_ids()).unwrap_or_default();
         let order = replication::placement::order(&lost.digest.to_key(), topology, &topology.up());
         let mut nodes = topology.choose(&rules, &[], &order);
-        nodes.retain(|node| *node != NodeId::BUCKET);
-        let copies = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
+        // A blob that belongs in the bucket stays on a disk only until it has been moved there.
+        let uses_bucket = self
+            .replication
+            .objects()
+            .is_some_and(|one| one.is_in_use());
+        let copies = if uses_bucket && topology.may_store(&rules, NodeId::BUCKET) {
+            0
+        } else {
+            u32::try_from(nodes.len()).unwrap_or(u32::MAX)
+        };
         let others = Vec::from_iter(order.into_iter().filter(|node| !nodes.contains(node)));
         nodes.extend(others);
-        nodes.retain(|node| {
-            *node != NodeId::BUCKET && topology.may_store(&rules, *node) && self.reaches(*node)
-        });
+        nodes.retain(|node| topology.may_store(&rules, *node) && self.reaches(*node));
         if lost.kind == LossKind::Damaged {
             // Only this node knows that its copy is corrupt, so any other node would refuse the blob as not needed.
             nodes.clear();

@@ -17,7 +17,7 @@ from harness.images import layout_digest, root_file_system, tar_of, write_layout
 from harness.shell import environment, run
 
 MIB = 1 << 20
-DISK_MIB = 150
+DISK_MIB = 300
 LAYER_MIB = 5
 # Counted once, the images take 1.4 times one disk.
 IMAGES = round(1.4 * DISK_MIB / LAYER_MIB)
@@ -125,6 +125,10 @@ def test_six_nodes_that_hold_more_than_one_disk_are_restored_onto_disks_of_the_s
         (tmp_path / "other").mkdir()
         wrong = restored.attempt("backup", "fill", "--from", tmp_path / "other", "--repos=prod/*")
         assert (wrong.returncode, restored.admin("status")["lost_blobs"]) == (1, 0)
+        restored.stop()
+        assert "has yet to copy its blobs" in run(binary(), "fsck", "--data", restored.directory / "data")
+        restored.start()
+        restored.wait_ready()
         assert restored.admin("backup", "fill", "--from", store, "--repos=prod/*")["restored_blobs"] == 2
 
         new = grow(fleet, mounts, restored)

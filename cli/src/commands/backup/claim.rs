@@ -89,7 +89,12 @@ pub(super) async fn unmark_for_fill(
     id: &str,
     cluster_id: &str,
 ) -> Result<(), CommandError> {
-    place.remove(&[fill_path(id, cluster_id)]).await
+    let path = fill_path(id, cluster_id);
+    // Look first, so that a fill needs no permission to delete unless there is a marker.
+    if place.size(&path).await?.is_some() {
+        place.remove(&[path]).await?;
+    }
+    Ok(())
 }
 
 /// Returns true if some restored cluster has yet to fill in the backup's blobs.

@@ -72,7 +72,7 @@ pub(super) async fn run(
                 filled.restored_bytes += entry.size_bytes;
             }
             Sent::NotWanted => {}
-            Sent::Unplaced(problem) => filled.missing.push(problem),
+            Sent::Skipped(problem) => filled.missing.push(problem),
             Sent::Damaged(problem) => {
                 filled.missing.push(problem);
                 absent.extend(is_source.then_some(entry.digest));
@@ -86,8 +86,8 @@ pub(super) async fn run(
         note_absent(&client, &absent).await?;
     }
     filled.unfilled_blobs = note_absent(&client, &[]).await?.unfilled_blobs;
-    if is_source && filled.unfilled_blobs == 0 {
-        release_backup(endpoints, &place, &pending.backup_id).await?;
+    if filled.unfilled_blobs == 0 && filled.missing.is_empty() {
+        release_backups(endpoints, &place).await?;
     } else if is_restoring && !is_source && !filled.missing.is_empty() {
         let text = format!(
             "this store does not have backup {}, which is being restored",
@@ -113,18 +113,18 @@ async fn note_absent(
     }
 }
 
-/// Lets the restored backup be pruned again.
-async fn release_backup(
-    endpoints: &Endpoints,
-    place: &Place,
-    id: &str,
-) -> Result<(), CommandError> {
-    let cluster_id = client::status(endpoints).await?.cluster_id;
-    if claim::awaits_fill(place, id).await?
-        && let Err(error) = claim::unmark_for_fill(place, id, &cluster_id).await
-    {
-        let text = format!("{error}; backup {id} will not be pruned, so delete it by its ID");
-        output::remark("warning", &text);
+/// Lets the backup that this cluster was restored from be pruned again, unless blobs are still lost. It searches all
+/// backups, because the restore may have ended before this run, and the cluster then no longer knows the backup's ID.
+async fn release_backups(endpoints: &Endpoints, place: &Place) -> Result<(), CommandError> {
+    let status = client::status(endpoints).await?;
+    if status.totals.unwrap_or_default().lost_blobs > 0 {
+        return Ok(());
+    }
+    for id in layout::backup_ids(place).await? {
+        if let Err(error) = claim::unmark_for_fill(place, &id, &status.cluster_id).await {
+            let text = format!("{error}; backup {id} will not be pruned, so delete it by its ID");
+            output::remark("warning", &text);
+        }
     }
     Ok(())
 }

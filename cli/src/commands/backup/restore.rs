@@ -139,14 +139,7 @@ async fn restore(
     };
     report(format, &restore.summary, &state, &done);
     if format == Format::Table {
-        println!(
-            "add the other nodes: {}",
-            endpoints.command("member add ID=HOST:PORT")
-        );
-        if done.unfilled.unfilled_blobs > 0 {
-            let fill = format!("backup fill --from {}", input::shell_word(&arguments.from));
-            println!("then copy the blobs: {}", endpoints.command(&fill));
-        }
+        print_next_steps(endpoints, &arguments.from, &done);
     }
     crate::old_secret::adopt(endpoints, old_secret).await?;
     crate::commands::bucket::require_unfenced(endpoints).await?;
@@ -156,6 +149,15 @@ async fn restore(
             "{} missing",
             plural(done.missing.len(), "blob is", "blobs are")
         ))),
+    }
+}
+
+fn print_next_steps(endpoints: &Endpoints, store: &str, done: &Done) {
+    let add = endpoints.command("member add ID=HOST:PORT");
+    println!("add the other nodes: {add}");
+    if done.unfilled.unfilled_blobs > 0 {
+        let fill = format!("backup fill --from {}", input::shell_word(store));
+        println!("then copy the blobs: {}", endpoints.command(&fill));
     }
 }
 
@@ -325,7 +327,7 @@ impl Restore {
                         done.bytes += size_bytes;
                     }
                     Sent::NotWanted => done.present += 1,
-                    Sent::Damaged(problem) | Sent::Unplaced(problem) => done.missing.push(problem),
+                    Sent::Damaged(problem) | Sent::Skipped(problem) => done.missing.push(problem),
                 }
             }
         }

@@ -44,7 +44,7 @@ impl Sender {
                 }
                 Ok(false) => return Ok(Sent::NotWanted),
                 Err(Refusal::Damaged(problem)) => return Ok(Sent::Damaged(problem)),
-                Err(Refusal::Unplaced(problem)) => return Ok(Sent::Unplaced(problem)),
+                Err(Refusal::Skipped(problem)) => return Ok(Sent::Skipped(problem)),
                 Err(Refusal::Node(status)) => {
                     let may_pass = matches!(status.code(), Code::Unavailable | Code::Unknown);
                     if !may_pass || attempt == TRIES {
@@ -59,13 +59,13 @@ impl Sender {
 
     async fn send(&self, entry: &Entry) -> Result<Result<bool, Refusal>, CommandError> {
         let digest = entry.digest;
-        let damaged = |error| -> Result<Result<bool, Refusal>, CommandError> {
+        let unreadable = |error| -> Result<Result<bool, Refusal>, CommandError> {
             let reason = self.place.blame_object(error)?;
-            Ok(Err(Refusal::Damaged(format!("blob {digest}: {reason}"))))
+            Ok(Err(Refusal::Skipped(format!("blob {digest}: {reason}"))))
         };
         let found = match self.place.read(&layout::blob_path(&digest)).await {
             Ok(found) => found,
-            Err(error) => return damaged(error),
+            Err(error) => return unreadable(error),
         };
         let Some((size_bytes, bytes)) = found else {
             let problem = format!("blob {digest} is missing");
@@ -84,7 +84,7 @@ impl Sender {
         let requests = parts.map(|part| RestoreBlobRequest { part: Some(part) });
         let reply = self.client.clone().restore_blob(requests).await;
         if let Err(error) = failure.check() {
-            return damaged(error);
+            return unreadable(error);
         }
         Ok(match reply {
             Ok(reply) => Ok(reply.into_inner().stored),
@@ -92,7 +92,7 @@ impl Sender {
                 "blob {digest} does not match its digest"
             ))),
             // A placement rule forbids storing this blob on this node. Report the blob and continue with the others.
-            Err(status) if status.code() == Code::FailedPrecondition => Err(Refusal::Unplaced(
+            Err(status) if status.code() == Code::FailedPrecondition => Err(Refusal::Skipped(
                 format!("blob {digest}: {}", status.message()),
             )),
             Err(status) => Err(Refusal::Node(status)),
@@ -137,13 +137,13 @@ pub(super) enum Sent {
     NotWanted,
     /// The store has no intact copy of the blob.
     Damaged(String),
-    /// The node may not store the blob.
-    Unplaced(String),
+    /// The store may have the blob, but it could not be read, or the node may not store it.
+    Skipped(String),
 }
 
 enum Refusal {
     Damaged(String),
-    Unplaced(String),
+    Skipped(String),
     Node(Status),
 }
 

@@ -6,6 +6,7 @@ use bytesize::ByteSize;
 use input::counted;
 use metadata::ids::NodeId;
 use metadata::query::{self, Unfilled};
+use metadata::view::MetadataView;
 use proto::admin::{Findings, JobStatus, SkippedImages};
 use registry::Registry;
 use registry::fill::RESTORE_JOB;
@@ -32,9 +33,7 @@ impl Admin {
             findings.jobs = jobs
                 .map(|job| job_status(admin.log.node_id(), job))
                 .collect();
-            let unfilled =
-                admin.look(|view| Ok(query::unfilled(view, Unfilled::MARKS_COUNTED_MAX)?))?;
-            note_restore(&mut findings, unfilled);
+            admin.look(|view| note_restore(view, &mut findings))?;
             note_loss(&mut findings, &loss);
             findings
                 .cluster_problems
@@ -116,9 +115,10 @@ fn job_status(node: NodeId, job: runtime::JobStatus) -> JobStatus {
     }
 }
 
-fn note_restore(findings: &mut Findings, unfilled: Option<Unfilled>) {
+fn note_restore(view: &dyn MetadataView, findings: &mut Findings) -> Result<()> {
+    let unfilled = query::unfilled(view, Unfilled::MARKS_COUNTED_MAX)?;
     let Some(unfilled) = unfilled.filter(|left| left.blobs > 0) else {
-        return;
+        return Ok(());
     };
     let progress = super::backlog::summary_of(&findings.jobs, RESTORE_JOB).map_or_else(
         || ByteSize(unfilled.bytes).display().iec().to_string(),
@@ -130,6 +130,7 @@ fn note_restore(findings: &mut Findings, unfilled: Option<Unfilled>) {
         unfilled.backup_id,
         counted(unfilled.blobs, "blob")
     ));
+    Ok(())
 }
 
 fn note_loss(findings: &mut Findings, loss: &LossPage) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use metadata::ids::NodeId;
 use metadata::placement::Topology;
-use metadata::query::{self, ImageName};
+use metadata::query::{self, ImageName, Unfilled};
 use metadata::view::{MetadataView, ViewError};
 use metadata::{bucket, fill};
 use oci::Digest;
@@ -97,12 +97,17 @@ impl Registry {
                 .is_ok_and(|seen| seen.value)
     }
 
-    /// Returns the number of blobs that have no recorded copy on any of `nodes`.
+    /// Returns the number of blobs that have no recorded copy on any of `nodes`. Blobs that a restore has yet to copy do
+    /// not count.
     ///
     /// # Errors
     /// Fails if the state cannot be read.
     pub fn blobs_outside(&self, nodes: &[NodeId]) -> Result<u64> {
-        Ok(self.look(|view| query::blobs_outside(view, nodes))?.value)
+        let counted = self.look(|view| {
+            let unfilled = query::unfilled(view, Unfilled::MARKS_COUNTED_MAX)?;
+            Ok(query::blobs_outside(view, nodes)? - unfilled.map_or(0, |left| left.blobs))
+        });
+        Ok(counted?.value)
     }
 }
 

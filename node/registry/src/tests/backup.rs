@@ -194,6 +194,7 @@ async fn a_blob_is_unfilled_until_it_is_restored_or_the_store_is_known_to_lack_i
     registry.note_absent(&[absent]).await.unwrap();
     let left = registry.note_absent(&[]).await.unwrap().unwrap();
     assert_eq!((left.blobs, left.bytes), (1, 500));
+    assert_eq!(registry.blobs_outside(&[]).unwrap(), 1);
     assert_eq!((lost_blobs(), kinds().await), (1, (2, LossKind::Lost)));
 
     let restored = registry.restore_blob(found, 500, body(&blobs[0]));

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use input::plural;
 use metadata::ids::NodeId;
-use metadata::query;
 use metadata::view::{MetadataView, ViewError};
+use metadata::{fill, query};
 use oci::Digest;
 
 use super::directory::{Checked, LISTED};
@@ -17,9 +17,10 @@ pub(super) fn check(checked: &Checked, report: &mut Report) {
     let path = checked.path();
     let read = checked.state.read(|view| {
         let lost = lost(view, checked.node_id(), &checked.whole)?;
-        Ok((lost, query::loss(view)?.unavailable_blobs))
+        let is_restoring = query::unfilled(view, 0)?.is_some();
+        Ok((lost, query::loss(view)?.unavailable_blobs, is_restoring))
     });
-    let (findings, unavailable) = match read {
+    let (findings, unavailable, is_restoring) = match read {
         Ok(read) => read,
         Err(error) => return report.error(&path, format!("state: {error}")),
     };
@@ -31,6 +32,10 @@ pub(super) fn check(checked: &Checked, report: &mut Report) {
             report.error(&path, finding);
         }
     }
+    if is_restoring {
+        let what = "a restore has yet to copy its blobs; run `clusterctl backup fill`";
+        report.warning(&path, what.to_owned());
+    }
     if unavailable > 0 {
         let what = format!(
             "{} copies only on nodes that are down",
@@ -38,6 +43,11 @@ pub(super) fn check(checked: &Checked, report: &mut Report) {
         );
         report.warning(&path, what);
     }
+}
+
+fn is_unfilled(view: &dyn MetadataView, digest: &Digest) -> Result<bool, ViewError> {
+    Ok(fill::is_unfilled(view, digest)?
+        && query::blob(view, digest)?.is_some_and(|blob| blob.holders.is_empty()))
 }
 
 /// Reports the blobs that no other node holds and that are not intact here.
@@ -54,6 +64,9 @@ fn lost(
         let Some(last) = page.last() else { break };
         after = Some(*last);
         for digest in page.iter().filter(|digest| !intact.contains(digest)) {
+            if is_unfilled(view, digest)? {
+                continue;
+            }
             blobs += 1;
             if images.len() <= LISTED {
                 images.extend(query::images_with(view, digest, LISTED + 1)?);
