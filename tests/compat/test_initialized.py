@@ -16,9 +16,12 @@ from harness.registry import ALL_MANIFESTS, OCI_INDEX, expect, sha256
 from harness.shell import run
 
 ARCHIVES = sorted(Path(__file__).with_name("releases").glob("*/initialized.tar.gz"))
+# The gate runs the last release. test_releases.py opens the data of every release there.
+GATE_RELEASE = "11d63306"
+CASES = [pytest.param(one, marks=() if one.parent.name == GATE_RELEASE else pytest.mark.full) for one in ARCHIVES]
 
 
-@pytest.fixture(params=ARCHIVES, ids=lambda archive: archive.parent.name)
+@pytest.fixture(params=CASES, ids=lambda archive: archive.parent.name)
 def facts(request, tmp_path):
     run("tar", "-xf", request.param, "-C", tmp_path, "--exclude=trust")
     return json.loads(request.param.with_name("expected.json").read_text())["initialized"] | {"archive": request.param}
