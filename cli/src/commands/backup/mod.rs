@@ -20,6 +20,7 @@ mod fill;
 mod layout;
 mod list;
 mod lock;
+mod merged;
 mod owner;
 mod place;
 mod preflight;

@@ -11,9 +11,10 @@ use serde_json::json;
 use super::VerifyArguments;
 use super::create::BlobCopy;
 use super::layout::{self, Entry, Summary};
+use super::merged::Merged;
 use super::place::Place;
 use super::preflight::Target;
-use super::source::{self, Entries};
+use super::source;
 use crate::client::{self, CommandError, Endpoints};
 use crate::holders::{Fetched, Holders};
 use crate::output::{self, Format};
@@ -322,68 +323,6 @@ struct Read {
     repaired: Vec<Digest>,
     /// All blobs up to this one are checked. `None` before the first and after the last.
     last: Option<Digest>,
-}
-
-/// The blobs of several backups, ascending, with the backups that each belongs to.
-struct Merged<'a> {
-    lists: Vec<(&'a Summary, Entries, Option<Entry>)>,
-}
-
-impl<'a> Merged<'a> {
-    async fn open(place: &Place, summaries: &'a [Summary]) -> Result<Merged<'a>, CommandError> {
-        let mut lists = Vec::new();
-        for summary in summaries {
-            let mut entries = Entries::open(place, &summary.id).await?;
-            let first = entries.next().await?;
-            lists.push((summary, entries, first));
-        }
-        Ok(Merged { lists })
-    }
-
-    /// Skips the blobs up to and including `last`, and returns their total size in all lists.
-    async fn skip_through(&mut self, last: Option<Digest>) -> Result<u64, CommandError> {
-        let mut bytes = 0;
-        for (_, entries, head) in &mut self.lists {
-            while let Some(entry) = head.filter(|entry| Some(entry.digest) <= last) {
-                bytes += entry.size_bytes;
-                *head = entries.next().await?;
-            }
-        }
-        Ok(bytes)
-    }
-
-    async fn batch(&mut self, limit: usize) -> Result<Vec<(Entry, Vec<&'a str>)>, CommandError> {
-        let mut batch = Vec::new();
-        while batch.len() < limit
-            && let Some(found) = self.next().await?
-        {
-            batch.push(found);
-        }
-        Ok(batch)
-    }
-
-    /// Blobs that were missing when the backup was made are known to be.
-    async fn next(&mut self) -> Result<Option<(Entry, Vec<&'a str>)>, CommandError> {
-        loop {
-            let heads = self.lists.iter().filter_map(|(_, _, head)| *head);
-            let Some(least) = heads.min() else {
-                return Ok(None);
-            };
-            let mut ids = Vec::new();
-            for (summary, entries, head) in &mut self.lists {
-                if *head == Some(least) {
-                    let digest = least.digest.to_string();
-                    if !summary.missing.contains(&digest) {
-                        ids.push(summary.id.as_str());
-                    }
-                    *head = entries.next().await?;
-                }
-            }
-            if !ids.is_empty() {
-                return Ok(Some((least, ids)));
-            }
-        }
-    }
 }
 
 fn report(format: Format, chosen: &[Summary], read: &Read, findings: &Findings) {
