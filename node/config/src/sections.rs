@@ -339,7 +339,7 @@ pub struct StorageSection {
     pub cache_max_bytes: u64,
     /// The storage of Docker's registry, imported once before the node serves: a directory, or `bucket`.
     pub import_from: String,
-    /// Block cache of the replicated state.
+    /// Block cache of the replicated state. Unless this key is set, the cache grows with the state.
     #[serde(deserialize_with = "values::bytes")]
     pub state_cache_bytes: u64,
 }

@@ -272,7 +272,8 @@ fn duties_fit_their_cluster() {
     }
 }
 
-const ADAPTIVE_KEYS: [&str; 3] = [
+const ADAPTIVE_KEYS: [&str; 4] = [
+    "storage.state_cache_bytes",
     "scrub.bytes_per_second",
     "repair.busy_bytes_per_second",
     "repair.rebalance_bytes_per_second",

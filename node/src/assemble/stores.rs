@@ -29,8 +29,14 @@ pub struct Stores {
 impl Stores {
     pub(crate) fn on_disk(config: &Config, directory: &DataDir) -> Result<Stores, StartupError> {
         let raw = &config.raw;
+        let cache_bytes = usize::try_from(raw.storage.state_cache_bytes).unwrap_or(usize::MAX);
         let options = StorageOptions {
-            block_cache_bytes: usize::try_from(raw.storage.state_cache_bytes).unwrap_or(usize::MAX),
+            block_cache_bytes: cache_bytes,
+            block_cache_max_bytes: if config.is_set("storage.state_cache_bytes") {
+                cache_bytes
+            } else {
+                storage::machine::state_cache_limit_bytes()
+            },
             ..StorageOptions::default()
         };
         let log = Arc::new(RocksLog::open(&directory.raft_dir(), &options)?);

@@ -18,6 +18,7 @@ pub mod failpoints;
 mod fsync;
 pub mod layout;
 pub mod log;
+pub mod machine;
 #[cfg(feature = "doubles")]
 pub mod memory;
 pub mod offline;

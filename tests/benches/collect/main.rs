@@ -40,6 +40,9 @@ struct Options {
     /// Measure nothing: fill the state of the node with this data directory, which does not run and is alone.
     #[arg(long, value_name = "DATA")]
     fill: Option<PathBuf>,
+    /// The size up to which the block cache grows during --fill. The default is a node's default.
+    #[arg(long)]
+    cache_limit_bytes: Option<usize>,
     /// Where the states are kept meanwhile; a temporary directory when absent.
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -63,7 +66,7 @@ struct Run {
 fn main() -> Result<()> {
     let options = Options::parse();
     if let Some(data) = &options.fill {
-        return State::of_node(data)?.fill(options.images);
+        return State::of_node(data, options.cache_limit_bytes)?.fill(options.images);
     }
     let home = match &options.dir {
         Some(dir) => tempfile::tempdir_in(dir)?,

@@ -16,6 +16,7 @@ use metadata::profile::NodeProfile;
 use metadata::response::Response;
 use metadata::view::{Counted, MetadataView, ViewError};
 use oci::{Algorithm, Digest, MediaType, RepositoryName, Tag};
+use storage::machine::state_cache_limit_bytes;
 use storage::rocks::{RocksState, StorageOptions};
 use storage::state::{Applied, StateStore as _};
 
@@ -67,11 +68,10 @@ impl State {
 
     /// The state of node 1, which does not run and is the only one of its cluster. To the node it is as if it had got
     /// the state from another one: its log ends before.
-    pub(crate) fn of_node(data: &Path) -> Result<State> {
-        // Filling is not measured, and with a node's buffers it spends half its time on compaction.
+    pub(crate) fn of_node(data: &Path, cache_limit_bytes: Option<usize>) -> Result<State> {
         let options = StorageOptions {
-            block_cache_bytes: 512 << 20,
-            state_write_buffer_bytes: 64 << 20,
+            block_cache_bytes: 16 << 20,
+            block_cache_max_bytes: cache_limit_bytes.unwrap_or_else(state_cache_limit_bytes),
             ..StorageOptions::default()
         };
         State::open(&data.join("state"), &NODES[..1], &options)

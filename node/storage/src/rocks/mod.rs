@@ -11,6 +11,7 @@ mod generation;
 pub(crate) mod hwm;
 pub mod offline;
 pub(crate) mod owner;
+mod sizing;
 mod sync;
 mod version;
 
@@ -38,6 +39,9 @@ pub struct StorageOptions {
     /// Memory for blocks, indexes and filters of the state's tables. More makes reads of a large state quicker.
     /// Default 8 MiB.
     pub block_cache_bytes: usize,
+    /// The size up to which the block cache grows with the state. The state's write buffers grow too, each up to a
+    /// quarter of this size. Default 0, which lets nothing grow.
+    pub block_cache_max_bytes: usize,
     /// Size of one write buffer of the state; at most two exist. Default 8 MiB.
     pub state_write_buffer_bytes: usize,
     /// Size of one write buffer of the log; at most two exist. Default 4 MiB.
@@ -58,6 +62,7 @@ impl Default for StorageOptions {
     fn default() -> Self {
         StorageOptions {
             block_cache_bytes: 8 << 20,
+            block_cache_max_bytes: 0,
             state_write_buffer_bytes: 8 << 20,
             log_write_buffer_bytes: 4 << 20,
             max_wal_bytes: 64 << 20,

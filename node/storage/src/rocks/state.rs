@@ -22,6 +22,7 @@ use super::generation::{
     generation_path, left_checkpoint, load_applied, remove_leftovers,
 };
 use super::owner::Owner;
+use super::sizing::Sizing;
 use super::snapshot::{CheckpointFiles, RocksCheckpoint, fill};
 use super::version::Version;
 use super::{Database, StorageOptions, family};
@@ -45,7 +46,7 @@ pub struct RocksState {
     version: RwLock<Option<Arc<Version>>>,
     /// Held while the state changes or is copied: a commit during an install would be lost with the old
     /// generation, one during a checkpoint could be in it by half.
-    writer: Mutex<()>,
+    writer: Mutex<Sizing>,
     /// A swap failed half-way: which generation the disk names is not known until the next start.
     is_failed: AtomicBool,
     /// The number of the next checkpoint.
@@ -84,13 +85,14 @@ impl RocksState {
             let said = opened.inspect_err(|error| tracing::info!(%error, "failed to reopen a snapshot checkpoint; discarding it"));
             said.ok()
         });
+        let sizing = Sizing::new(generation.database(), options, &cache);
         Ok(RocksState {
             dir: dir.to_path_buf(),
             options: options.clone(),
             cache,
             current: RwLock::new(Arc::new(generation)),
             version: RwLock::default(),
-            writer: Mutex::new(()),
+            writer: Mutex::new(sizing),
             is_failed: AtomicBool::new(false),
             checkpoints,
             left: Mutex::new(left),
@@ -102,6 +104,14 @@ impl RocksState {
     /// Completes when a read meets stored bytes that are not what was written: a node with such a state must stop.
     pub async fn damaged(&self) -> StorageError {
         self.alarm.rung().await
+    }
+
+    #[cfg(test)]
+    pub(super) fn cache_capacity_bytes(&self) -> usize {
+        let generation = self.generation();
+        let (database, property) = (generation.database(), "rocksdb.block-cache-capacity");
+        let bytes = database.property_int_value_cf(&family(database, KEYS), property);
+        bytes.unwrap().unwrap().try_into().unwrap()
     }
 
     fn generation(&self) -> Arc<Generation> {
@@ -148,7 +158,7 @@ impl RocksState {
     }
 
     /// The right to change the state.
-    fn writer(&self) -> Result<MutexGuard<'_, ()>, StorageError> {
+    fn writer(&self) -> Result<MutexGuard<'_, Sizing>, StorageError> {
         let guard = self.writer.lock();
         if self.is_failed.load(Ordering::Acquire) {
             Err(StorageError::Closed)
@@ -203,7 +213,7 @@ impl StateStore for RocksState {
     }
 
     fn commit(&self, changes: Changes, applied: Applied) -> Result<(), StorageError> {
-        let _writer = self.writer()?;
+        let mut writer = self.writer()?;
         let generation = self.generation();
         let database = generation.database();
         let keys = family(database, KEYS);
@@ -225,6 +235,7 @@ impl StateStore for RocksState {
         };
         batch.put_cf(&family(database, META), APPLIED, encode_applied(&applied)?);
         self.owner.sign(database, &mut batch);
+        writer.note_commit(database, batch.size_in_bytes());
         failpoints::hit("apply_before_batch")
             .and_then(|()| database.write(batch).map_err(std::io::Error::other))
             .map(|()| self.advance_version(kept, floors))
@@ -263,7 +274,7 @@ impl StateStore for RocksState {
     }
 
     fn install(&self, source: &mut dyn Read) -> Result<Applied, StorageError> {
-        let _writer = self.writer()?;
+        let mut writer = self.writer()?;
         failpoints::hit("snapshot_install_begin")
             .map_err(StorageError::database("install a snapshot"))?;
         let number = self.generation().number + 1;
@@ -274,6 +285,7 @@ impl StateStore for RocksState {
         next.set_obsolete(true);
         let applied = fill(next.database(), source)?;
         self.swap(next)?;
+        *writer = Sizing::new(self.generation().database(), &self.options, &self.cache);
         Ok(applied)
     }
 }
