@@ -12,8 +12,6 @@ use crate::output::{self, Format};
 const ROUNDS: usize = 20;
 /// Between two rounds.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Reading a large state takes a while.
-const ANSWER_TIME: Duration = Duration::from_secs(600);
 
 /// Asks every member for its state's fingerprint until all stand at one index, and fails when they differ there or
 /// when a law of the state is violated.
@@ -48,9 +46,8 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
 
 async fn ask(node: Endpoints) -> Result<CheckReply, CommandError> {
     let mut client = client::connect(&node).await?;
-    let mut request = tonic::Request::new(CheckRequest {});
-    request.set_timeout(ANSWER_TIME);
-    Ok(client.check(request).await?.into_inner())
+    // The request has no deadline, because its duration grows with the state. The node fails it if its reads stall.
+    Ok(client.check(CheckRequest {}).await?.into_inner())
 }
 
 fn at_one_index(replies: &[CheckReply]) -> bool {
