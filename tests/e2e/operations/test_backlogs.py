@@ -2,6 +2,7 @@
 
 import random
 
+from harness import artifacts
 from harness.cluster import Cluster, wait_for
 from harness.probes import admin, attempt, samples
 
@@ -16,3 +17,15 @@ def test_a_slow_scrub_shows_its_backlog_everywhere():
         assert 0 < backlog["left_bytes"] < 4_001_000
         assert "node 1: scrub: " in attempt(node, "job", "list").stdout
         assert samples(node)['argosy_job_backlog_bytes{name="scrub",work="scrub"}'] > 0
+
+
+def test_due_scans_show_as_a_backlog(tmp_path):
+    scanner = tmp_path / "slow"
+    scanner.write_text("#!/bin/sh\nsleep 1\nexit 1\n")
+    scanner.chmod(0o755)
+    with Cluster(1, f'[scan]\ntrivy = "{scanner}"\nparallel = 1\n') as cluster:
+        (node,) = cluster.nodes
+        for number in range(20):
+            artifacts.image(node.registry(), "app", f"v{number}")
+        admin(node, "scan", "set", "app", "--every", "24h")
+        wait_for(lambda: "scan of images: " in attempt(node, "job", "list").stdout, "a backlog", 30, 0.5)

@@ -1,6 +1,7 @@
 //! Vulnerability scans. Rules use only the results that the scanner wrote to the replicated state. The reports that it
 //! attaches to images are for other tools.
 
+mod due;
 mod overview;
 mod pending;
 mod report;

@@ -28,11 +28,23 @@ enum Pending {
 /// Returns true if an image is due for another scan, because a rule's interval has passed or a failed scan should be
 /// retried.
 pub(super) fn is_outdated(own: &ScanResult, rules: &[Stored<ScanRule>], now_ms: u64) -> bool {
-    let age_ms = now_ms.saturating_sub(own.attempted_unix_ms);
-    let is_retried = !own.error.is_empty() && age_ms >= RETRY_MS;
-    rules
-        .iter()
-        .any(|rule| is_retried || (1..=age_ms).contains(&rule.body.interval_ms))
+    next_scan_ms(own, rules).is_some_and(|due_ms| due_ms <= now_ms)
+}
+
+/// Returns the Unix time at which an image is due for its next scan, or `None` if no rule will scan it again.
+pub(super) fn next_scan_ms(own: &ScanResult, rules: &[Stored<ScanRule>]) -> Option<u64> {
+    let retry_ms = (!own.error.is_empty() && !rules.is_empty()).then_some(RETRY_MS);
+    let wait_ms = shortest_interval_ms(rules)
+        .into_iter()
+        .chain(retry_ms)
+        .min();
+    Some(own.attempted_unix_ms.saturating_add(wait_ms?))
+}
+
+/// Returns the shortest interval of the rules, or `None` if they all scan each image only once.
+pub(super) fn shortest_interval_ms(rules: &[Stored<ScanRule>]) -> Option<u64> {
+    let intervals = rules.iter().map(|rule| rule.body.interval_ms);
+    intervals.filter(|interval_ms| *interval_ms > 0).min()
 }
 
 impl Policies {

@@ -10,6 +10,7 @@ use oci::{Algorithm, Descriptor, MediaType, media_type};
 use proto::admin::ImageVerdict;
 use serde_json::{Value, json};
 
+use super::due::{DueImages, QUEUED_MAX};
 use super::*;
 use crate::{Options, Policies};
 
@@ -275,4 +276,36 @@ async fn a_page_of_the_search_may_end_among_the_borrowers_of_one_result() {
     let (first, next) = site.found("");
     assert_eq!(first.len(), AFFECTED_PAGE);
     assert_eq!(site.found(&next), (vec!["b499".to_owned()], String::new()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_longest_overdue_images_are_scanned_first_and_the_backlog_counts_them_all() {
+    let (site, mut digests) = (Site::new(), Vec::new());
+    for number in 0..QUEUED_MAX + 2 {
+        let digest = site.push("prod", number).await.digest;
+        if number > 0 {
+            site.record("prod", digest, false);
+        }
+        site.fixture.jump(Duration::from_secs(1));
+        digests.push(digest);
+    }
+    site.push("uncovered", 0).await;
+    site.fixture.jump(2 * DAY);
+    let (mut due, progress) = (DueImages::default(), runtime::JobProgress::default());
+    let backlog = || progress.backlog("scan of images");
+    for (number, expected) in digests.iter().enumerate() {
+        let mut images = std::collections::BTreeSet::new();
+        for _ in 0..100 {
+            images = site.policies.next_due(&mut due, 1).await.unwrap();
+            if !images.is_empty() {
+                break;
+            }
+        }
+        assert_eq!(images, [(name("prod"), *expected)].into(), "{number}");
+        site.record("prod", *expected, false);
+        due.report(&progress);
+        let left_bytes = backlog().map_or(0, |backlog| backlog.left_bytes);
+        assert_eq!(left_bytes, 2 * (digests.len() - number - 1) as u64);
+    }
+    assert!(!due.has_work());
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -12,31 +12,25 @@ use metadata::command::{Command, DeleteManifest};
 use metadata::event;
 use metadata::keep::Deleter;
 use metadata::policy::{ScanResults, image_name, parse_image_name};
-use metadata::query::{self, browse};
+use metadata::query;
 use metadata::{log, resource};
 use mirror::{Destination as _, Document, MirrorError, Result, Source as _, optional};
 use oci::{Algorithm, Descriptor, Digest, MediaType, Reference, RepositoryName, media_type};
 use proto::resource::{ScanDatabase, ScanResult};
-use runtime::Age as _;
 use runtime::{Job, Shutdown};
 use serde_json::json;
 
-use super::pending::is_outdated;
+use super::due::{DueImages, Image};
 use super::trivy::{Reports, ScanError, Trivy};
 use super::{Database, Requests, STALE_DATABASE_MS, Scans};
-use crate::class::Class;
-use crate::{Policies, Pull};
+use crate::Policies;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ROUND_RETRY: Duration = Duration::from_secs(5);
-/// The interval between passes over all images to find due scans. If a rule has a shorter interval, that one is used.
-const WALK_INTERVAL: Duration = Duration::from_secs(300);
 const BATCH: usize = 64;
 const REPORT_TYPE: &str = "application/vnd.aquasec.trivy.report+json";
 const SBOM_TYPE: &str = "application/vnd.cyclonedx+json";
 const OURS: &str = "dev.argosy.scanner";
-
-type Image = (RepositoryName, Digest);
 
 #[derive(Debug, thiserror::Error)]
 enum RoundError {
@@ -55,10 +49,7 @@ struct Queue {
     /// The cursor of the last event that was handled. If `None`, only future events are handled.
     events: Option<u64>,
     failed: BTreeSet<Image>,
-    /// The scan rules at the start of the last pass over all images, and the time at which that pass began.
-    walked: Option<(Vec<resource::Stored<proto::resource::ScanRule>>, Instant)>,
-    /// The position of the current pass over all images, or `None` if no pass is running.
-    walk: Option<(RepositoryName, Option<Digest>)>,
+    due: DueImages,
 }
 
 impl Policies {
@@ -77,14 +68,17 @@ impl Policies {
             Queue::default(),
         );
         loop {
-            match job
-                .run(self.scan_round(&trivy, &mut queue, options.parallel))
-                .await
-            {
+            let round = self.scan_round(&trivy, &mut queue, options.parallel);
+            let outcome = job.run(round).await;
+            // Without an outcome, this node is no longer the leader, and has no backlog.
+            if outcome.is_some() {
+                queue.due.report(&job.progress());
+            }
+            match outcome {
                 // Resetting the queue starts a new pass over all images, which finds the scans that the interrupted
                 // round dropped.
                 None | Some(Err(RoundError::Cluster(_))) => queue = Queue::default(),
-                _ if queue.walk.is_some() => job.run_next_in(Duration::ZERO),
+                _ if queue.due.has_work() => job.run_next_in(Duration::ZERO),
                 _ => job.run_next_in(POLL_INTERVAL),
             }
         }
@@ -174,99 +168,16 @@ impl Policies {
         }) {
             if !self.rules(&name)?.scans.is_empty() {
                 for digest in self.images(&name, digest).await? {
-                    images.extend(
-                        self.is_due(&name, digest)
-                            .await?
-                            .then(|| (name.clone(), digest)),
-                    );
+                    if self.due_since_ms(&name, digest).await?.is_some() {
+                        images.insert((name.clone(), digest));
+                    }
                 }
             }
         }
         if images.is_empty() {
-            self.walk(queue, few, &mut images).await?;
+            images = self.next_due(&mut queue.due, few).await?;
         }
         Ok(images)
-    }
-
-    async fn walk(
-        &self,
-        queue: &mut Queue,
-        few: usize,
-        images: &mut BTreeSet<Image>,
-    ) -> Result<()> {
-        let first = |after: Option<&str>| {
-            Ok::<_, MirrorError>(
-                self.local
-                    .look(|view| query::repositories(view, after, 1))?
-                    .pop()
-                    .map(|name| (name, None)),
-            )
-        };
-        let Some((name, after)) = queue.walk.take() else {
-            let rules = self
-                .local
-                .scan(|view| resource::list::<Scans>(view, "", None, usize::MAX))
-                .await?;
-            let intervals = rules
-                .iter()
-                .map(|rule| Duration::from_millis(rule.body.interval_ms))
-                .filter(|interval| !interval.is_zero());
-            let interval = intervals.fold(WALK_INTERVAL, Duration::min);
-            if !rules.is_empty()
-                && queue
-                    .walked
-                    .as_ref()
-                    .is_none_or(|(known, when)| *known != rules || when.age() > interval)
-            {
-                (queue.walked, queue.walk) = (Some((rules, runtime::now())), first(None)?);
-            }
-            return Ok(());
-        };
-        let limit = if self.rules(&name)?.scans.is_empty() {
-            0
-        } else {
-            BATCH
-        };
-        for digest in self
-            .local
-            .look(|view| browse::manifests(view, &name, after.as_ref(), limit))?
-        {
-            images.extend(
-                self.is_due(&name, digest)
-                    .await?
-                    .then(|| (name.clone(), digest)),
-            );
-            queue.walk = Some((name.clone(), Some(digest)));
-            if images.len() == few {
-                break;
-            }
-        }
-        if queue.walk.is_none() {
-            queue.walk = first(Some(name.as_str()))?;
-        }
-        tokio::task::yield_now().await;
-        Ok(())
-    }
-
-    async fn is_due(&self, repository: &RepositoryName, digest: Digest) -> Result<bool> {
-        let result = self
-            .local
-            .look(|view| resource::get::<ScanResults>(view, &image_name(repository, &digest)))?;
-        let Some(result) = result.map(|stored| stored.body) else {
-            let pull = Pull {
-                repository,
-                digest,
-                upstream: None,
-            };
-            // Log the error and continue, so that one unreadable blob does not stop the pass over all images. The next
-            // pass tries again.
-            let class = optional(self.class(&pull).await).inspect_err(|error| {
-                tracing::warn!(%repository, %digest, %error, "failed to classify a manifest");
-            });
-            return Ok(class == Ok(Some(Class::Image)));
-        };
-        let rules = self.rules(repository)?;
-        Ok(is_outdated(&result, &rules.scans, self.clock.unix_ms()))
     }
 
     /// Scans one image and stores the result. If the scan fails, its error is stored alongside the findings of the last
