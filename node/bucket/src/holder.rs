@@ -143,6 +143,11 @@ impl ObjectHolder for Bucket {
         self.replace_damaged(digest).await.map_err(unreachable)
     }
 
+    async fn copy_from_disk(&self, digest: &Digest) -> Result<(), PeerError> {
+        let copied = Bucket::copy_from_disk(self, *digest).await;
+        copied.map_err(unreachable)
+    }
+
     async fn url(&self, digest: &Digest) -> Option<String> {
         let (signer, (key, _)) = (
             self.store.client.signer.as_ref()?,

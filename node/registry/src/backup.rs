@@ -11,6 +11,7 @@ use metadata::query::{self, NodeRecord};
 use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, ViewError};
 use oci::Digest;
+use replication::cache::Cache;
 use storage::blob::StagedBlob;
 use storage::error::BlobError;
 use storage::failpoints::blob_hit;
@@ -138,7 +139,10 @@ impl Registry {
             return Err(BlobError::NoSpace.into());
         }
         let registry = self.clone();
-        let storing = async move { registry.take_in(digest, size_bytes, body).await };
+        let storing = async move {
+            let store = registry.take_in(digest, size_bytes, body);
+            registry.heal.while_restoring(digest, store).await
+        };
         let stored = self.shutdown.run("restore a blob", storing).await;
         stored.unwrap_or(Err(GcError::Stopping)).map(|()| true)
     }
@@ -152,7 +156,7 @@ impl Registry {
         let name = format!("{STAGED_PREFIX}{:032x}", rand::random::<u128>());
         let mut staged = self.blobs.stage(&name).await?;
         staged.set_algorithm(digest.algorithm());
-        if let Err(error) = receive(&mut staged, size_bytes, body).await {
+        if let Err(error) = receive(self.replication.cache(), &mut staged, size_bytes, body).await {
             self.discard_restored(staged).await;
             return Err(error);
         }
@@ -163,6 +167,11 @@ impl Registry {
         let counted = match self.blobs.commit(staged, &digest, ticket).await {
             Ok(_) => {
                 self.list_damaged(&digest, false).await;
+                if self.fill_bucket(&digest).await {
+                    self.close_ticket(ticket).await;
+                    self.unlink(&digest).await;
+                    return Ok(());
+                }
                 // First: beside an object, even a damaged one, a counted copy is surplus.
                 let repaired = OptionFuture::from(
                     self.replication
@@ -220,6 +229,7 @@ pub fn is_hold_open(view: &dyn MetadataView, hold: TicketId) -> Result<bool, Vie
 }
 
 async fn receive(
+    cache: &Cache,
     staged: &mut StagedBlob,
     size_bytes: u64,
     mut body: BodyStream,
@@ -231,6 +241,9 @@ async fn receive(
         if received_bytes > size_bytes {
             break;
         }
+        cache
+            .make_room_to_append(staged.len_bytes(), bytes.len())
+            .await;
         staged.append(bytes).await?;
     }
     match received_bytes == size_bytes {

@@ -143,12 +143,8 @@ impl Registry {
         let rules = blob.map(|blob| blob.rule_ids()).unwrap_or_default();
         let order = replication::placement::order(&lost.digest.to_key(), topology, &topology.up());
         let mut nodes = topology.choose(&rules, &[], &order);
-        // A blob that belongs in the bucket stays on a disk only until it has been moved there.
-        let uses_bucket = self
-            .replication
-            .objects()
-            .is_some_and(|one| one.is_in_use());
-        let copies = if uses_bucket && topology.may_store(&rules, NodeId::BUCKET) {
+        // A blob that belongs in the bucket stays on a disk only until it has been uploaded.
+        let copies = if self.uses_bucket() && topology.may_store(&rules, NodeId::BUCKET) {
             0
         } else {
             u32::try_from(nodes.len()).unwrap_or(u32::MAX)
@@ -166,6 +162,35 @@ impl Registry {
             nodes,
             copies,
         })
+    }
+
+    fn uses_bucket(&self) -> bool {
+        let objects = self.replication.objects();
+        objects.is_some_and(|objects| objects.is_in_use())
+    }
+
+    /// Uploads a restored blob's file if the blob belongs in the bucket and has no holder. Returns true if the bucket then
+    /// holds the blob. Otherwise the caller must record the file as this node's copy.
+    ///
+    /// A move to the bucket would keep each file for `repair.trim_delay_ms`, and a large restore would fill the disks.
+    pub(crate) async fn fill_bucket(&self, digest: &Digest) -> bool {
+        let belongs = self.gc_look(|view| {
+            let topology = Topology::load(view)?;
+            Ok(query::blob(view, digest)?.is_some_and(|blob| {
+                blob.holders.is_empty() && topology.may_store(&blob.rule_ids(), NodeId::BUCKET)
+            }))
+        });
+        let objects = self.replication.objects();
+        let Some(objects) = objects.filter(|_| self.uses_bucket() && belongs.unwrap_or(false))
+        else {
+            return false;
+        };
+        if let Err(error) = objects.copy_from_disk(digest).await {
+            tracing::warn!(%digest, %error, "failed to upload a restored blob to the bucket; keeping it on the disk");
+            return false;
+        }
+        let object = self.gc_look(|view| query::object_ticket(view, digest));
+        object.is_ok_and(|ticket| ticket.is_some())
     }
 
     /// Records that the backup store lacks these blobs, which makes them count as lost. Returns what is left to fill, or

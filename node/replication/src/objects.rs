@@ -54,6 +54,10 @@ pub trait ObjectHolder: Send + Sync + 'static {
     async fn repair(&self, _digest: &Digest) -> Result<(), PeerError> {
         Ok(())
     }
+    /// Uploads this node's file of a blob, and records the object in the Raft log.
+    async fn copy_from_disk(&self, _digest: &Digest) -> Result<(), PeerError> {
+        Ok(())
+    }
     /// Returns a presigned URL from which a client can download the blob. Returns `None` if redirects are disabled, the
     /// blob is not in the bucket, or signing fails.
     async fn url(&self, digest: &Digest) -> Option<String>;

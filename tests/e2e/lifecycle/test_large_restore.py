@@ -14,6 +14,7 @@ from harness.cluster import binary, wait_for
 from harness.engine import isolated_machine
 from harness.fleet import Fleet
 from harness.images import layout_digest, root_file_system, tar_of, write_layout
+from harness.remotes import object_store
 from harness.shell import environment, run
 
 MIB = 1 << 20
@@ -144,3 +145,27 @@ def test_six_nodes_that_hold_more_than_one_disk_are_restored_onto_disks_of_the_s
             assert machine.docker("run", "--rm", "--network=none", image, "cat", "/salt") == "it runs"
             machine.docker("rmi", image)
         restored.admin("check")
+
+
+@pytest.mark.full
+def test_a_fill_passes_through_a_small_disk_into_a_bucket(tmp_path, fleet_settings):
+    store = tmp_path / "store"
+    with object_store(tmp_path, "moto") as bucket, contextlib.ExitStack() as mounts, Fleet(tmp_path) as fleet:
+        old = fleet.init()
+        old.start()
+        old.wait_ready()
+        layers = (tar_of({"data": random.randbytes(DISK_MIB // 10 * MIB)}) for _ in range(14))
+        digests = [push(fleet, old, f"bulk:{number}", layer) for number, layer in enumerate(layers)]
+        old.admin("backup", "create", "--to", store)
+        old.kill()
+
+        node = restore(fleet, mounts, store, old.config.with_suffix(".secret"))
+        node.stop()
+        node.config.write_text(f"{node.config.read_text()}\n{bucket.settings()}")
+        node.start()
+        node.wait_ready()
+        wait_for(lambda: node.admin("bucket", "status")["is_in_use"], "the bucket is in use", 30)
+        assert node.admin("backup", "fill", "--from", store, "--parallel=2")["unfilled_blobs"] == 0
+        assert len(bucket.names("argosy/blobs/")) == 2 * len(digests)
+        assert [pull(fleet, node, f"bulk:{number}") for number in range(len(digests))] == digests
+        node.admin("check")

@@ -82,6 +82,8 @@ struct Memory {
     lost_regions: Option<proto::resource::LostRegions>,
     counts: HealCounts,
     running: BTreeSet<Digest>,
+    /// The blobs that a restore is storing on this node.
+    restoring: BTreeSet<Digest>,
     /// The last repair that failed, until a retry of any blob succeeds or that blob needs none.
     failed_repair: Option<repair::Failure>,
     /// Copies being looked at because a read failed.
@@ -119,6 +121,19 @@ impl Heal {
             rebalance_requested: Arc::default(),
             scrub_requested: Arc::default(),
         }
+    }
+
+    /// Keeps repair away from a blob while `store` restores it. Repair would otherwise record a file that is only on its
+    /// way to the bucket as this node's copy.
+    pub(crate) async fn while_restoring<T>(
+        &self,
+        digest: Digest,
+        store: impl Future<Output = T>,
+    ) -> T {
+        self.memory().restoring.insert(digest);
+        let stored = store.await;
+        self.memory().restoring.remove(&digest);
+        stored
     }
 
     fn memory(&self) -> MutexGuard<'_, Memory> {

@@ -203,6 +203,9 @@ impl Registry {
         let Some(now) = seen.filter(|now| !now.holders.contains(&me)) else {
             return Ok(Made::Nothing);
         };
+        if self.heal.memory().restoring.contains(digest) {
+            return Ok(Made::Nothing);
+        }
         let is_lost = now.holders.is_empty();
         let is_here = self.blobs.stat(digest).await.map_err(not_stored)?.is_some();
         // What nobody has may be among what was thrown away here not long ago.
@@ -278,9 +281,21 @@ impl Registry {
     pub(super) async fn adopt(&self, digest: &Digest) -> Result<bool> {
         let me = self.log.node_id();
         // Without one nothing is known of the copy: it may be the last, and must not be taken for garbage.
-        let ticket = self.replication.repair_ticket().await;
-        let ticket = ticket.ok_or_else(|| no_answer(LogError::NoLeader))?;
-        let adopted = self.blobs.adopt(digest, ticket).await;
+        let new_ticket = async || {
+            let ticket = self.replication.repair_ticket().await;
+            ticket.ok_or_else(|| no_answer(LogError::NoLeader))
+        };
+        let mut ticket = new_ticket().await?;
+        let mut adopted = self.blobs.adopt(digest, ticket).await;
+        let is_expired = || {
+            let open = self.look(|view| query::open_ticket(view, ticket));
+            open.is_ok_and(|open| open.value.is_none())
+        };
+        // Verifying a huge file can outlast the ticket. The store has recorded the file by now, and will not read it again.
+        if matches!(adopted, Ok(Some(_))) && is_expired() {
+            ticket = new_ticket().await?;
+            adopted = self.blobs.adopt(digest, ticket).await;
+        }
         let placed = match adopted {
             Ok(Some(_)) => self.place(digest, me, ticket).await,
             Ok(None) => Ok(false),
