@@ -39,6 +39,7 @@ import sites
 import space
 import table
 import tending
+import terabytes
 import web
 from harness import secret
 from servers import start_argosy, start_peer
@@ -48,7 +49,7 @@ PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
 OWN_PARTS = {**tending.PARTS, **backlog.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **distance.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS,
              **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS, **crowds.PARTS, **patches.PARTS, **sites.PARTS,
-             **space.PARTS, **previous.PARTS, **fleet.PARTS}
+             **space.PARTS, **previous.PARTS, **fleet.PARTS, **terabytes.PARTS}
 
 
 class Bench:
@@ -180,13 +181,13 @@ def main():
     parser.add_argument("--all", action="store_true",
                         help=f"take every part; without it and --only these: {', '.join(PARTS)}")
     parser.add_argument("--nodes", default="0,1,3", help="0: docker-registry; 1, 3: Argosy of that many nodes")
-    parser.add_argument("--previous", help="argosy of the last release, for `table`, `previous`, `plans`, `regions`, `failover`, `stores` and `backups`")
+    parser.add_argument("--previous", help="argosy of the last release, for `table`, `previous`, `plans`, `regions`, `failover`, `stores`, `backups`, `refill` and `large-state`")
     parser.add_argument("--columns", type=lambda text: text.split(","), help="of `table`, such as argosy-1,argosy-3")
     parser.add_argument("--rounds", type=int, default=3, help="of `table`, `previous`, `plans`, `backups` and `tls`")
     parser.add_argument("--size-mib", type=int, default=256)
     parser.add_argument("--clients", type=lambda text: [int(part) for part in text.split(",")], default=[1, 8, 32])
     parser.add_argument("--images", type=int, help="images that `small` pushes (200), or that the state has in `cost` (200,000), "
-                        "`stores` (20,000), `join-large` (1,000,000) and `growth` (100,000 and 1,000,000), each of five blobs")
+                        "`stores` (20,000), `join-large` (1,000,000), `large-state` (300,000) and `growth` (100,000 and 1,000,000), each of five blobs")
     parser.add_argument("--tags", type=int, default=10_000)
     parser.add_argument("--repositories", type=int, default=2_000)
     parser.add_argument("--gets", type=int, default=100_000)
