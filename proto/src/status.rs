@@ -8,10 +8,12 @@ pub const READ_ONLY: &str = "read-only";
 pub const VOTE_WITHHELD: &str = "vote-withheld";
 /// The prefix of the lines on standard error in which `clusterctl backup` reports its remaining bytes to the leader.
 pub const BYTES_LEFT: &str = "bytes left: ";
-/// The variable with which a schedule asks for those lines. This option and the next are passed as variables, because an
-/// older `clusterctl` would refuse an unknown flag, and backups would stop.
+/// The environment variable that makes `clusterctl backup` print the [`BYTES_LEFT`] lines. A backup schedule passes this
+/// option and [`SLICE_VARIABLE`] in the environment, because an older `clusterctl` would refuse an unknown flag, and
+/// backups would stop.
 pub const BACKLOG_VARIABLE: &str = "ARGOSY_BACKUP_REPORT_BACKLOG";
-/// The variable with which a schedule sets the length of one slice of a verification, in milliseconds.
+/// The environment variable that sets the length of one slice, in milliseconds. A backup schedule splits a verification
+/// into slices, each of which is one run of `clusterctl backup verify`.
 pub const SLICE_VARIABLE: &str = "ARGOSY_BACKUP_SLICE_MS";
 
 impl StatusReply {

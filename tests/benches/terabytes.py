@@ -1,4 +1,4 @@
-"""What limits a very large registry: the refill of a node, the rates of long jobs, and the cost of a large state."""
+"""Measures the limits of a very large registry: how fast a node refills, how fast long jobs run, and what a large state costs."""
 
 import concurrent.futures
 import contextlib

@@ -46,7 +46,8 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
 
 async fn ask(node: Endpoints) -> Result<CheckReply, CommandError> {
     let mut client = client::connect(&node).await?;
-    // The request has no deadline, because its duration grows with the state. The node fails it if its reads stall.
+    // The request has no deadline, because a check takes longer as the state grows. Instead, the node returns an error
+    // if reading the state stalls.
     Ok(client.check(CheckRequest {}).await?.into_inner())
 }
 

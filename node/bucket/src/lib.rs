@@ -112,8 +112,8 @@ pub enum BucketError {
          store, and run `clusterctl gc run --now` again"
     )]
     OverQuota,
-    /// The bucket refuses all writes, and another request failed while its garbage was being deleted.
-    #[error("failed to free the bucket, which refuses every write: {0}")]
+    /// The bucket refuses all writes, and a read or a delete also failed during the attempt to delete its garbage.
+    #[error("failed to free space in the bucket, which refuses every write: {0}")]
     NotFreed(String),
     /// The blobs that are only in the bucket do not fit on the nodes' disks.
     #[error(

@@ -122,13 +122,14 @@ impl Bucket {
             discard(recorded).await;
             let head = self.own().await?.0.owner.head.unwrap_or_default();
             let replica = self.upkeep.replica.as_ref();
-            // Without a journal, nothing would keep a clone of this cluster from deleting the original's images.
+            // Delete nothing if there is no journal. This cluster might be a clone, and only the journal shows which
+            // images the original cluster still needs.
             let (journal, state) = head
                 .journal
                 .zip(replica.and_then(|replica| replica.scratch_state()))
                 .ok_or(BucketError::OverQuota)?;
             let state = &mut *recorded.insert(Recorded { listed, state }).state;
-            // Loading can take minutes, so the loop then checks the owner again.
+            // Loading the journal can take minutes, so the next iteration checks again that this cluster owns the bucket.
             Box::pin(self.read_journal(&journal, Load::Complete, state)).await?;
         }
     }

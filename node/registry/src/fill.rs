@@ -143,7 +143,7 @@ impl Registry {
         let rules = blob.map(|blob| blob.rule_ids()).unwrap_or_default();
         let order = replication::placement::order(&lost.digest.to_key(), topology, &topology.up());
         let mut nodes = topology.choose(&rules, &[], &order);
-        // A blob that belongs in the bucket stays on a disk only until it has been uploaded.
+        // Plan no disk copies for a blob that belongs in the bucket, because it needs disk space only until it is uploaded.
         let copies = if self.uses_bucket() && topology.may_store(&rules, NodeId::BUCKET) {
             0
         } else {
@@ -172,7 +172,8 @@ impl Registry {
     /// Uploads a restored blob's file if the blob belongs in the bucket and has no holder. Returns true if the bucket then
     /// holds the blob. Otherwise the caller must record the file as this node's copy.
     ///
-    /// A move to the bucket would keep each file for `repair.trim_delay_ms`, and a large restore would fill the disks.
+    /// If the file were recorded as this node's copy first, it would stay on the disk for `repair.trim_delay_ms` after its
+    /// move to the bucket, and a large restore would fill the disks.
     pub(crate) async fn fill_bucket(&self, digest: &Digest) -> bool {
         let belongs = self.gc_look(|view| {
             let topology = Topology::load(view)?;

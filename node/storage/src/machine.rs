@@ -30,7 +30,7 @@ fn cgroup_limit_bytes(root: &Path, memberships: &str) -> Option<u64> {
         };
         let groups = Path::new(path.trim_start_matches('/')).ancestors();
         let paths = groups.flat_map(|group| files.iter().map(move |file| group.join(file)));
-        // A cgroup without a limit contains the word "max", which is not parsed.
+        // If a cgroup has no limit, its file contains "max". That fails to parse as a number, so the file is skipped.
         let read = |path| read_to_string(root.join(path)).ok()?.trim().parse().ok();
         paths.filter_map(read).min()
     };

@@ -40,7 +40,7 @@ struct Options {
     /// Measure nothing: fill the state of the node with this data directory, which does not run and is alone.
     #[arg(long, value_name = "DATA")]
     fill: Option<PathBuf>,
-    /// The size up to which the block cache grows during --fill. The default is a node's default.
+    /// The maximum size of the block cache during --fill. Defaults to the limit that a node would use on this machine.
     #[arg(long)]
     cache_limit_bytes: Option<usize>,
     /// Where the states are kept meanwhile; a temporary directory when absent.

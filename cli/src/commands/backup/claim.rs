@@ -90,7 +90,7 @@ pub(super) async fn unmark_for_fill(
     cluster_id: &str,
 ) -> Result<(), CommandError> {
     let path = fill_path(id, cluster_id);
-    // Look first, so that a fill needs no permission to delete unless there is a marker.
+    // Check first whether the marker exists, so that a fill needs delete permission only if there is a marker to delete.
     if place.size(&path).await?.is_some() {
         place.remove(&[path]).await?;
     }

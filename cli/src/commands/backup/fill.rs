@@ -113,8 +113,10 @@ async fn note_absent(
     }
 }
 
-/// Lets the backup that this cluster was restored from be pruned again, unless blobs are still lost. It searches all
-/// backups, because the restore may have ended before this run, and the cluster then no longer knows the backup's ID.
+/// Removes the marker that protects this cluster's restored backup from pruning. Does nothing while blobs are still lost.
+///
+/// It looks for the marker in every backup, because the cluster forgets the backup's ID when the restore ends, and that
+/// may have happened before this command started.
 async fn release_backups(endpoints: &Endpoints, place: &Place) -> Result<(), CommandError> {
     let status = client::status(endpoints).await?;
     if status.totals.unwrap_or_default().lost_blobs > 0 {

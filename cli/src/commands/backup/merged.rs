@@ -7,7 +7,7 @@ use super::place::Place;
 use super::source::Entries;
 use crate::client::CommandError;
 
-/// The blobs of several backups, ascending, with the backups that each belongs to.
+/// Iterates over the blobs of several backups in digest order, and gives the IDs of the backups that contain each blob.
 pub(super) struct Merged<'a> {
     lists: Vec<(&'a Summary, Entries, Option<Entry>)>,
 }
@@ -51,7 +51,8 @@ impl<'a> Merged<'a> {
         Ok(batch)
     }
 
-    /// Blobs that were missing when the backup was made are known to be.
+    /// Returns the next blob and the IDs of the backups that contain it. A backup is left out if its summary lists the
+    /// blob as missing, and the blob is skipped if no backup remains.
     pub(super) async fn next(&mut self) -> Result<Option<(Entry, Vec<&'a str>)>, CommandError> {
         loop {
             let heads = self.lists.iter().filter_map(|(_, _, head)| *head);

@@ -137,7 +137,8 @@ pub(super) enum Sent {
     NotWanted,
     /// The store has no intact copy of the blob.
     Damaged(String),
-    /// The store may have the blob, but it could not be read, or the node may not store it.
+    /// Reading the blob from the store failed, or a placement rule forbids storing it on this node. The store might still
+    /// have an intact copy.
     Skipped(String),
 }
 

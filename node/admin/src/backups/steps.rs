@@ -47,7 +47,8 @@ pub(super) fn due(
     if progress.last_id.is_empty() || (is_old && has_had_turn) {
         Some(Step::Create)
     } else if !progress.verified_through.is_empty() {
-        // After a failed pruning, a slice comes first. Otherwise a lasting failure would stop the verification.
+        // If the last step failed, verify the next slice before pruning again. Otherwise pruning that keeps failing would
+        // block the verification forever.
         if is_loaded && !is_damaged && !progress.is_pruned && progress.error.is_empty() {
             Some(Step::Prune)
         } else {

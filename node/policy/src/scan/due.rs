@@ -1,5 +1,5 @@
-//! Finds the images that are due for a scan, in a periodic pass over all images. The pass ends before their scans begin,
-//! so that the longest overdue are scanned first and the size of the backlog is known.
+//! Finds the images that are due for a scan, in a periodic pass over all images. The images are scanned only after the
+//! pass has ended, so that those that are longest overdue can go first and the size of the backlog is known.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -21,7 +21,8 @@ use crate::{Policies, Pull};
 const PASS_INTERVAL_MS: u64 = 300_000;
 /// The number of manifests that one step of a pass examines.
 const STEP: usize = 64;
-/// The maximum number of due images that one pass remembers. Another pass follows as soon as they are scanned.
+/// The maximum number of due images that one pass queues. If more images are due, the next pass begins as soon as the
+/// queue is empty.
 pub(super) const QUEUED_MAX: usize = 1024;
 
 pub(super) type Image = (RepositoryName, Digest);
@@ -29,11 +30,13 @@ pub(super) type Image = (RepositoryName, Digest);
 /// The images that one pass has found to be due.
 #[derive(Default)]
 struct Found {
-    /// The size of each image, by the time at which it became due. That time is 0 if the image has never been scanned.
+    /// The due images and their sizes in bytes, sorted by the Unix time at which each image became due. That time is 0 if
+    /// the image has never been scanned.
     queue: BTreeMap<(u64, Image), u64>,
     /// The total size of the due images that the queue has no room for.
     unqueued_bytes: u64,
-    /// The earliest time at which one of the images will be a whole interval late.
+    /// The earliest deadline of the images, as a Unix time. An image's deadline is one scan interval after it became due.
+    /// For an image that has never been scanned, the interval counts from the time at which the pass found it.
     deadline_ms: Option<u64>,
 }
 
@@ -53,7 +56,7 @@ impl DueImages {
         self.position.is_some() || !self.found.queue.is_empty()
     }
 
-    /// Reports the backlog. While a pass is still counting, the previous report stays.
+    /// Reports the backlog. Does nothing during a pass, because the total is not known until the pass ends.
     pub(super) fn report(&self, progress: &JobProgress) {
         if self.position.is_none() {
             let left_bytes = self.found.queue.values().sum::<u64>() + self.found.unqueued_bytes;
@@ -63,7 +66,8 @@ impl DueImages {
 }
 
 impl Policies {
-    /// Returns at most `limit` images to scan. It returns none while it advances the pass instead.
+    /// Returns at most `limit` images to scan. If a pass is running or must begin, this method does one step of that pass
+    /// instead, and returns no images.
     pub(super) async fn next_due(
         &self,
         due: &mut DueImages,
@@ -85,7 +89,8 @@ impl Policies {
         Ok(images)
     }
 
-    /// Returns true if it has begun a pass.
+    /// Begins a pass if the scan rules have changed, or if the queue is empty and the next pass is due. Returns true if it
+    /// began one.
     async fn begin_pass_if_needed(&self, due: &mut DueImages) -> Result<bool> {
         let rules = self
             .local
@@ -166,7 +171,7 @@ impl Policies {
         let Ok(manifest) = self.manifest(&pull).await else {
             return 1;
         };
-        // Clients declare the sizes of foreign layers, which are neither stored nor scanned here.
+        // Leave out foreign layers. They are neither stored nor scanned here, and a client can declare any size for them.
         let blobs = manifest.layers().iter().chain(manifest.config());
         let stored = blobs.filter(|blob| !blob.media_type.is_nondistributable());
         stored.map(|blob| blob.size_bytes).sum::<u64>().max(1)

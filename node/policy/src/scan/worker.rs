@@ -70,7 +70,7 @@ impl Policies {
         loop {
             let round = self.scan_round(&trivy, &mut queue, options.parallel);
             let outcome = job.run(round).await;
-            // Without an outcome, this node is no longer the leader, and has no backlog.
+            // The outcome is `None` if this node has lost leadership. Only the leader reports a backlog.
             if outcome.is_some() {
                 queue.due.report(&job.progress());
             }

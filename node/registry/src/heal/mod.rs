@@ -123,8 +123,8 @@ impl Heal {
         }
     }
 
-    /// Keeps repair away from a blob while `store` restores it. Repair would otherwise record a file that is only on its
-    /// way to the bucket as this node's copy.
+    /// Runs `store`, which restores a blob, and makes repair skip that blob meanwhile. Otherwise repair could find the
+    /// blob's file while it is being uploaded to the bucket, and record it as this node's copy.
     pub(crate) async fn while_restoring<T>(
         &self,
         digest: Digest,

@@ -39,8 +39,8 @@ pub struct StorageOptions {
     /// Memory for blocks, indexes and filters of the state's tables. More makes reads of a large state quicker.
     /// Default 8 MiB.
     pub block_cache_bytes: usize,
-    /// The size up to which the block cache grows with the state. The state's write buffers grow too, each up to a
-    /// quarter of this size. Default 0, which lets nothing grow.
+    /// The maximum size to which the block cache grows with the state. The state's write buffers grow too, each up to a
+    /// quarter of this size. The default is 0, which keeps the cache and the buffers at their initial sizes.
     pub block_cache_max_bytes: usize,
     /// Size of one write buffer of the state; at most two exist. Default 8 MiB.
     pub state_write_buffer_bytes: usize,

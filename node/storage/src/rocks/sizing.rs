@@ -6,9 +6,10 @@ use rocksdb::properties::LIVE_SST_FILES_SIZE;
 use super::generation::KEYS;
 use super::{Database, StorageOptions, family};
 
-/// The sizes are reconsidered after this many bytes have been committed.
+/// The sizes are recalculated after this many bytes have been committed.
 const RESIZE_AFTER_BYTES: usize = 4 << 20;
-/// A larger write buffer would never fill, because the limit of the write-ahead log flushes it earlier.
+/// The maximum size of a write buffer. A larger buffer would never fill, because RocksDB flushes it as soon as the
+/// write-ahead log reaches `max_wal_bytes`.
 const WRITE_BUFFER_MAX_BYTES: usize = 64 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,13 +22,15 @@ impl Sizes {
     /// Returns the sizes for a state whose tables take `state_bytes` on disk.
     fn for_state(state_bytes: usize, options: &StorageOptions) -> Sizes {
         let limit_bytes = options.block_cache_max_bytes;
-        // Most keys contain a digest, so lookups are spread evenly, and only a cache in proportion to the state helps.
+        // Most keys contain a digest, so lookups are spread evenly over the state. A cache therefore helps only if it holds
+        // a large part of the state.
         let cache_bytes = (state_bytes / 2).min(limit_bytes);
-        // For the same reason, each compaction of flushed buffers rewrites a whole level. Larger buffers make that rarer.
+        // Writes are spread evenly too, so each compaction of flushed buffers rewrites a whole level. Larger buffers make
+        // those compactions less frequent.
         let buffer_bytes = (state_bytes / 4)
             .min(limit_bytes / 4)
             .min(WRITE_BUFFER_MAX_BYTES);
-        // RocksDB writes a file for each change of the buffer's size, so that size changes only in powers of two.
+        // Round down to a power of two, so that the size rarely changes. RocksDB writes an options file for each change.
         let buffer_bytes = buffer_bytes.checked_ilog2().map_or(0, |power| 1 << power);
         Sizes {
             cache_bytes: cache_bytes.max(options.block_cache_bytes),
@@ -65,7 +68,7 @@ impl Sizing {
         }
     }
 
-    /// Only logs a failure, because the old sizes still work.
+    /// Resizes the cache and the write buffers. A failure is only logged, because the old sizes still work.
     fn resize(&mut self, database: &Database) {
         self.committed_bytes = 0;
         if let Err(error) = self.try_resize(database) {
