@@ -4,6 +4,7 @@ import concurrent.futures
 import contextlib
 import os
 import resource
+import statistics
 import subprocess
 import tempfile
 import time
@@ -71,17 +72,20 @@ def refill_with(bench: Any, version: str, program: str) -> None:
             time.sleep(1)
 
         def pull_hard() -> None:
-            keys = {"endpoints": ",".join(server.endpoints[:2]), "clients": 8, "count": 10**8, "seconds": 10}
+            keys = {"endpoints": ",".join(server.endpoints[:2]), "clients": 8, "count": 10**8, "seconds": 5}
             latencies.append(bench.load(server, "pull", path=path, **keys)["p99"])
 
         idle, trickle = refill_rate(server, lambda: time.sleep(0.2)), refill_rate(server, pull_once)
         say(f"refill on {version}", f"{idle / 1e6:,.0f} MB/s without clients")
         say("  beside one pull a second", f"{trickle / 1e6:,.0f} MB/s, {trickle / idle:.2f}x")
-        pull_hard()
+        for _ in range(3):
+            pull_hard()
+        usual = statistics.median(latencies)
+        latencies.clear()
         loaded = refill_rate(server, pull_hard)
-        usual, worst = latencies[0], max(latencies[1:])
+        typical, worst = statistics.median(latencies) / usual, max(latencies) / usual
         say("  beside pulls that load the machine", f"{loaded / 1e6:,.0f} MB/s")
-        say("  p99 of those pulls", f"{worst:.1f} ms at worst, {worst / usual:.2f}x the usual")
+        say("  p99 of those pulls", f"{typical:.2f}x the usual {usual:.1f} ms, {worst:.2f}x in the worst period")
 
 
 def refill(bench: Any) -> None:

@@ -167,10 +167,11 @@ impl Registry {
         let counted = match self.blobs.commit(staged, &digest, ticket).await {
             Ok(_) => {
                 self.list_damaged(&digest, false).await;
-                if self.fill_bucket(&digest).await {
+                let uploaded = self.fill_bucket(&digest).await;
+                if !matches!(uploaded, Ok(false)) {
                     self.close_ticket(ticket).await;
                     self.unlink(&digest).await;
-                    return Ok(());
+                    return uploaded.map(drop);
                 }
                 // First: beside an object, even a damaged one, a counted copy is surplus.
                 let repaired = OptionFuture::from(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use metadata::command::{ChangeResources, Command};
 use metadata::fill::{Absent, Pending};
-use metadata::ids::NodeId;
+use metadata::ids::{NodeId, RuleId};
 use metadata::pattern::RepositoryPattern;
 use metadata::placement::Topology;
 use metadata::query::{self, NodeRecord, Unfilled};
@@ -13,6 +13,7 @@ use metadata::resource::{self, Invalid, SINGLETON};
 use metadata::view::{MetadataView, ViewError};
 use oci::Digest;
 use proto::resource::{AbsentFromStore, PendingFill};
+use replication::objects::ObjectHolder;
 use runtime::JobProgress;
 
 use crate::Registry;
@@ -143,11 +144,10 @@ impl Registry {
         let rules = blob.map(|blob| blob.rule_ids()).unwrap_or_default();
         let order = replication::placement::order(&lost.digest.to_key(), topology, &topology.up());
         let mut nodes = topology.choose(&rules, &[], &order);
-        // Plan no disk copies for a blob that belongs in the bucket, because it needs disk space only until it is uploaded.
-        let copies = if self.uses_bucket() && topology.may_store(&rules, NodeId::BUCKET) {
-            0
-        } else {
-            u32::try_from(nodes.len()).unwrap_or(u32::MAX)
+        let copies = match self.bucket_for_fill(view, topology, &rules)? {
+            // A placement rule may still require copies on disks beside the object.
+            Some(_) => topology.choose(&rules, &[NodeId::BUCKET], &order).len(),
+            None => nodes.len(),
         };
         let others = Vec::from_iter(order.into_iter().filter(|node| !nodes.contains(node)));
         nodes.extend(others);
@@ -160,38 +160,46 @@ impl Registry {
             digest: lost.digest,
             size_bytes: lost.size_bytes,
             nodes,
-            copies,
+            copies: u32::try_from(copies).unwrap_or(u32::MAX),
         })
     }
 
-    fn uses_bucket(&self) -> bool {
+    /// Returns the bucket if a restore is pending, and a blob with these placement rules belongs in the bucket.
+    fn bucket_for_fill(
+        &self,
+        view: &dyn MetadataView,
+        topology: &Topology,
+        rules: &[RuleId],
+    ) -> Result<Option<&Arc<dyn ObjectHolder>>, ViewError> {
+        let belongs = resource::get::<Pending>(view, SINGLETON)?.is_some()
+            && topology.may_store(rules, NodeId::BUCKET);
         let objects = self.replication.objects();
-        objects.is_some_and(|objects| objects.is_in_use())
+        Ok(objects.filter(|objects| belongs && objects.is_in_use()))
     }
 
-    /// Uploads a restored blob's file if the blob belongs in the bucket and has no holder. Returns true if the bucket then
-    /// holds the blob. Otherwise the caller must record the file as this node's copy.
+    /// Uploads the file of an unfilled blob that belongs in the bucket. Returns false for any other blob, whose file the
+    /// caller must record as this node's copy.
     ///
     /// If the file were recorded as this node's copy first, it would stay on the disk for `repair.trim_delay_ms` after its
     /// move to the bucket, and a large restore would fill the disks.
-    pub(crate) async fn fill_bucket(&self, digest: &Digest) -> bool {
-        let belongs = self.gc_look(|view| {
-            let topology = Topology::load(view)?;
-            Ok(query::blob(view, digest)?.is_some_and(|blob| {
-                blob.holders.is_empty() && topology.may_store(&blob.rule_ids(), NodeId::BUCKET)
-            }))
-        });
-        let objects = self.replication.objects();
-        let Some(objects) = objects.filter(|_| self.uses_bucket() && belongs.unwrap_or(false))
-        else {
-            return false;
+    pub(crate) async fn fill_bucket(&self, digest: &Digest) -> Result<bool, GcError> {
+        let bucket = self.gc_look(|view| match query::blob(view, digest)? {
+            Some(blob) if blob.holders.is_empty() => {
+                self.bucket_for_fill(view, &Topology::load(view)?, &blob.rule_ids())
+            }
+            _ => Ok(None),
+        })?;
+        let Some(bucket) = bucket else {
+            return Ok(false);
         };
-        if let Err(error) = objects.copy_from_disk(digest).await {
-            tracing::warn!(%digest, %error, "failed to upload a restored blob to the bucket; keeping it on the disk");
-            return false;
-        }
-        let object = self.gc_look(|view| query::object_ticket(view, digest));
-        object.is_ok_and(|ticket| ticket.is_some())
+        bucket.copy_from_disk(digest).await.map_err(|error| {
+            GcError::Interrupted(format!(
+                "failed to upload blob {digest} to the bucket: {error}"
+            ))
+        })?;
+        Ok(self
+            .gc_look(|view| query::object_ticket(view, digest))?
+            .is_some())
     }
 
     /// Records that the backup store lacks these blobs, which makes them count as lost. Returns what is left to fill, or

@@ -4,9 +4,16 @@
 use metadata::command::{Command, OpenTickets, TicketKind};
 use metadata::ids::{LogTime, TICKETS_PER_ENTRY, TicketId};
 use metadata::response::Response;
+use metadata::{log, query};
+use oci::Digest;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{Replication, state};
+
+/// Reading a blob of this size from a slow disk can outlast an ordinary repair ticket.
+const HUGE_BLOB_BYTES: u64 = 1 << 30;
+/// The lifetime of the ticket for a huge blob. After a crash, the long lifetime only delays the removal of an unused file.
+const HUGE_BLOB_TTL_MS: u64 = 24 * 3_600_000;
 
 /// The repair tickets of this node that no copy uses yet.
 #[derive(Default)]
@@ -59,6 +66,32 @@ impl Replication {
                 return None;
             }
             self.open_block().await;
+        }
+    }
+
+    /// Like [`Replication::repair_ticket`], but the ticket stays open long enough to read the whole blob first.
+    pub async fn ticket_for_reading(&self, digest: &Digest) -> Option<TicketId> {
+        let blob = log::read(self.log.as_ref(), |view| query::blob(view, digest)).ok()?;
+        self.ticket_for_size(blob.map_or(0, |blob| blob.size_bytes))
+            .await
+    }
+
+    async fn ticket_for_size(&self, size_bytes: u64) -> Option<TicketId> {
+        if size_bytes < HUGE_BLOB_BYTES {
+            return self.repair_ticket().await;
+        }
+        let command = Command::OpenTickets(OpenTickets {
+            kind: TicketKind::Repair,
+            node: self.log.node_id(),
+            count: 1,
+            ttl_ms: HUGE_BLOB_TTL_MS,
+        });
+        match self.propose(command).await {
+            Ok(Response::TicketsOpened { first, .. }) => Some(first),
+            response => {
+                tracing::info!(?response, "failed to open a ticket for a huge blob");
+                None
+            }
         }
     }
 
@@ -134,6 +167,17 @@ mod tests {
         assert_eq!(ticket().await, first);
         cluster.log.advance_ms(1).unwrap();
         assert!(ticket().await > first);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_ticket_for_a_huge_blob_outlasts_an_hour_of_reading() {
+        let cluster = Cluster::new(1, 1, 1);
+        for (size_bytes, stays_open) in [(1 << 20, false), (200 << 30, true)] {
+            let ticket = cluster.replication.ticket_for_size(size_bytes).await;
+            cluster.log.advance_ms(3_600_000).unwrap();
+            let open = metadata::query::open_ticket(&cluster.log.snapshot(), ticket.unwrap());
+            assert_eq!(open.unwrap().is_some(), stays_open);
+        }
     }
 
     #[tokio::test(start_paused = true)]

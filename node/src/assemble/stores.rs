@@ -33,7 +33,7 @@ impl Stores {
         let options = StorageOptions {
             block_cache_bytes: cache_bytes,
             block_cache_max_bytes: if config.is_set("storage.state_cache_bytes") {
-                cache_bytes
+                0
             } else {
                 storage::machine::state_cache_limit_bytes()
             },

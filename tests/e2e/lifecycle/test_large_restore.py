@@ -14,7 +14,7 @@ from harness.cluster import binary, wait_for
 from harness.engine import isolated_machine
 from harness.fleet import Fleet
 from harness.images import layout_digest, root_file_system, tar_of, write_layout
-from harness.remotes import object_store
+from harness.remotes import object_store, tap
 from harness.shell import environment, run
 
 MIB = 1 << 20
@@ -147,6 +147,12 @@ def test_six_nodes_that_hold_more_than_one_disk_are_restored_onto_disks_of_the_s
         restored.admin("check")
 
 
+def deny_blobs(exchange):
+    if "/blobs/" in exchange.path and exchange.method in ("PUT", "POST"):
+        exchange.body = b"<Error><Code>AccessDenied</Code></Error>"
+        exchange.status, exchange.headers = 403, {"Content-Length": str(len(exchange.body))}
+
+
 @pytest.mark.full
 def test_a_fill_passes_through_a_small_disk_into_a_bucket(tmp_path, fleet_settings):
     store = tmp_path / "store"
@@ -159,12 +165,17 @@ def test_a_fill_passes_through_a_small_disk_into_a_bucket(tmp_path, fleet_settin
         old.admin("backup", "create", "--to", store)
         old.kill()
 
+        link = mounts.enter_context(tap(bucket.url))
         node = restore(fleet, mounts, store, old.config.with_suffix(".secret"))
         node.stop()
-        node.config.write_text(f"{node.config.read_text()}\n{bucket.settings()}")
+        node.config.write_text(f"{node.config.read_text()}\n{bucket.settings(link.url)}")
         node.start()
         node.wait_ready()
         wait_for(lambda: node.admin("bucket", "status")["is_in_use"], "the bucket is in use", 30)
+        link.before = deny_blobs
+        denied = node.attempt("backup", "fill", "--from", store, "--parallel=1")
+        assert (denied.returncode, "to the bucket" in denied.stderr) == (1, True), denied.stderr
+        link.before = None
         assert node.admin("backup", "fill", "--from", store, "--parallel=2")["unfilled_blobs"] == 0
         assert len(bucket.names("argosy/blobs/")) == 2 * len(digests)
         assert [pull(fleet, node, f"bulk:{number}") for number in range(len(digests))] == digests

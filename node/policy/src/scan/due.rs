@@ -1,5 +1,5 @@
-//! Finds the images that are due for a scan, in a periodic pass over all images. The images are scanned only after the
-//! pass has ended, so that those that are longest overdue can go first and the size of the backlog is known.
+//! Finds the images that are due for a scan, in a periodic pass over all images. The pass runs ahead of the scans, so that
+//! the longest overdue images are scanned first and the size of the backlog is known.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -21,6 +21,8 @@ use crate::{Policies, Pull};
 const PASS_INTERVAL_MS: u64 = 300_000;
 /// The number of manifests that one step of a pass examines.
 const STEP: usize = 64;
+/// The maximum number of steps between two batches of scans.
+const STEPS_PER_ROUND: usize = 64;
 /// The maximum number of due images that one pass queues. If more images are due, the next pass begins as soon as the
 /// queue is empty.
 pub(super) const QUEUED_MAX: usize = 1024;
@@ -35,8 +37,7 @@ struct Found {
     queue: BTreeMap<(u64, Image), u64>,
     /// The total size of the due images that the queue has no room for.
     unqueued_bytes: u64,
-    /// The earliest deadline of the images, as a Unix time. An image's deadline is one scan interval after it became due.
-    /// For an image that has never been scanned, the interval counts from the time at which the pass found it.
+    /// The Unix time by which the scans should end, which is one scan interval after the pass found the images.
     deadline_ms: Option<u64>,
 }
 
@@ -66,32 +67,35 @@ impl DueImages {
 }
 
 impl Policies {
-    /// Returns at most `limit` images to scan. If a pass is running or must begin, this method does one step of that pass
-    /// instead, and returns no images.
+    /// Advances the pass, and returns at most `limit` images to scan. The scans do not wait for the end of a long pass.
     pub(super) async fn next_due(
         &self,
         due: &mut DueImages,
         limit: usize,
     ) -> Result<BTreeSet<Image>> {
-        let mut images = BTreeSet::new();
-        if let Some((name, after)) = due.position.take() {
+        if due.position.is_none() {
+            self.begin_pass_if_needed(due).await?;
+        }
+        for _ in 0..STEPS_PER_ROUND {
+            let Some((name, after)) = due.position.take() else {
+                break;
+            };
             self.continue_pass(due, name, after).await?;
-        } else if !self.begin_pass_if_needed(due).await? {
-            while images.len() < limit
-                && let Some(((_, (name, digest)), _)) = due.found.queue.pop_first()
-            {
-                // The image may have been scanned on request since the pass found it.
-                if self.due_since_ms(&name, digest).await?.is_some() {
-                    images.insert((name, digest));
-                }
+        }
+        let mut images = BTreeSet::new();
+        while images.len() < limit
+            && let Some(((_, (name, digest)), _)) = due.found.queue.pop_first()
+        {
+            // The image may have been scanned on request since the pass found it.
+            if self.due_since_ms(&name, digest).await?.is_some() {
+                images.insert((name, digest));
             }
         }
         Ok(images)
     }
 
-    /// Begins a pass if the scan rules have changed, or if the queue is empty and the next pass is due. Returns true if it
-    /// began one.
-    async fn begin_pass_if_needed(&self, due: &mut DueImages) -> Result<bool> {
+    /// Begins a pass if the scan rules have changed, or if the queue is empty and the next pass is due.
+    async fn begin_pass_if_needed(&self, due: &mut DueImages) -> Result<()> {
         let rules = self
             .local
             .scan(|view| resource::list::<Scans>(view, "", None, usize::MAX))
@@ -109,7 +113,7 @@ impl Policies {
             }
             due.began = Some((rules, runtime::now()));
         }
-        Ok(is_needed)
+        Ok(())
     }
 
     fn repository_after(
@@ -144,12 +148,7 @@ impl Policies {
             if found.queue.len() > QUEUED_MAX {
                 found.unqueued_bytes += found.queue.pop_last().map_or(0, |(_, bytes)| bytes);
             }
-            let start_ms = if since_ms == 0 {
-                self.clock.unix_ms()
-            } else {
-                since_ms
-            };
-            let deadline_ms = interval_ms.map(|interval_ms| start_ms.saturating_add(interval_ms));
+            let deadline_ms = interval_ms.map(|ms| self.clock.unix_ms().saturating_add(ms));
             found.deadline_ms = found.deadline_ms.into_iter().chain(deadline_ms).min();
         }
         due.position = match digests.last() {

@@ -294,13 +294,7 @@ async fn the_longest_overdue_images_are_scanned_first_and_the_backlog_counts_the
     let (mut due, progress) = (DueImages::default(), runtime::JobProgress::default());
     let backlog = || progress.backlog("scan of images");
     for (number, expected) in digests.iter().enumerate() {
-        let mut images = std::collections::BTreeSet::new();
-        for _ in 0..100 {
-            images = site.policies.next_due(&mut due, 1).await.unwrap();
-            if !images.is_empty() {
-                break;
-            }
-        }
+        let images = site.policies.next_due(&mut due, 1).await.unwrap();
         assert_eq!(images, [(name("prod"), *expected)].into(), "{number}");
         site.record("prod", *expected, false);
         due.report(&progress);

@@ -281,21 +281,9 @@ impl Registry {
     pub(super) async fn adopt(&self, digest: &Digest) -> Result<bool> {
         let me = self.log.node_id();
         // Without one nothing is known of the copy: it may be the last, and must not be taken for garbage.
-        let new_ticket = async || {
-            let ticket = self.replication.repair_ticket().await;
-            ticket.ok_or_else(|| no_answer(LogError::NoLeader))
-        };
-        let mut ticket = new_ticket().await?;
-        let mut adopted = self.blobs.adopt(digest, ticket).await;
-        let is_expired = || {
-            let open = self.look(|view| query::open_ticket(view, ticket));
-            open.is_ok_and(|open| open.value.is_none())
-        };
-        // Verifying a huge file can outlast the ticket. The store has recorded the file by now, and will not read it again.
-        if matches!(adopted, Ok(Some(_))) && is_expired() {
-            ticket = new_ticket().await?;
-            adopted = self.blobs.adopt(digest, ticket).await;
-        }
+        let ticket = self.replication.ticket_for_reading(digest).await;
+        let ticket = ticket.ok_or_else(|| no_answer(LogError::NoLeader))?;
+        let adopted = self.blobs.adopt(digest, ticket).await;
         let placed = match adopted {
             Ok(Some(_)) => self.place(digest, me, ticket).await,
             Ok(None) => Ok(false),

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use metadata::command::{Command, ReportLost};
 use metadata::ids::NodeId;
 use metadata::memory::MemoryLog;
 use storage::blob::MemoryBlobs;
@@ -71,29 +70,4 @@ async fn an_upload_outlasts_a_short_stall_which_repair_status_shows() {
     let (pushed, ()) = tokio::join!(push(registry, &repository, &blob), stall);
     pushed.unwrap();
     assert!(!registry.repair_status().await.unwrap().is_stalled);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_file_is_adopted_even_if_reading_it_outlasts_the_ticket() {
-    let (mut cluster, store) = (Cluster::memory(0, 1, 1), MemoryBlobs::new());
-    cluster.log = MemoryLog::with_nodes(&[NodeId(1)], 1, 1).unwrap();
-    cluster.start(NodeId(1), Arc::new(store.clone()));
-    let (registry, blob) = (cluster.registry(1), pattern(600_000, 1));
-    push(registry, &repository(), &blob).await.unwrap();
-    let digest = sha256(&blob);
-    let lost = ReportLost {
-        node: NodeId(1),
-        digest,
-        is_gone: true,
-    };
-    cluster.log.apply(Command::ReportLost(lost)).unwrap();
-    store.set_hung(true);
-    let slow_read = async {
-        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-        cluster.log.advance_ms(20 * 60_000).unwrap();
-        store.set_hung(false);
-    };
-    let (adopted, ()) = tokio::join!(registry.adopt_or_discard(&digest), slow_read);
-    adopted.unwrap();
-    assert_eq!(cluster.holders(&digest), [1]);
 }

@@ -85,7 +85,7 @@ impl Replication {
         if self.blobs.stat(&digest).await?.is_none() {
             return Ok(false);
         }
-        let ticket = self.repair_ticket().await;
+        let ticket = self.ticket_for_reading(&digest).await;
         let ticket = ticket.ok_or(ReplicationError::Interrupted(digest))?;
         let placement = Placement {
             ticket,
