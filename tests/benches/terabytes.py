@@ -117,7 +117,7 @@ def long_jobs(bench: Any) -> None:
         report("fill a node from it", lambda: ask(bench, server, "backup", "fill", "--from", store))
 
 
-def fill_cpu_seconds(bench: Any, server: Any, images: int, *flags: str) -> float:
+def fill_cpu_seconds(bench: Any, server: Any, images: int) -> float:
     def spent() -> float:
         usage = resource.getrusage(resource.RUSAGE_CHILDREN)
         return usage.ru_utime + usage.ru_stime
@@ -125,7 +125,7 @@ def fill_cpu_seconds(bench: Any, server: Any, images: int, *flags: str) -> float
     server.kill(0)
     before = spent()
     command = [f"{bench.options.binaries}/collect", "--images", str(images), "--fill", f"{server.home}/data-1"]
-    subprocess.run([*command, *flags], check=True)
+    subprocess.run(command, check=True)
     return spent() - before
 
 
@@ -133,8 +133,6 @@ def state_costs(bench: Any, images: int) -> dict[str, float]:
     """Returns the CPU seconds that filling and checking a state of this many images take."""
     costs = {}
     # The last release creates the cluster, so that both versions can open its state.
-    with argosy(bench, 1, QUIET, program=bench.options.previous) as server:
-        costs["fill with fixed caches"] = fill_cpu_seconds(bench, server, images, "--cache-limit-bytes=0")
     with argosy(bench, 1, QUIET, program=bench.options.previous) as server:
         costs["fill"] = fill_cpu_seconds(bench, server, images)
         for version, program in reversed(versions(bench).items()):

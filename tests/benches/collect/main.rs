@@ -40,9 +40,6 @@ struct Options {
     /// Measure nothing: fill the state of the node with this data directory, which does not run and is alone.
     #[arg(long, value_name = "DATA")]
     fill: Option<PathBuf>,
-    /// The maximum size of the block cache during --fill. Defaults to the limit that a node would use on this machine.
-    #[arg(long)]
-    cache_limit_bytes: Option<usize>,
     /// Where the states are kept meanwhile; a temporary directory when absent.
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -66,7 +63,7 @@ struct Run {
 fn main() -> Result<()> {
     let options = Options::parse();
     if let Some(data) = &options.fill {
-        return State::of_node(data, options.cache_limit_bytes)?.fill(options.images);
+        return State::of_node(data)?.fill(options.images);
     }
     let home = match &options.dir {
         Some(dir) => tempfile::tempdir_in(dir)?,

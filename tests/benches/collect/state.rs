@@ -68,10 +68,10 @@ impl State {
 
     /// The state of node 1, which does not run and is the only one of its cluster. To the node it is as if it had got
     /// the state from another one: its log ends before.
-    pub(crate) fn of_node(data: &Path, cache_limit_bytes: Option<usize>) -> Result<State> {
+    pub(crate) fn of_node(data: &Path) -> Result<State> {
         let options = StorageOptions {
             block_cache_bytes: 16 << 20,
-            block_cache_max_bytes: cache_limit_bytes.unwrap_or_else(state_cache_limit_bytes),
+            block_cache_max_bytes: state_cache_limit_bytes(),
             ..StorageOptions::default()
         };
         State::open(&data.join("state"), &NODES[..1], &options)

@@ -163,7 +163,7 @@ impl StorageOptions {
         options.set_blob_file_size(64 << 20);
         options.set_blob_compression_type(DBCompressionType::Zstd);
         options.set_enable_blob_gc(true);
-        compacting_deletes(options)
+        compacting_deletes(one_table_per_file(options))
     }
 
     fn column_family(
@@ -189,6 +189,18 @@ pub(crate) fn partition_filters(table: &mut BlockBasedOptions) {
     table.set_partition_filters(true);
     table.set_metadata_block_size(METADATA_BLOCK_BYTES);
     table.set_pin_top_level_index_and_filter(true);
+}
+
+/// Makes compactions start a new file wherever the first byte of the key changes, which names a table of the state.
+///
+/// Closed tickets leave long runs of deleted keys, which make RocksDB compact their file into the next level. If that
+/// file also held other tables, every flush would rewrite most of the state.
+fn one_table_per_file(mut options: Options) -> Options {
+    // The binding has no setter for this option.
+    let partitioner = "sst_partitioner_factory={id=SstPartitionerFixedPrefixFactory;length=1}";
+    options
+        .get_options_from_string(partitioner)
+        .unwrap_or(options)
 }
 
 /// Flushes and compacts after a mass delete. On a quiet node, scans would otherwise step over the deleted keys for weeks.

@@ -24,7 +24,7 @@ impl Sizes {
         let limit_bytes = options.block_cache_max_bytes;
         // Most keys contain a digest, so lookups are spread evenly over the state. A cache therefore helps only if it holds
         // a large part of the state.
-        let cache_bytes = (state_bytes / 2).min(limit_bytes);
+        let cache_bytes = (state_bytes / 4).min(limit_bytes);
         // Writes are spread evenly too, so each compaction of flushed buffers rewrites a whole level. Larger buffers make
         // those compactions less frequent.
         let buffer_bytes = (state_bytes / 4)
@@ -106,8 +106,8 @@ mod tests {
     fn sizes_grow_with_the_state_up_to_the_limit() {
         for (state, limit, expected) in [
             (3, 4096, (16, 8)),
-            (300, 4096, (150, 64)),
-            (100, 4096, (50, 16)),
+            (300, 4096, (75, 64)),
+            (100, 4096, (25, 16)),
             (2000, 256, (256, 64)),
             (2000, 64, (64, 16)),
             (2000, 16, (16, 8)),
@@ -136,7 +136,7 @@ mod tests {
         let open = |number: usize| RocksState::open(directories[number].path(), &options).unwrap();
         let (state, mut random) = (open(0), rand::rngs::StdRng::seed_from_u64(1));
         assert_eq!(state.cache_capacity_bytes(), MIB);
-        for index in 1..=400_u64 {
+        for index in 1..=560_u64 {
             let mut value = vec![0; 32 << 10];
             random.fill_bytes(&mut value);
             let changes = [(index.to_be_bytes().to_vec(), Some(value))];

@@ -65,3 +65,23 @@ fn a_pile_of_deleted_keys_is_compacted_once_a_scan_has_met_it() {
     });
     assert!(is_compacted);
 }
+
+#[test]
+fn a_compacted_file_holds_one_table_so_that_its_deletes_rewrite_no_other() {
+    let directory = temp();
+    let state = open(&directory);
+    let generation = state.generation();
+    let (database, keys) = (generation.database(), family(generation.database(), KEYS));
+    for index in 1..=2 {
+        let changes = [b"a1", b"a2", b"b1", b"c1"].map(|key| (key.to_vec(), Some(vec![1])));
+        state.commit(changes.into(), applied(index)).unwrap();
+        database.flush_cf(&keys).unwrap();
+    }
+    database.compact_range_cf(&keys, None::<&[u8]>, None::<&[u8]>);
+    let files = database.live_files().unwrap().into_iter();
+    let files = files.filter(|file| file.column_family_name == KEYS);
+    let mut tables =
+        Vec::from_iter(files.map(|file| [file.start_key.unwrap()[0], file.end_key.unwrap()[0]]));
+    tables.sort_unstable();
+    assert_eq!(tables, [*b"aa", *b"bb", *b"cc"]);
+}
