@@ -102,7 +102,8 @@ pub enum BucketError {
     /// The bucket is full, and the remaining space is reserved for metadata.
     #[error(
         "the bucket is full, so no blobs can be pushed; enlarge it, or delete images and run \
-         `clusterctl gc run --now`"
+         `clusterctl gc run --now`. If the bucket is over its quota, that command can free only \
+         the images that were deleted before writes began to fail"
     )]
     Full,
     /// The bucket refuses all writes, and none of the remaining garbage can be deleted safely without a write.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use metadata::bucket::History;
 use metadata::resource::{self, SINGLETON};
 use parking_lot::MutexGuard;
 use proto::resource::BucketInUse;
@@ -48,7 +49,9 @@ impl Bucket {
         let (read, facts) = self.own().await?;
         if read.owner.cluster_id == facts.cluster_id {
             let found = read.owner.head.as_ref().map_or(0, |head| head.beat);
-            self.require_live(found < seen_beat.min(facts.history.seen_beat))?;
+            // While no bucket is in use, the recorded heartbeats may be those of a bucket that the cluster has left.
+            let is_behind = facts.used.is_some() && found < seen_beat.min(facts.history.seen_beat);
+            self.require_live(is_behind)?;
         } else if !self.is_only_holding() {
             // A recovery or restore gave the cluster a new ID. Write that ID to the owner object, so that surviving
             // nodes of the old cluster can no longer delete objects.
@@ -140,10 +143,23 @@ impl Bucket {
             None => Ok(waiting(view, &bucket)?.is_empty() && !self.is_leaving()),
         })?;
         if is_due {
+            self.forget_former_bucket().await?;
             self.propose(resource::put::<InUse>(SINGLETON, bucket, None)?)
                 .await?;
             tracing::info!(url = self.store.url, "blobs go to the bucket from now on");
         }
         Ok(self.is_in_use())
+    }
+
+    /// If no bucket is in use, forgets the last heartbeat of any bucket that the cluster has left. Otherwise the next
+    /// bucket would look like a stale copy until the leader's first heartbeat.
+    async fn forget_former_bucket(&self) -> Result<()> {
+        let mut facts = self.facts()?;
+        if facts.used.is_none() && facts.history.seen_beat > 0 {
+            facts.history.seen_beat = 0;
+            let put = resource::put::<History>(SINGLETON, facts.history, Some(facts.revision))?;
+            self.propose(put).await?;
+        }
+        Ok(())
     }
 }
