@@ -11,6 +11,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const SAMPLES_MAX: usize = 60;
 /// The work must be observed for this long before it counts as late, because its first rates are unreliable.
 const WARM_UP: Duration = Duration::from_secs(60);
+/// No rate is estimated until this many bytes or about 1% of the work are done, whichever comes first.
+const ENOUGH_DONE_BYTES: u64 = 1 << 30;
 
 /// The work that a job has left. Times are in Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +21,7 @@ pub struct Backlog {
     pub work: &'static str,
     /// The number of bytes left.
     pub left_bytes: u64,
-    /// The recent rate, or `None` before the first progress.
+    /// The recent rate, or `None` until enough work is done to estimate it.
     pub bytes_per_second: Option<u64>,
     /// How long the rest will take at that rate.
     pub time_left: Option<Duration>,
@@ -72,6 +74,10 @@ impl Estimator {
 
     /// Returns the average rate from the oldest sample until now, so that the rate falls while the work is stalled.
     fn bytes_per_second(&self) -> Option<u64> {
+        // Only finished blobs count as progress, and small blobs finish first, so an early estimate would be far too low.
+        if self.done_bytes < (self.left_bytes / 100).min(ENOUGH_DONE_BYTES) {
+            return None;
+        }
         let (at, done_before) = self.samples.front()?;
         let done_bytes = u128::from(self.done_bytes - done_before);
         let rate = (done_bytes * 1000).checked_div(at.elapsed().as_millis())?;
@@ -128,6 +134,15 @@ mod tests {
         assert_eq!(backlog.end_ms, Some(7 + 1_000_000_000));
         advance(Duration::from_secs(3600)).await;
         assert!(estimator.backlog("repair", 7).end_ms > Some(10_000_000_000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_few_tiny_blobs_give_no_estimate() {
+        let mut estimator = Estimator::new();
+        estimator.report(200 << 20, Some(DAY_MS));
+        work(&mut estimator, 120, 10, 20).await;
+        let backlog = estimator.backlog("scrub", 0);
+        assert_eq!((backlog.bytes_per_second, backlog.is_late), (None, false));
     }
 
     #[tokio::test(start_paused = true)]

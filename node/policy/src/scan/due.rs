@@ -1,5 +1,5 @@
-//! Finds the images that are due for a scan, in a periodic pass over all images. The pass runs ahead of the scans, so that
-//! the longest overdue images are scanned first and the size of the backlog is known.
+//! Finds the images that are due for a scan, in a periodic pass over all images. Of the images found so far, the
+//! longest overdue are scanned first. The size of the backlog is known once the pass has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -21,8 +21,9 @@ use crate::{Policies, Pull};
 const PASS_INTERVAL_MS: u64 = 300_000;
 /// The number of manifests that one step of a pass examines.
 const STEP: usize = 64;
-/// The maximum number of steps between two batches of scans.
-const STEPS_PER_ROUND: usize = 64;
+/// How long a pass may run before it pauses for a batch of scans. Most passes end within this time. A shorter time would
+/// make a long pass wait for many batches, during which the backlog is unknown.
+const PASS_SLICE: Duration = Duration::from_secs(20);
 /// The maximum number of due images that one pass queues. If more images are due, the next pass begins as soon as the
 /// queue is empty.
 pub(super) const QUEUED_MAX: usize = 1024;
@@ -76,10 +77,10 @@ impl Policies {
         if due.position.is_none() {
             self.begin_pass_if_needed(due).await?;
         }
-        for _ in 0..STEPS_PER_ROUND {
-            let Some((name, after)) = due.position.take() else {
-                break;
-            };
+        let slice_began = runtime::now();
+        while slice_began.age() < PASS_SLICE
+            && let Some((name, after)) = due.position.take()
+        {
             self.continue_pass(due, name, after).await?;
         }
         let mut images = BTreeSet::new();

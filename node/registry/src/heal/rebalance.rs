@@ -140,6 +140,10 @@ impl Registry {
                 break;
             }
             after = next;
+            // The node's share shrinks when blobs are collected during the pass.
+            let now = self.rebalance_status().await?;
+            lacking = lacking.min(now.share_bytes.saturating_sub(now.held_bytes));
+            self.heal.report_backlog(Work::Rebalance, lacking, None);
             tokio::task::yield_now().await;
         }
         let RebalanceCounts {
@@ -166,22 +170,25 @@ impl Registry {
             .replication
             .move_here(&digest, blob.size_bytes, blob.holders);
         let moved = moved.await.map_err(not_copied);
+        let record = self.look(|view| query::blob(view, &digest))?.value;
+        let is_collected = record.is_none_or(|record| record.condemned_since.is_some());
         let counts = &mut self.heal.memory().rebalance;
         match moved {
             Ok(()) => {
                 counts.moved_blobs += 1;
                 counts.moved_bytes += blob.size_bytes;
-                let before = self.heal.backlog(Work::Rebalance);
-                let left_bytes =
-                    before.map_or(0, |all| all.left_bytes.saturating_sub(blob.size_bytes));
-                self.heal.report_backlog(Work::Rebalance, left_bytes, None);
             }
             Err(error @ RegistryError::NoSpace) => return Err(error),
+            Err(_) if is_collected => {}
             Err(error) => {
                 counts.failed += 1;
                 tracing::info!(%digest, %error, "failed to copy a blob for rebalancing");
             }
         }
+        // The pass tries each blob once, so the blob leaves the backlog even if it was not copied.
+        let before = self.heal.backlog(Work::Rebalance);
+        let left_bytes = before.map_or(0, |all| all.left_bytes.saturating_sub(blob.size_bytes));
+        self.heal.report_backlog(Work::Rebalance, left_bytes, None);
         Ok(())
     }
 }

@@ -68,6 +68,8 @@ impl Registry {
                 .await
                 .map_err(not_stored)?;
             for stat in &page {
+                // `scrub status` shows the progress after every blob, but the progress is saved only after each page.
+                self.heal.memory().scrub = Some(progress);
                 let rate = self.review_scrub(&progress)?;
                 let is_fine = self.scrub_blob(&stat.digest, rate).await;
                 progress.after = Some(stat.digest);

@@ -152,3 +152,52 @@ async fn the_leader_reports_the_size_of_the_missing_copies_until_they_are_made()
     sleep(LONG).await;
     assert_eq!(left_bytes(1).await, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn blobs_that_are_collected_during_rebalancing_do_not_count_as_failures() {
+    let cluster = Cluster::with_options(3, 2, 2, at_once());
+    let set_down = |is_down| {
+        let change = SetNodeState::down(NodeId(3), is_down);
+        cluster.log.apply(Command::SetNodeState(change)).unwrap();
+    };
+    set_down(true);
+    let mut manifests = Vec::new();
+    for seed in 0..10 {
+        let tag = format!("v{seed}");
+        manifests.push(push_image(cluster.registry(1), &repository(), &tag, seed).await);
+    }
+    set_down(false);
+    let status = async || cluster.registry(3).rebalance_status().await.unwrap();
+    for source in [1, 2].map(NodeId) {
+        let network = &cluster.network;
+        network.set_round_trip_us(source, NodeId(3), 2_000_000);
+    }
+    cluster.registry(3).set_rebalancing(true).await.unwrap();
+    sleep(Duration::from_millis(10)).await;
+    assert!(status().await.backlog.is_some());
+    for manifest in &manifests {
+        delete_manifest(&cluster, manifest).await;
+    }
+    assert_eq!(run(&cluster).await.deleted_blobs, 20);
+    sleep(LONG).await;
+    let ended = status().await;
+    assert!(!ended.is_running);
+    assert_eq!((ended.counts.failed, ended.backlog), (0, None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_scrub_shows_each_blob_that_it_has_read() {
+    let mut options = RegistryOptions::default();
+    options.heal.scrub_bytes_per_second = 64 << 10;
+    let cluster = Cluster::with_options(1, 1, 1, options);
+    let registry = cluster.registry(1);
+    for seed in 0..10 {
+        let blob = pattern(3000, seed);
+        push(registry, &repository(), &blob).await.unwrap();
+    }
+    registry.start_scrub();
+    sleep(Duration::from_secs(5)).await;
+    let progress = registry.scrub_status().await.unwrap().progress.unwrap();
+    assert_eq!((progress.pass, progress.ended_at_ms), (1, 0));
+    assert!((1..10).contains(&progress.blobs), "{progress:?}");
+}
