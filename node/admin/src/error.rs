@@ -176,9 +176,11 @@ impl From<GcError> for AdminError {
             | GcError::NodeFailed(..)
             | GcError::Refused(_)
             | GcError::NotAHolder => AdminError::Precondition(message),
-            GcError::NotLeader | GcError::Busy | GcError::Interrupted(_) | GcError::Stopping => {
-                AdminError::Unavailable(message)
-            }
+            GcError::NotLeader
+            | GcError::Busy
+            | GcError::Interrupted(_)
+            | GcError::BucketUpload(..)
+            | GcError::Stopping => AdminError::Unavailable(message),
             GcError::Unreadable(_) | GcError::Blobs(_) | GcError::Unexpected(_) => {
                 AdminError::Internal(message)
             }

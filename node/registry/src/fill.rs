@@ -13,6 +13,7 @@ use metadata::resource::{self, Invalid, SINGLETON};
 use metadata::view::{MetadataView, ViewError};
 use oci::Digest;
 use proto::resource::{AbsentFromStore, PendingFill};
+use replication::error::PeerError;
 use replication::objects::ObjectHolder;
 use runtime::JobProgress;
 
@@ -145,7 +146,7 @@ impl Registry {
         let order = replication::placement::order(&lost.digest.to_key(), topology, &topology.up());
         let mut nodes = topology.choose(&rules, &[], &order);
         let copies = match self.bucket_for_fill(view, topology, &rules)? {
-            // A placement rule may still require copies on disks beside the object.
+            // The blob goes to the bucket, but a placement rule may also require copies on disks.
             Some(_) => topology.choose(&rules, &[NodeId::BUCKET], &order).len(),
             None => nodes.len(),
         };
@@ -177,8 +178,8 @@ impl Registry {
         Ok(objects.filter(|objects| belongs && objects.is_in_use()))
     }
 
-    /// Uploads the file of an unfilled blob that belongs in the bucket. Returns false for any other blob, whose file the
-    /// caller must record as this node's copy.
+    /// Uploads a blob's file to the bucket if a restore is pending, the blob has no holder, and it belongs in the bucket. Returns true
+    /// if the bucket then holds the blob. If it returns false, the caller must record the file as this node's copy.
     ///
     /// If the file were recorded as this node's copy first, it would stay on the disk for `repair.trim_delay_ms` after its
     /// move to the bucket, and a large restore would fill the disks.
@@ -193,9 +194,11 @@ impl Registry {
             return Ok(false);
         };
         bucket.copy_from_disk(digest).await.map_err(|error| {
-            GcError::Interrupted(format!(
-                "failed to upload blob {digest} to the bucket: {error}"
-            ))
+            let reason = match error {
+                PeerError::Unreachable { reason, .. } => reason,
+                other => other.to_string(),
+            };
+            GcError::BucketUpload(*digest, reason)
         })?;
         Ok(self
             .gc_look(|view| query::object_ticket(view, digest))?

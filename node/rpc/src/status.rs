@@ -126,7 +126,7 @@ pub(super) fn of_gc(error: &GcError) -> Status {
         GcError::Unreadable(_) | GcError::Blobs(_) | GcError::Unexpected(_) => {
             Status::internal(message)
         }
-        GcError::Interrupted(_) => Status::aborted(message),
+        GcError::Interrupted(_) | GcError::BucketUpload(..) => Status::aborted(message),
         // Of a node that led when it was asked.
         GcError::NotLeader | GcError::Stopping => Status::unavailable(message),
     }

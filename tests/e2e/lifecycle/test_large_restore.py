@@ -175,8 +175,9 @@ def test_a_fill_passes_through_a_small_disk_into_a_bucket(tmp_path, fleet_settin
         link.before = deny_blobs
         denied = node.attempt("backup", "fill", "--from", store, "--parallel=1")
         assert (denied.returncode, "to the bucket" in denied.stderr) == (1, True), denied.stderr
+        assert "unreachable" not in denied.stderr
         link.before = None
-        assert node.admin("backup", "fill", "--from", store, "--parallel=2")["unfilled_blobs"] == 0
+        assert node.admin("backup", "fill", "--from", store)["unfilled_blobs"] == 0
         assert len(bucket.names("argosy/blobs/")) == 2 * len(digests)
         assert [pull(fleet, node, f"bulk:{number}") for number in range(len(digests))] == digests
         node.admin("check")

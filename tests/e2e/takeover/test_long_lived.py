@@ -119,3 +119,46 @@ def test_a_move_to_the_bucket_passes_a_rotten_copy(store):
             node.wait_ready()
         wait_for(lambda: all(has_object(store, layer) for layer in layers), "every blob has moved", 60)
         assert set(layers) <= set(store.contents("argosy/blobs/"))
+
+
+@pytest.mark.full
+def test_fill_replaces_a_corrupt_last_copy_that_another_node_holds(tmp_path):
+    with Cluster(3) as cluster:
+        layer = random.randbytes(300_000)
+        cluster.registry().image("app", "v1", [layer])
+        wait_for(lambda: samples(cluster.nodes[0])["argosy_heal_missing_copies"] == 0, "all copies exist", 30)
+        admin(cluster.nodes[0], "backup", "create", "--to", tmp_path / "backups")
+        files = {}
+        for node in cluster.nodes:
+            (files[node],) = (node.directory / "data/blobs/sha256").glob(f"*/{sha256(layer)[7:]}")
+            files[node].write_bytes(bytes(len(layer)))
+        admin(cluster.nodes[0], "scrub", "start")
+        wait_for(lambda: sum(file.exists() for file in files.values()) == 1, "only the last copy is kept", 60)
+        other = next(node for node, file in files.items() if not file.exists())
+        wait_for(lambda: "needs damaged blobs" in attempt(other, "health").stdout, "health names the damage", 30)
+        assert admin(other, "backup", "fill", "--from", tmp_path / "backups")["restored_blobs"] == 1
+        cluster.registry().holds("app", sha256(layer), layer)
+
+
+@pytest.mark.full
+def test_a_cluster_changes_to_another_bucket_by_way_of_its_disks(store):
+    with Cluster(3, store.settings() + "heartbeat_ms = 500\n") as cluster:
+        first = cluster.nodes[0]
+        wait_for_bucket(first)
+        (layer,) = cluster.registry().image("app", "v1", 1).layers
+        heartbeats = set()
+        wait_for(lambda: heartbeats.update(store.contents("argosy/owner")) or len(heartbeats) > 5, "heartbeats", 30)
+        admin(first, "bucket", "leave")
+        for node in cluster.nodes:
+            node.stop()
+            config = node.directory / "config.toml"
+            config.write_text(config.read_text().replace(f"s3://{BUCKET}", f"s3://{BUCKET}/new"))
+            node.start()
+            node.wait_ready()
+        admin(first, "bucket", "leave", "--cancel")
+        wait_for(lambda: store.names(f"new/argosy/blobs/sha256/{sha256(layer)[7:]}"), "the blob has moved", 60)
+        admin(first, "health", "--wait", "1m")
+        assert admin(first, "health")["warnings"] == []
+        for node in cluster.nodes:
+            node.registry().image("app", f"v{node.id}")
+            assert "is a copy of the cluster's bucket" not in node.log.read_text()

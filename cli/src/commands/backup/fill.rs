@@ -5,7 +5,10 @@ mod plan;
 mod room;
 mod targets;
 
-use futures::{StreamExt as _, TryStreamExt as _};
+use std::collections::BTreeMap;
+use std::future::ready;
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use input::{counted, plural};
 use oci::Digest;
 use proto::admin::backup_client::BackupClient;
@@ -62,7 +65,14 @@ pub(super) async fn run(
             .contains(&pending.backup_id);
 
     let progress = Progress::of_bytes("filled", needs.bytes);
-    let sends = plan.blobs().map_ok(|blob| targets.send(blob, &progress));
+    let damaged_nodes = nodes_with_corrupt_copies(endpoints, &place).await?;
+    let repairs = stream::iter(&damaged_nodes).flat_map(|(node, client, itself)| {
+        let plan = Plan::new(node, client.clone(), &arguments.repos);
+        let own = plan.blobs().try_filter(|blob| ready(blob.nodes.is_empty()));
+        own.map_ok(move |blob| (itself, blob))
+    });
+    let blobs = plan.blobs().map_ok(|blob| (&targets, blob)).chain(repairs);
+    let sends = blobs.map_ok(|(targets, blob)| targets.send(blob, &progress));
     let mut sends = sends.try_buffer_unordered(arguments.parallel).boxed_local();
     let (mut filled, mut absent) = (Filled::default(), Vec::new());
     while let Some((entry, sent)) = sends.try_next().await? {
@@ -85,6 +95,9 @@ pub(super) async fn run(
     if !absent.is_empty() {
         note_absent(&client, &absent).await?;
     }
+    // Several nodes may have listed the same blob.
+    filled.missing.sort_unstable();
+    filled.missing.dedup();
     filled.unfilled_blobs = note_absent(&client, &[]).await?.unfilled_blobs;
     if filled.unfilled_blobs == 0 && filled.missing.is_empty() {
         release_backups(endpoints, &place).await?;
@@ -97,6 +110,25 @@ pub(super) async fn run(
     }
     report(format, &filled)?;
     require_reachable_copies(endpoints).await
+}
+
+/// Connects to every other node that holds a corrupt last copy of a blob. Only that node knows of the damage, so it alone
+/// lists the blob as lost and accepts a replacement.
+async fn nodes_with_corrupt_copies(
+    endpoints: &Endpoints,
+    place: &Place,
+) -> Result<Vec<(Endpoints, BackupClient<Channel>, Targets)>, CommandError> {
+    let (first, rows) = crate::overview::look(endpoints).await?;
+    let mut damaged_nodes = Vec::new();
+    for row in rows.iter().filter(|row| row.member.id != first.node_id) {
+        if row.reply.as_ref().is_some_and(|one| one.damaged_blobs > 0) {
+            let node = endpoints.of(&row.member);
+            let client = client::backup(&node).await?;
+            let itself = Targets::connect(&node, client.clone(), place, BTreeMap::new()).await;
+            damaged_nodes.push((node, client, itself));
+        }
+    }
+    Ok(damaged_nodes)
 }
 
 /// Tells the cluster that the store lacks these blobs, and returns what a pending restore has left.

@@ -44,6 +44,9 @@ pub enum GcError {
     /// The bytes of a blob did not arrive.
     #[error("failed to fetch the blob: {0}")]
     Interrupted(String),
+    /// The bucket did not accept a blob that is being restored.
+    #[error("failed to upload blob {0} to the bucket: {1}")]
+    BucketUpload(oci::Digest, String),
     /// A blob was sent to a witness or an edge.
     #[error(
         "this node holds no blobs, because node.blobs makes it a witness or an edge; use a node \

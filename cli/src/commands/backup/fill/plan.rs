@@ -11,6 +11,7 @@ use tonic::transport::Channel;
 use super::room::Needs;
 use crate::client::{self, CommandError, Endpoints};
 
+#[derive(Clone)]
 pub(super) struct Plan<'a> {
     endpoints: &'a Endpoints,
     client: BackupClient<Channel>,
@@ -66,18 +67,18 @@ impl<'a> Plan<'a> {
         })
     }
 
-    fn pages(&self) -> impl Stream<Item = Result<FillPage, CommandError>> {
-        stream::try_unfold(Some(String::new()), async |after| {
+    fn pages(self) -> impl Stream<Item = Result<FillPage, CommandError>> {
+        stream::try_unfold((self, Some(String::new())), async |(plan, after)| {
             let Some(after) = after else {
                 return Ok(None);
             };
-            let page = self.page(after).await?;
+            let page = plan.page(after).await?;
             let next = Some(page.next.clone()).filter(|next| !next.is_empty());
-            Ok(Some((page, next)))
+            Ok(Some((page, (plan, next))))
         })
     }
 
-    pub(super) fn blobs(&self) -> impl Stream<Item = Result<PlannedBlob, CommandError>> {
+    pub(super) fn blobs(self) -> impl Stream<Item = Result<PlannedBlob, CommandError>> {
         self.pages()
             .map_ok(|page| stream::iter(page.blobs.into_iter().map(Ok)))
             .try_flatten()
@@ -86,7 +87,7 @@ impl<'a> Plan<'a> {
     /// Reads the whole list. Returns the disk space that it needs, and the address of each node that may receive a blob.
     pub(super) async fn needs(&self) -> Result<(Needs, BTreeMap<u64, String>), CommandError> {
         let (mut needs, mut addresses) = (Needs::default(), BTreeMap::new());
-        let mut pages = Box::pin(self.pages());
+        let mut pages = Box::pin(self.clone().pages());
         while let Some(page) = pages.try_next().await? {
             page.blobs.iter().for_each(|blob| needs.add(blob));
             let nodes = page.nodes.into_iter().filter(|node| needs.may_use(node.id));

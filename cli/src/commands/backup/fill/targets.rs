@@ -7,6 +7,7 @@ use oci::Digest;
 use parking_lot::Mutex;
 use proto::admin::backup_client::BackupClient;
 use proto::admin::{PlannedBlob, PrepareRestoreRequest};
+use tokio::sync::RwLock;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
@@ -39,6 +40,8 @@ pub(super) struct Targets {
     by_id: BTreeMap<u64, Target>,
     /// The node that the command is connected to. It receives a blob if none of the blob's planned nodes can be reached.
     fallback: Sender,
+    /// Every transfer holds a read lock, so that a retry can take the write lock to run alone.
+    transfers: RwLock<()>,
 }
 
 impl Targets {
@@ -84,6 +87,7 @@ impl Targets {
         Targets {
             by_id,
             fallback: sender(client),
+            transfers: RwLock::default(),
         }
     }
 
@@ -95,10 +99,26 @@ impl Targets {
             .collect()
     }
 
-    /// Sends one blob. Fails with the first node's error if every node fails.
+    /// Sends one blob. If that fails on every node, waits for the other transfers to end and retries once, alone. A node keeps each
+    /// blob on its disk until it has uploaded the blob to the bucket, and the disk may be too small for several blobs at once.
     pub(super) async fn send(
         &self,
         blob: PlannedBlob,
+        progress: &Progress,
+    ) -> Result<(Entry, Sent), CommandError> {
+        let shared = self.transfers.read().await;
+        if let Ok(sent) = self.offer(&blob, progress).await {
+            return Ok(sent);
+        }
+        drop(shared);
+        let _alone = self.transfers.write().await;
+        self.offer(&blob, progress).await
+    }
+
+    /// Offers a blob to its planned nodes in turn. Fails with the first node's error if every node fails.
+    async fn offer(
+        &self,
+        blob: &PlannedBlob,
         progress: &Progress,
     ) -> Result<(Entry, Sent), CommandError> {
         let digest = Digest::parse(&blob.digest);
