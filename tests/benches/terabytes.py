@@ -1,4 +1,4 @@
-"""Measures the limits of a very large registry: how fast a node refills, how fast long jobs run, and what a large state costs."""
+"""Measures a very large registry: how fast a node refills, how fast long jobs run, and what a large state costs."""
 
 import concurrent.futures
 import contextlib

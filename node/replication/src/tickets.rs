@@ -69,7 +69,8 @@ impl Replication {
         }
     }
 
-    /// Like [`Replication::repair_ticket`], but the ticket stays open long enough to read the whole blob first.
+    /// Like [`Replication::repair_ticket`], but a huge blob gets a long-lived ticket, so that the caller can verify the whole file
+    /// before the ticket expires.
     pub async fn ticket_for_reading(&self, digest: &Digest) -> Option<TicketId> {
         let blob = log::read(self.log.as_ref(), |view| query::blob(view, digest)).ok()?;
         self.ticket_for_size(blob.map_or(0, |blob| blob.size_bytes))

@@ -191,7 +191,7 @@ pub(crate) fn partition_filters(table: &mut BlockBasedOptions) {
     table.set_pin_top_level_index_and_filter(true);
 }
 
-/// Makes compactions start a new file wherever the first byte of the key changes, which names a table of the state.
+/// Makes compactions write each table of the state to separate SST files. The first byte of a key identifies its table.
 ///
 /// Closed tickets leave long runs of deleted keys, which make RocksDB compact their file into the next level. If that
 /// file also held other tables, every flush would rewrite most of the state.
