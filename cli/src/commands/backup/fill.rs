@@ -1,12 +1,10 @@
 //! Implements `clusterctl backup fill`, which copies the blobs that a running cluster lacks from a backup store. Each
 //! blob goes to one node, and repair makes its other copies.
 
+mod damaged;
 mod plan;
 mod room;
 mod targets;
-
-use std::collections::BTreeMap;
-use std::future::ready;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use input::{counted, plural};
@@ -23,6 +21,7 @@ use super::{FillArguments, claim, layout};
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
 use crate::progress::Progress;
+use damaged::DamagedNode;
 use plan::Plan;
 use targets::Targets;
 
@@ -65,12 +64,8 @@ pub(super) async fn run(
             .contains(&pending.backup_id);
 
     let progress = Progress::of_bytes("filled", needs.bytes);
-    let damaged_nodes = nodes_with_corrupt_copies(endpoints, &place).await?;
-    let repairs = stream::iter(&damaged_nodes).flat_map(|(node, client, itself)| {
-        let plan = Plan::new(node, client.clone(), &arguments.repos);
-        let own = plan.blobs().try_filter(|blob| ready(blob.nodes.is_empty()));
-        own.map_ok(move |blob| (itself, blob))
-    });
+    let damaged_nodes = DamagedNode::find_all(endpoints, &place).await?;
+    let repairs = stream::iter(&damaged_nodes).flat_map(|node| node.repairs(&arguments.repos));
     let blobs = plan.blobs().map_ok(|blob| (&targets, blob)).chain(repairs);
     let sends = blobs.map_ok(|(targets, blob)| targets.send(blob, &progress));
     let mut sends = sends.try_buffer_unordered(arguments.parallel).boxed_local();
@@ -110,25 +105,6 @@ pub(super) async fn run(
     }
     report(format, &filled)?;
     require_reachable_copies(endpoints).await
-}
-
-/// Connects to every other node that holds a corrupt last copy of a blob. Only that node knows of the damage, so it alone
-/// lists the blob as lost and accepts a replacement.
-async fn nodes_with_corrupt_copies(
-    endpoints: &Endpoints,
-    place: &Place,
-) -> Result<Vec<(Endpoints, BackupClient<Channel>, Targets)>, CommandError> {
-    let (first, rows) = crate::overview::look(endpoints).await?;
-    let mut damaged_nodes = Vec::new();
-    for row in rows.iter().filter(|row| row.member.id != first.node_id) {
-        if row.reply.as_ref().is_some_and(|one| one.damaged_blobs > 0) {
-            let node = endpoints.of(&row.member);
-            let client = client::backup(&node).await?;
-            let itself = Targets::connect(&node, client.clone(), place, BTreeMap::new()).await;
-            damaged_nodes.push((node, client, itself));
-        }
-    }
-    Ok(damaged_nodes)
 }
 
 /// Tells the cluster that the store lacks these blobs, and returns what a pending restore has left.
