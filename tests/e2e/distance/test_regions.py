@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from harness import artifacts
-from harness.cluster import wait_for
+from harness.cluster import Cluster, wait_for
 from harness.engine import isolated_machine
 from harness.http_raw import build_head, with_query
 from harness.logins import add_user, bearer, caller, ping
@@ -165,7 +165,11 @@ def test_an_upload_outlasts_other_changes_but_not_its_revocation(owner):
 
 @pytest.mark.full
 def test_a_lagging_edge_catches_up_before_it_refuses():
-    with regions(["hub"], ["far"], 'bounded_ms = "1h"\n') as cluster, tap(cluster.nodes[0].url) as outside:
+    with (
+        regions(["hub"], ["far"], 'bounded_ms = "1h"\n') as cluster,
+        Cluster(1) as upstream,
+        tap(upstream.nodes[0].url) as outside,
+    ):
         hub, edge = cluster.nodes
         root, login = add_user(hub, "root", "admin"), add_user(hub, "ci")
         admin(hub, "upstream", "add", "outside", outside.url, "--default")
