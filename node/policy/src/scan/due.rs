@@ -24,9 +24,10 @@ const STEP: usize = 64;
 /// How long a pass may run before it pauses for a batch of scans. Most passes end within this time. A shorter time would
 /// make a long pass wait for many batches, during which the backlog is unknown.
 const PASS_SLICE: Duration = Duration::from_secs(20);
-/// The maximum number of due images that one pass queues. If more images are due, the next pass begins as soon as the
-/// queue is empty.
-pub(super) const QUEUED_MAX: usize = 1024;
+/// The maximum number of due images that one pass queues, which take about 15 MiB. If more images are due, the next pass
+/// begins as soon as the queue is empty. Each pass reads every due image again, so a small limit would repeat that work
+/// many times during the first scan of a large registry.
+pub(super) const QUEUED_MAX: usize = if cfg!(test) { 64 } else { 65_536 };
 
 pub(super) type Image = (RepositoryName, Digest);
 
@@ -36,6 +37,8 @@ struct Found {
     /// The due images and their sizes in bytes, sorted by the Unix time at which each image became due. That time is 0 if
     /// the image has never been scanned.
     queue: BTreeMap<(u64, Image), u64>,
+    /// The total size of the images in `queue`.
+    queued_bytes: u64,
     /// The total size of the due images that the queue has no room for.
     unqueued_bytes: u64,
     /// The Unix time by which the scans should end, which is one scan interval after the pass found the images.
@@ -61,7 +64,7 @@ impl DueImages {
     /// Reports the backlog. Does nothing during a pass, because the total is not known until the pass ends.
     pub(super) fn report(&self, progress: &JobProgress) {
         if self.position.is_none() {
-            let left_bytes = self.found.queue.values().sum::<u64>() + self.found.unqueued_bytes;
+            let left_bytes = self.found.queued_bytes + self.found.unqueued_bytes;
             progress.report_backlog("scan of images", left_bytes, self.found.deadline_ms);
         }
     }
@@ -85,8 +88,9 @@ impl Policies {
         }
         let mut images = BTreeSet::new();
         while images.len() < limit
-            && let Some(((_, (name, digest)), _)) = due.found.queue.pop_first()
+            && let Some(((_, (name, digest)), size_bytes)) = due.found.queue.pop_first()
         {
+            due.found.queued_bytes -= size_bytes;
             // The image may have been scanned on request since the pass found it.
             if self.due_since_ms(&name, digest).await?.is_some() {
                 images.insert((name, digest));
@@ -146,8 +150,12 @@ impl Policies {
             let size_bytes = self.image_size_bytes(&name, *digest).await;
             let image = (name.clone(), *digest);
             found.queue.insert((since_ms, image), size_bytes);
-            if found.queue.len() > QUEUED_MAX {
-                found.unqueued_bytes += found.queue.pop_last().map_or(0, |(_, bytes)| bytes);
+            found.queued_bytes += size_bytes;
+            if found.queue.len() > QUEUED_MAX
+                && let Some((_, size_bytes)) = found.queue.pop_last()
+            {
+                found.queued_bytes -= size_bytes;
+                found.unqueued_bytes += size_bytes;
             }
             let deadline_ms = interval_ms.map(|ms| self.clock.unix_ms().saturating_add(ms));
             found.deadline_ms = found.deadline_ms.into_iter().chain(deadline_ms).min();
