@@ -22,13 +22,26 @@ pub fn duration(text: &str) -> Result<Duration, DurationError> {
 /// it as months.
 pub fn period(text: &str) -> Result<Duration, DurationError> {
     let parsed = duration(text)?;
-    if text
-        .split(|c: char| !c.is_alphabetic())
-        .any(|unit| unit == "M")
-    {
+    if has_capital_m(text) {
         return Err(DurationError::Ambiguous);
     }
     Ok(parsed)
+}
+
+fn has_capital_m(text: &str) -> bool {
+    text.split(|c: char| !c.is_alphabetic())
+        .any(|unit| unit == "M")
+}
+
+/// Returns a note that says how [`duration`] reads `text`, if the text uses the unit `M`. Other tools read that unit as
+/// months.
+pub fn duration_note(text: &str) -> Option<String> {
+    let ms = u64::try_from(duration(text).ok()?.as_millis()).ok()?;
+    has_capital_m(text).then(|| {
+        let (text, words) = (text.trim(), crate::duration_in_words(ms));
+        let months = text.replace('M', "months");
+        format!("{text} is read as {words}; if you mean months, write {months}")
+    })
 }
 
 /// Formats milliseconds as text that [`duration`] can parse, such as `3d 12h`.
@@ -54,6 +67,9 @@ mod tests {
             assert_eq!(period(text), Err(DurationError::Ambiguous), "{text}");
         }
         assert_eq!(duration("6M"), Ok(Duration::from_secs(360)));
+        let note = "6M is read as 6 minutes; if you mean months, write 6months";
+        assert_eq!(duration_note("6M").as_deref(), Some(note));
+        assert_eq!([duration_note("6m"), duration_note("M")], [None, None]);
         for (text, seconds) in [
             ("6m", 360),
             ("6MIN", 360),

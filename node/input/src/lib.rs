@@ -19,7 +19,7 @@ mod scrub;
 mod shell;
 mod toml;
 
-pub use duration::{DurationError, duration, period, show_duration};
+pub use duration::{DurationError, duration, duration_note, period, show_duration};
 pub use limits::{InputError, Limits};
 pub use members::{Members, members};
 pub use moment::moment;

@@ -2,10 +2,16 @@
 
 use std::time::UNIX_EPOCH;
 
-/// Parses a point in time into Unix milliseconds. Accepts RFC 3339, a date with an optional time in UTC, or a duration
-/// before `now_ms` such as `2h ago`.
+/// Parses a point in time into Unix milliseconds. Accepts RFC 3339, a date with an optional time in UTC, a duration
+/// before `now_ms` such as `2h ago`, or `today` or `yesterday` for the start of that day in UTC.
 pub fn moment(text: &str, now_ms: u64) -> Option<u64> {
+    const DAY_MS: u64 = 86_400_000;
     let text = text.trim();
+    for (word, earlier_ms) in [("today", 0), ("yesterday", DAY_MS)] {
+        if text.eq_ignore_ascii_case(word) {
+            return (now_ms - now_ms % DAY_MS).checked_sub(earlier_ms);
+        }
+    }
     // Refuse a bare 0. It would parse as a duration, but more likely comes from an unset value in a script.
     if let Ok(age) = crate::period(text.trim_end_matches("ago"))
         && text != "0"
@@ -68,6 +74,7 @@ mod tests {
         ] {
             assert_eq!(moment(text, NOON_MS + 7_200_000), Some(NOON_MS), "{text}");
         }
+        assert_eq!(moment("Yesterday", NOON_MS), moment("2026-12-26", 0));
         for text in [
             "",
             "0",

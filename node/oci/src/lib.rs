@@ -27,6 +27,7 @@ mod repository;
 mod route;
 mod strict;
 mod tag;
+mod typed_image;
 mod upload_id;
 
 pub use descriptor::{Descriptor, Platform};
@@ -47,4 +48,5 @@ pub use reference::Reference;
 pub use repository::RepositoryName;
 pub use route::{MAX_TAGS, MAX_URI_BYTES, Mount, Route, RouteError};
 pub use tag::Tag;
+pub use typed_image::{DigestPrefix, TypedImage};
 pub use upload_id::UploadId;
