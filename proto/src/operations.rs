@@ -170,6 +170,7 @@ pub const OPERATIONS: &[Operation] = &[
     row("Content/ListManifests",      Pull,     NoPlan,  &["get_image", "list_images"], &["manifest list"]),
     row("Content/ListRepositories",   Pull,     NoPlan,  &["list_repositories"],   &["repo list"]),
     row("Content/ListTags",           Pull,     NoPlan,  &["list_tags"],           &["tag list"]),
+    row("Content/ReadName",           Pull,     NoPlan,  &[],                      &[]),
     row("Content/SetDescription",     Maintain, NoPlan,  &["set_description"],     &["repo describe"]),
     row("Content/Usage",              Owner,    NoPlan,  &["get_usage"],           &["usage"]),
     row("Diagnostics/ListRequests",   Operator, NoPlan,  &[],                      &[]),

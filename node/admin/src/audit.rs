@@ -9,7 +9,7 @@ use metadata::view::MetadataView;
 use oci::glob_matches;
 
 use self::search::Search;
-use crate::{Admin, AdminError, Principal, Result, blocking};
+use crate::{Admin, AdminError, Principal, Result, blocking, names};
 
 const PAGE_MAX: usize = 1000;
 /// The maximum number of events that are scanned for one page, even if few of them match the filter.
@@ -18,7 +18,7 @@ const SCANNED_MAX: u64 = 100_000;
 /// Selects the events to list. In a pattern, `*` matches any characters. An empty pattern matches everything.
 #[derive(Clone, Debug, Default)]
 pub struct EventFilter {
-    /// A pattern for the principal that performed the action.
+    /// Comma-separated patterns for the principal that performed the action. A pattern may leave out the kind, as in `ann`.
     pub principal: String,
     /// A pattern for the action, such as `tag.delete`.
     pub action: String,
@@ -39,7 +39,7 @@ impl EventFilter {
 
     /// Returns true if the event's principal and time match the filter.
     fn matches_origin(&self, event: &Event) -> bool {
-        matches(&self.principal, &event.principal)
+        names::is_actor(&self.principal, &event.principal)
             && event.unix_ms >= self.since_unix_ms
             && !(self.hides_scanner && event.principal == metadata::apply::SCANNER)
     }

@@ -14,14 +14,17 @@ use oci::{Reference, RepositoryName};
 use policy::Policies;
 use policy::retention::Retentions;
 use policy::scan::Scans;
-use proto::admin::{AppliedResource, ApplyReply, ApplyRequest, DescribedResource, ImageVerdict};
+use proto::admin::{
+    AppliedResource, ApplyReply, ApplyRequest, DescribedResource, ImageVerdict, NameKind,
+    NameReading, ReadNameRequest,
+};
 use registry::Registry;
 use tokio::sync::Semaphore;
 
 use crate::change::{Prepared, Proposal};
 use crate::documents::parse;
 use crate::imagesets::{self, SetOptions};
-use crate::{Admin, Change, Principal, Result, blocking, documents, plan, remotes, removal};
+use crate::{Admin, Change, Principal, Result, blocking, documents, names, plan, remotes, removal};
 
 static FORECASTS: Semaphore = Semaphore::const_new(2);
 
@@ -50,6 +53,29 @@ impl Governance {
             cache,
             policies,
         }
+    }
+
+    /// Converts an image name from the form that people type.
+    pub(crate) fn read_image(
+        &self,
+        caller: &Principal,
+        text: &str,
+        kind: NameKind,
+    ) -> Result<NameReading> {
+        let request = ReadNameRequest {
+            text: text.to_owned(),
+            kind: kind.into(),
+            ..ReadNameRequest::default()
+        };
+        let cache = Some(&*self.cache);
+        self.admin.look(|view| {
+            names::Reader {
+                view,
+                caller,
+                cache,
+            }
+            .read(&request)
+        })
     }
 
     /// Returns the resources of the given kinds, or of all kinds if `kinds` is empty.

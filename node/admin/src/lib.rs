@@ -25,6 +25,7 @@ mod imagesets;
 mod last_admin;
 mod listing;
 mod login;
+mod names;
 mod namespaces;
 mod plan;
 mod preview;

@@ -20,7 +20,7 @@ use metadata::resource::{self, ABSENT, Invalid};
 use metadata::view::MetadataView;
 use metadata::{difference, query};
 use oci::{Digest, Reference, RepositoryName, Tag};
-use proto::admin::{ApplyRequest, NamedRelease};
+use proto::admin::{ApplyRequest, NameKind, NamedRelease};
 use proto::resource::{Release, ReleasedTag};
 
 use self::file::Move;
@@ -52,6 +52,8 @@ struct Draft<'a> {
     tags: BTreeMap<RepositoryName, BTreeMap<Tag, TagUpdate>>,
     /// The released images, as (source repository, digest, target repository).
     released: Vec<(RepositoryName, Digest, RepositoryName)>,
+    /// The notes to add to the plan.
+    notes: Vec<String>,
 }
 
 impl Draft<'_> {
@@ -236,7 +238,14 @@ impl Governance {
         request: &ApplyRequest,
     ) -> Result<NamedRelease> {
         principal.require_somewhere(Role::Push)?;
-        let (name, moves) = parse(&request.document)?;
+        let mut notes = Vec::new();
+        let (name, moves) = parse(&request.document, |typed| {
+            let Ok(reading) = self.read_image(principal, &typed, NameKind::Pattern) else {
+                return typed;
+            };
+            notes.extend(reading.notes);
+            reading.name
+        })?;
         for one in &moves {
             principal.require(&one.source.0, Role::Pull)?;
             self.may_release_to(principal, &one.target.0)?;
@@ -245,6 +254,7 @@ impl Governance {
             Box::pin(self.cache.fetch_attachments(&one.source.0, &one.source.1)).await?;
         }
         let released = self.publish(principal, &name, request.dry_run, |draft| {
+            draft.notes.clone_from(&notes);
             let targets = moves.iter().map(|one| ReleasedTag {
                 repository: one.target.0.to_string(),
                 ..ReleasedTag::default()
@@ -434,6 +444,7 @@ impl Governance {
         plan: impl Fn(&mut Draft<'_>) -> Result<(Release, LogIndex)>,
     ) -> Result<NamedRelease> {
         replanning(|| async {
+            let mut planner = Planner::default();
             let planned = self.admin.read_unchecked(|view| {
                 let mut draft = Draft {
                     governance: self,
@@ -443,6 +454,7 @@ impl Governance {
                     promoted: Vec::new(),
                     tags: BTreeMap::new(),
                     released: Vec::new(),
+                    notes: Vec::new(),
                 };
                 let (release, revision) = plan(&mut draft)?;
                 let record = resource::put_command::<Releases>(
@@ -450,12 +462,12 @@ impl Governance {
                     release.clone(),
                     Some(revision),
                 )?;
+                planner.note(std::mem::take(&mut draft.notes));
                 let promoted = std::mem::take(&mut draft.promoted);
                 let released = std::mem::take(&mut draft.released);
                 Ok((release, draft.finish(record), promoted, released))
             });
             let (release, publish, promoted, released) = planned.await?;
-            let mut planner = Planner::default();
             // Look for pending scans before checking the pull rules, so that a scan that finishes in between is not
             // missed.
             let pending = self.pending_scans(&released, &mut planner).await?;

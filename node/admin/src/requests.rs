@@ -10,13 +10,15 @@ use parking_lot::{Mutex, MutexGuard};
 use proto::admin::{ListRequestsRequest, RecentRequest, RequestList};
 
 use crate::cluster::Cluster;
-use crate::{Principal, Result};
+use crate::{Principal, Result, names};
 
 /// The number of requests kept for each kind. Each kind has its own list, so that a flood of one kind does not evict
 /// the others.
 const KEPT: usize = 1000;
 const LISTED: usize = 50;
 const TEXT_MAX_BYTES: usize = 500;
+/// The maximum length of a filter. It allows for the members of a group.
+const FILTER_MAX_BYTES: usize = 16 << 10;
 
 /// The reason why a request was recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,20 +75,15 @@ fn newest(mut requests: Vec<RecentRequest>, wanted: &ListRequestsRequest) -> Vec
     requests.sort_by_key(|one| Reverse(one.unix_ms));
     requests.truncate(match wanted.limit as usize {
         0 => LISTED,
-        limit => limit.min(KEPT),
+        // A client requests one more than it shows, to learn whether the list is cut.
+        limit => limit.min(KEPT + 1),
     });
     requests
 }
 
 fn is_wanted(wanted: &ListRequestsRequest, one: &RecentRequest) -> bool {
     let matches = |pattern: &str, text: &str| pattern.is_empty() || glob_matches(pattern, text);
-    let is_named = |account: &str| {
-        let bare = account.split_once(':').map(|(_, name)| name);
-        [Some(account), bare]
-            .into_iter()
-            .flatten()
-            .any(|name| matches(&wanted.principal, name))
-    };
+    let is_named = |account: &str| names::is_actor(&wanted.principal, account);
     // Hide not-found requests unless a filter is set. They are normal: every push checks for a manifest that does not
     // exist yet.
     let filters = [
@@ -120,9 +117,9 @@ impl Cluster {
             return Err(
                 Invalid(format!("the kind must be one of {}", KIND_NAMES.join(", "))).into(),
             );
-        } else if wanted.repository.len().max(wanted.principal.len()) > TEXT_MAX_BYTES {
+        } else if wanted.repository.len().max(wanted.principal.len()) > FILTER_MAX_BYTES {
             return Err(Invalid(format!(
-                "the pattern is too long: it may have at most {TEXT_MAX_BYTES} bytes"
+                "the pattern is too long: it may have at most {FILTER_MAX_BYTES} bytes"
             ))
             .into());
         }

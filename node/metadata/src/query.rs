@@ -27,6 +27,7 @@ mod images;
 mod lists;
 mod loss;
 mod placement;
+pub mod search;
 pub mod usage;
 
 pub use closure::{Attachments, Closure, closure, closure_for, parsed_manifest};

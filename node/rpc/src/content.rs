@@ -49,6 +49,11 @@ impl Content for ContentService {
         )
     }
 
+    async fn read_name(&self, request: Request<wire::ReadNameRequest>) -> Reply<wire::NameReading> {
+        let (catalog, who, wanted) = open(&self.0, request)?;
+        reply(catalog.read_name(&who, wanted).await)
+    }
+
     async fn delete_repository(
         &self,
         request: Request<wire::RepositoryRequest>,

@@ -180,6 +180,7 @@ fn web_services(parts: &Parts<'_>, nodes: &AdminParts) -> WebServices {
         access: parts.security.access.clone(),
         catalog: Catalog::new(admin.clone(), registry.clone())
             .with_policies(policies)
+            .with_cache(cache.clone())
             .with_nodes(Arc::new(nodes.clone())),
         remotes: admin::Remotes::new(admin.clone(), cache.clone()),
         cluster: Cluster::new(Arc::new(nodes.clone())),

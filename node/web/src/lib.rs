@@ -10,6 +10,7 @@ mod api;
 mod call;
 mod draft;
 mod error;
+mod names;
 mod routes;
 mod ui;
 

@@ -11,7 +11,7 @@ use tower::ServiceExt as _;
 
 use crate::call::Call;
 use crate::draft::{Draft, Refused};
-use crate::{api, error, ui};
+use crate::{api, error, names, ui};
 
 /// Every route under `/api/` and `/ui/`.
 pub struct Routes {
@@ -40,11 +40,15 @@ impl Routes {
         let sent = &parts.uri;
         let mut parts = parts.clone();
         encode_repository(&mut parts.uri);
-        if parts.method.is_safe() && sent.path().starts_with("/api/") {
-            let response = self.route(parts, body, call).await?;
-            Ok(api::empty::annotate(response, sent))
-        } else if parts.method.is_safe() {
-            self.route(parts, body, call).await
+        if parts.method.is_safe() {
+            let notes = names::convert(call, &mut parts.uri).await?;
+            let mut response = self.route(parts, body, call).await?;
+            if sent.path().starts_with("/api/") {
+                notes.add_headers(&mut response);
+                return Ok(api::empty::annotate(response, sent));
+            }
+            response.extensions_mut().insert(notes);
+            Ok(response)
         } else if let Some(operation) = self.operations.iter().find(|one| one.matches(&parts)) {
             let (review, body) = operation.read(&mut parts, body)?;
             call.set_review(api::empty::review(&review, sent.path(), &parts.uri, &body));

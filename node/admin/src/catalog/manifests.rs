@@ -115,7 +115,7 @@ impl Catalog {
         principal.require(&name, Role::Pull)?;
         let (after, matches) = (
             query.after.as_deref().map(position).transpose()?,
-            query.matcher(),
+            query.reference_matcher(),
         );
         let orders = self.orders.clone();
         self.read(principal, move |view| {

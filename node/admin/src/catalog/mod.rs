@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use metadata::view::MetadataView;
 use oci::RepositoryName;
+use proto::admin::{NameReading, ReadNameRequest};
 use quick_cache::sync::Cache;
 use registry::{Caller, Freshness, Registry};
 use tokio::sync::Semaphore;
@@ -32,7 +33,7 @@ pub(crate) use tags::is_attached;
 pub use tags::{History, HistoryEntry, SORTED_MAX, TagOrder, TagView};
 
 use crate::cluster::Nodes;
-use crate::{Admin, AdminError, Principal, Result, blocking, deadline};
+use crate::{Admin, AdminError, Principal, Result, blocking, deadline, names};
 
 /// The maximum number of catalog queries that run at once, so that browsing cannot starve pulls.
 const READERS: usize = 2;
@@ -48,6 +49,7 @@ pub struct Catalog {
     usages: Arc<Cache<RepositoryName, repositories::CachedUsage>>,
     orders: Arc<manifests::Orders>,
     nodes: Option<Arc<dyn Nodes>>,
+    cache: Option<Arc<mirror::cache::Cache>>,
 }
 
 crate::reviewed_by_admin!(Catalog);
@@ -63,6 +65,7 @@ impl Catalog {
             usages: Arc::new(Cache::new(USAGES_MAX)),
             orders: Arc::default(),
             nodes: None,
+            cache: None,
         }
     }
 
@@ -84,6 +87,36 @@ impl Catalog {
         }
     }
 
+    /// Makes typed names recognize the registry's own host names, which `cache` knows.
+    #[must_use]
+    pub fn with_cache(self, cache: Arc<mirror::cache::Cache>) -> Catalog {
+        Catalog {
+            cache: Some(cache),
+            ..self
+        }
+    }
+
+    /// Converts an image or a principal, as a person has typed it, to the form that the other operations take. This
+    /// needs no quorum, because some of those operations need none either.
+    #[crate::boxed]
+    pub async fn read_name(
+        &self,
+        principal: &Principal,
+        request: ReadNameRequest,
+    ) -> Result<NameReading> {
+        let (catalog, caller) = (self.clone(), principal.clone());
+        self.read_local(move |view| catalog.names(view, &caller).read(&request))
+            .await
+    }
+
+    fn names<'a>(&'a self, view: &'a dyn MetadataView, caller: &'a Principal) -> names::Reader<'a> {
+        names::Reader {
+            view,
+            caller,
+            cache: self.cache.as_deref(),
+        }
+    }
+
     /// Runs a metadata query on a blocking thread. The read is linearizable for operators. Other clients get the
     /// configured read consistency, as they do under `/v2/`.
     async fn read<T: Send + 'static>(
@@ -99,6 +132,14 @@ impl Catalog {
         self.registry
             .refresh(&Caller::until(deadline()), freshness)
             .await?;
+        self.read_local(query).await
+    }
+
+    /// Runs a metadata query on a blocking thread, on this node's state as it is now.
+    async fn read_local<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&dyn MetadataView) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         let turn = tokio::time::timeout(crate::TIMEOUT, self.readers.clone().acquire_owned()).await;
         let turn = turn.map_err(|_| {
             AdminError::Unavailable(

@@ -8,7 +8,7 @@ use metadata::policy::Descriptions;
 use metadata::query::browse::{self, Usage};
 use metadata::resource;
 use metadata::view::MetadataView;
-use oci::RepositoryName;
+use oci::{RepositoryName, TypedImage, glob_matches};
 use proto::admin::{Repository, RepositoryPage};
 
 use super::{Catalog, unknown};
@@ -23,7 +23,8 @@ const USAGE_MAX_AGE: Duration = Duration::from_secs(60);
 /// The filter and pagination options of a list request.
 #[derive(Clone, Debug, Default)]
 pub struct Query {
-    /// Only names that contain this text are returned. The comparison ignores case.
+    /// Only names that contain this text are returned. If the text has a `*`, it is a pattern for the whole name. The
+    /// comparison ignores case.
     pub search: String,
     /// The cursor that the previous page returned, or `None` for the first page.
     pub after: Option<String>,
@@ -37,8 +38,26 @@ impl Query {
     }
 
     pub(super) fn matcher(&self) -> impl Fn(&str) -> bool + use<> {
-        let wanted = self.search.trim().to_ascii_lowercase();
-        move |name| wanted.is_empty() || name.to_ascii_lowercase().contains(&wanted)
+        matcher(&self.search)
+    }
+
+    /// Returns a matcher for tags or digests. If the search text is a whole image name, only its tag or digest is used.
+    pub(super) fn reference_matcher(&self) -> impl Fn(&str) -> bool + use<> {
+        let image = TypedImage::parse(&self.search);
+        matcher(&image.digest.or(image.tag).unwrap_or(image.repository))
+    }
+}
+
+/// Returns a function that tests whether a name contains `search` or, if `search` has a `*`, matches it as a pattern.
+pub(super) fn matcher(search: &str) -> impl Fn(&str) -> bool + use<> {
+    let wanted = search.trim().to_ascii_lowercase();
+    let is_pattern = wanted.contains('*');
+    move |name| {
+        if is_pattern {
+            glob_matches(&wanted, &name.to_ascii_lowercase())
+        } else {
+            wanted.is_empty() || name.to_ascii_lowercase().contains(&wanted)
+        }
     }
 }
 

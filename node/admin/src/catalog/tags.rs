@@ -102,7 +102,7 @@ impl Catalog {
         principal.require(&name, Role::Pull)?;
         let (states, matches) = (
             self.states.clone().filter(|_| !how.is_plain),
-            query.matcher(),
+            query.reference_matcher(),
         );
         let is_wanted = move |tag: &str| matches(tag) && !(how.is_folded && is_attached(tag));
         let read = self.read(principal, move |view| {

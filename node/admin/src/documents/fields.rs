@@ -6,7 +6,7 @@ use std::time::Duration;
 use input::DurationError;
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::Invalid;
-use oci::Tag;
+use oci::{Tag, TypedImage};
 use serde_json::{Map, Value};
 
 pub(super) type Parsed<T> = Result<T, Invalid>;
@@ -153,14 +153,21 @@ impl Fields {
 
     pub(super) fn repositories(&mut self) -> Parsed<String> {
         let pattern = self.required("repositories")?;
-        RepositoryPattern::parse(&pattern)
-            .map(|_| pattern)
-            .ok_or_else(|| {
-                wrong(
-                    "repositories",
-                    "one lower-case name, with * for any characters, such as 'shop/*'",
-                )
-            })
+        if RepositoryPattern::parse(&pattern).is_some() {
+            return Ok(pattern);
+        }
+        let image = TypedImage::parse(&pattern);
+        Err(match &image.tag {
+            Some(tag) => Invalid(format!(
+                "repositories: expected a name without a tag; write {:.300} here, and put {tag:.128} \
+                 under tags if this kind of rule has tags",
+                image.name()
+            )),
+            None => wrong(
+                "repositories",
+                "one lower-case name, with * for any characters, such as 'shop/*'",
+            ),
+        })
     }
 
     /// Builds the name of a tag rule from its `repositories` and `tags` patterns, separated by a space.

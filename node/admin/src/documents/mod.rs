@@ -384,7 +384,7 @@ pub(crate) fn changes(
 /// empty state, and returns the resources as `get` would print them.
 #[doc(hidden)]
 pub fn read_offline(text: &str) -> Result<Vec<DescribedResource>> {
-    drop(crate::releases::parse(text));
+    drop(crate::releases::parse(text, |name| name));
     let empty = MemoryView::new();
     get(
         &state_after(

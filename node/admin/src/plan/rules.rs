@@ -226,11 +226,10 @@ fn unmatched(
 /// Suggests a correction for a pattern that matches nothing. It recognizes two common mistakes: writing a regular
 /// expression, and omitting `/*` after a namespace.
 pub(crate) fn hint(pattern: &str) -> String {
-    if pattern.contains(".*") {
-        format!(
-            "; patterns are not regular expressions, so you may mean {}",
-            pattern.replace(".*", "*")
-        )
+    let meant = pattern.replace(".*", "*");
+    // A pattern such as `*.*.*` is no regular expression, and would turn into a row of stars.
+    if meant != pattern && !meant.contains("**") {
+        format!("; patterns are not regular expressions, so you may mean {meant}")
     } else if pattern.contains('*') {
         String::new()
     } else {

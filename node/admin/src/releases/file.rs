@@ -19,7 +19,10 @@ pub(crate) struct Move {
     pub(super) expected: Option<Option<Digest>>,
 }
 
-fn image(key: &str, text: &str) -> std::result::Result<(RepositoryName, Reference), Invalid> {
+pub(super) fn image(
+    key: &str,
+    text: &str,
+) -> std::result::Result<(RepositoryName, Reference), Invalid> {
     let parts = text.split_once('@').or_else(|| text.split_once(':'));
     let parsed = parts.and_then(|(name, reference)| {
         RepositoryName::parse(name)
@@ -33,7 +36,11 @@ fn image(key: &str, text: &str) -> std::result::Result<(RepositoryName, Referenc
     })
 }
 
-pub(crate) fn parse(text: &str) -> std::result::Result<(String, Vec<Move>), Invalid> {
+/// Parses a release file. `read_name` converts each source and target from the form that people type.
+pub(crate) fn parse(
+    text: &str,
+    mut read_name: impl FnMut(String) -> String,
+) -> std::result::Result<(String, Vec<Move>), Invalid> {
     let Document {
         mut lists,
         mut rest,
@@ -54,8 +61,8 @@ pub(crate) fn parse(text: &str) -> std::result::Result<(String, Vec<Move>), Inva
         let place = entry.place.clone();
         moves.push(entry.read(|fields| {
             let (source, (repository, reference)) = (
-                image("source", &fields.required("source")?)?,
-                image("target", &fields.required("target")?)?,
+                image("source", &read_name(fields.required("source")?))?,
+                image("target", &read_name(fields.required("target")?))?,
             );
             let tag = reference
                 .tag()
@@ -99,7 +106,7 @@ mod tests {
     fn an_empty_precondition_is_not_an_omitted_one() {
         let expected = |line: &str| {
             let text = format!("name = 'r1'\n[[tag]]\nsource = 'a:rc'\ntarget = 'a:live'\n{line}");
-            parse(&text).map(|(_, moves)| moves[0].expected)
+            parse(&text, |name| name).map(|(_, moves)| moves[0].expected)
         };
         assert_eq!(expected(""), Ok(None));
         assert_eq!(expected("expect = 'absent'"), Ok(Some(None)));

@@ -31,7 +31,8 @@ fn is_node_address(view: &dyn MetadataView, host: &str) -> Result<bool> {
 }
 
 impl Cache {
-    pub(super) fn is_own_host(&self, view: &dyn MetadataView, host: &str) -> Result<bool> {
+    /// Returns true if clients reach this cluster under `host`, which includes the port unless that is 443.
+    pub fn is_own_host(&self, view: &dyn MetadataView, host: &str) -> Result<bool> {
         Ok(self.own_names.has(host) || is_node_address(view, host)?)
     }
 

@@ -36,7 +36,7 @@ pub(super) fn routes() -> OpenApiRouter {
 
 #[derive(Deserialize, IntoParams)]
 struct Search {
-    /// Only names that contain this text.
+    /// Only names that contain this text, or that match it if it has a `*`.
     q: Option<String>,
     /// The pagination cursor: the `next` value of the previous page.
     after: Option<String>,

@@ -230,7 +230,7 @@ struct AuditPage {
 async fn audit(call: Extension<Call>, Query(wanted): Query<AuditFields>) -> Result<Response> {
     // Treat text without a `*` as a substring search, since users often type only part of a name.
     let pattern = |text: &str| {
-        if text.contains('*') {
+        if text.contains(['*', ',']) {
             text.trim().to_owned()
         } else {
             format!("*{}*", text.trim())

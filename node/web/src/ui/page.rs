@@ -18,6 +18,7 @@ use super::assets;
 use crate::call::{self, Call};
 use crate::draft::Refused;
 use crate::error::{self, Rendered, Result};
+use crate::names::Notes;
 
 const NOTICE_COOKIE: &str = "argosy_notice";
 const NOTICE_MAX_CHARS: usize = 600;
@@ -31,6 +32,8 @@ struct Layout<'a> {
     who: Option<&'a Principal>,
     /// The notice to show above the page: true for a success or false for an error, and the message.
     notice: Option<(bool, String)>,
+    /// The sentences that say how the page's filters were read.
+    notes: Vec<String>,
     here: &'a str,
     version: &'a str,
 }
@@ -220,6 +223,7 @@ pub(crate) async fn frame(call: &Call, request: &Parts, outcome: Result<Response
         content: &String::from_utf8_lossy(&content),
         who: call.is_identified.then_some(&call.who),
         notice: notice.and_then(|text| Some((text.starts_with('+'), text.get(1..)?.to_owned()))),
+        notes: parts.extensions.remove::<Notes>().unwrap_or_default().0,
         here,
         version: &assets::VERSION,
     };

@@ -1,0 +1,127 @@
+//! Converts a typed name to a user, robot or group, and matches principals against a filter.
+
+use std::collections::BTreeSet;
+
+use access::Subject;
+use access::kinds::{Grants, Memberships, Robots, Users};
+use input::counted;
+use metadata::resource;
+use oci::glob_matches;
+use proto::admin::NameReading;
+
+use super::nearest::Nearest;
+use super::{Reader, reading};
+use crate::Result;
+
+/// The maximum number of group members that a filter names.
+const MEMBERS_MAX: usize = 100;
+
+/// Returns true if `principal` matches `filter`, which is a comma-separated list of patterns. Letter case is ignored, and
+/// a pattern may leave out the kind, as in `ann` for `user:ann`. An empty filter matches every principal.
+pub(crate) fn is_actor(filter: &str, principal: &str) -> bool {
+    if filter.is_empty() {
+        return true;
+    }
+    let (filter, principal) = (filter.to_lowercase(), principal.to_lowercase());
+    let bare = principal.split_once(':').map(|(_, name)| name);
+    let mut patterns = filter.split(',').map(str::trim).chain([filter.as_str()]);
+    patterns.any(|pattern| {
+        glob_matches(pattern, &principal) || bare.is_some_and(|name| glob_matches(pattern, name))
+    })
+}
+
+impl Reader<'_> {
+    /// Returns the users, robots and groups that the caller can see in accounts, groups and grants.
+    fn known_subjects(&self) -> Result<BTreeSet<String>> {
+        let mut known = BTreeSet::new();
+        let Ok(authority) = self.caller.authority() else {
+            return Ok(known);
+        };
+        let grants = authority.list::<Grants>(self.view, None, usize::MAX)?;
+        known.extend(grants.into_iter().map(|grant| grant.body.subject));
+        let robots = authority.list::<Robots>(self.view, None, usize::MAX)?;
+        known.extend(robots.iter().map(|robot| format!("robot:{}", robot.name)));
+        if authority.is_admin() {
+            let user = |user: resource::Stored<_>| Some(format!("user:{}", user.name));
+            known.extend(resource::select::<Users, _>(
+                self.view,
+                None,
+                usize::MAX,
+                user,
+            )?);
+            for membership in resource::list::<Memberships>(self.view, "", None, usize::MAX)? {
+                known.insert(format!("group:{}", membership.body.group));
+                known.insert(membership.body.member);
+            }
+        }
+        Ok(known)
+    }
+
+    /// Reads a name without a kind as a user, unless only a robot or a group has that name.
+    pub(super) fn subject(&self, text: &str) -> Result<NameReading> {
+        let text = text.trim();
+        if let Ok(subject) = Subject::parse(text) {
+            return Ok(reading(subject, None));
+        }
+        let Ok(user) = Subject::parse(&format!("user:{text}")) else {
+            return Ok(reading(text, None));
+        };
+        let known = self.known_subjects()?;
+        let others = ["robot", "group"].map(|kind| format!("{kind}:{}", text.to_lowercase()));
+        let Some(other) = others.iter().find(|other| known.contains(*other)) else {
+            return Ok(reading(user, None));
+        };
+        // An owner cannot list users, so a local user is looked up separately.
+        if known.contains(&user.to_string()) || user.created(self.view)?.is_some() {
+            let note = format!("{text} is read as {user}; write {other} if you mean that");
+            return Ok(reading(user, Some(note)));
+        }
+        Ok(reading(other, Some(format!("{text} is read as {other}"))))
+    }
+
+    /// Replaces a group by its members, because events and requests record only the account.
+    pub(super) fn actor(&self, text: &str) -> Result<NameReading> {
+        let text = text.trim();
+        let subject = self.subject(text)?.name;
+        let is_visible = subject.starts_with("group:") && self.known_subjects()?.contains(&subject);
+        let Some(group) = subject.strip_prefix("group:").filter(|_| is_visible) else {
+            return Ok(reading(text, None));
+        };
+        let members = resource::select::<Memberships, _>(self.view, None, usize::MAX, |one| {
+            (one.body.group == group).then_some(one.body.member)
+        })?;
+        let listed = &members[..members.len().min(MEMBERS_MAX)];
+        let note = match members.len() {
+            0 => format!("{subject} has no local members, and only accounts are recorded"),
+            all if all > MEMBERS_MAX => {
+                format!("{subject} is read as only the first {MEMBERS_MAX} of its {all} members")
+            }
+            all => format!(
+                "{subject} is read as its {}",
+                counted(all, "current member")
+            ),
+        };
+        let name = Some(listed.join(",")).filter(|name| !name.is_empty());
+        Ok(reading(name.unwrap_or(subject), Some(note)))
+    }
+
+    /// Returns a similar principal if `text` matches none that the caller can see.
+    pub(super) fn nearest_principal(&self, text: &str) -> Result<Option<String>> {
+        let known = self.known_subjects()?;
+        if known.iter().any(|subject| is_actor(text, subject)) {
+            return Ok(None);
+        }
+        let bare = |subject: &str| {
+            subject
+                .split_once(':')
+                .map_or(subject, |(_, name)| name)
+                .to_lowercase()
+        };
+        let typed = bare(text);
+        let nearest = Nearest::to(&typed);
+        for subject in &known {
+            nearest.offer(&bare(subject), || subject.clone());
+        }
+        Ok(nearest.suggestion())
+    }
+}

@@ -1,0 +1,70 @@
+//! Converts the images and principals in a request's filters from the forms that people type.
+
+use axum::response::Response;
+use http::{HeaderName, Uri};
+use proto::admin::{NameKind, ReadNameRequest};
+use responses::headers;
+
+use crate::call::Call;
+use crate::error::Result;
+
+/// The maximum number of parameters that are converted. No route has more such parameters.
+const CONVERTED_MAX: usize = 2;
+
+/// A response extension with the sentences that say how the filters were read. The UI shows them above the page.
+#[derive(Clone, Default)]
+pub(crate) struct Notes(pub(crate) Vec<String>);
+
+fn kind_of(path: &str, parameter: &str) -> Option<NameKind> {
+    match (parameter, path) {
+        ("repository" | "pattern", _)
+        | ("q", "/api/v1/repositories" | "/api/v1/vulnerabilities") => Some(NameKind::Repository),
+        ("target", _) => Some(NameKind::Target),
+        ("principal", _) => Some(NameKind::Actor),
+        ("as", _) => Some(NameKind::Subject),
+        _ => None,
+    }
+}
+
+/// Rewrites the query of `uri`, so that handlers receive the names as the services take them.
+pub(crate) async fn convert(call: &Call, uri: &mut Uri) -> Result<Notes> {
+    let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    let (mut pairs, mut notes) = (Vec::from_iter(query.into_owned()), Notes::default());
+    let named = pairs.iter_mut().filter_map(|(parameter, text)| {
+        let kind = kind_of(uri.path(), parameter)?;
+        (!text.trim().is_empty()).then_some((kind, text))
+    });
+    let named = Vec::from_iter(named.take(CONVERTED_MAX));
+    if named.is_empty() {
+        return Ok(notes);
+    }
+    for (kind, text) in named {
+        let request = ReadNameRequest {
+            text: text.clone(),
+            kind: kind.into(),
+            host: call.host().to_owned(),
+            ..ReadNameRequest::default()
+        };
+        let reading = call.services.catalog.read_name(&call.who, request).await?;
+        *text = reading.name;
+        notes.0.extend(reading.notes);
+    }
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(pairs)
+        .finish();
+    if let Ok(converted) = format!("{}?{query}", uri.path()).parse() {
+        *uri = converted;
+    }
+    Ok(notes)
+}
+
+impl Notes {
+    /// Adds the notes to a response of the REST API as headers.
+    pub(crate) fn add_headers(&self, response: &mut Response) {
+        for note in &self.0 {
+            let name = HeaderName::from_static("argosy-warning");
+            let text = note.escape_default().to_string();
+            response.headers_mut().append(name, headers::value(&text));
+        }
+    }
+}
