@@ -3,14 +3,14 @@
 
 use std::ffi::OsString;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 
 use crate::client::CommandError;
 use crate::program::for_help;
 use crate::review::Review;
-use crate::{empty, output};
+use crate::{empty, guesses, output};
 
 /// The flags that say which cluster is meant, and who asks.
 const CLUSTER_FLAGS: [&str; 5] = ["endpoints", "secret_file", "identity", "socket", "server"];
@@ -49,11 +49,25 @@ fn with_aliases(command: Command) -> Command {
 fn explain(program: &Command, words: &[OsString], error: &clap::Error) -> String {
     // As far as it was typed.
     let (mut command, mut path) = (program, program.get_name().to_owned());
-    for word in words.iter().skip(1) {
-        if let Some(typed) = command.find_subcommand(word) {
+    let unknown = error
+        .get(ContextKind::InvalidSubcommand)
+        .map(ToString::to_string);
+    let unknown = unknown.filter(|_| error.kind() == ErrorKind::InvalidSubcommand);
+    let mut words = words.iter().skip(1);
+    for word in words.by_ref() {
+        if unknown.as_deref().is_some_and(|unknown| word == unknown) {
+            break;
+        } else if let Some(typed) = command.find_subcommand(word) {
             path = format!("{path} {}", typed.get_name());
             command = typed;
         }
+    }
+    let parents = path.split_once(' ').map_or("", |(_, parents)| parents);
+    let rest = Vec::from_iter(words.map(|word| word.to_string_lossy().into_owned()));
+    if let Some(word) = &unknown
+        && let Some(advice) = guesses::advice(command, parents, word, &rest)
+    {
+        return output::printable(&format!("there is no command `{path} {word}`; {advice}"));
     }
     let reason = match error.kind() {
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
@@ -202,6 +216,25 @@ mod tests {
                 "{line}: {said}"
             );
             assert_eq!((said.lines().count(), code), (1, 2), "{line}: {said}");
+        }
+    }
+
+    #[test]
+    fn a_likely_guess_gets_the_right_command() {
+        for (line, advice) in [
+            ("clusterctl team add shop", "grant add user:NAME owner"),
+            ("clusterctl promote a:1 b:1", "tag copy SOURCE TARGET"),
+            ("clusterctl repo rename a b", "tag copy"),
+            ("clusterctl search api", "clusterctl find TEXT"),
+            (
+                "clusterctl quota add shop/* 1GiB",
+                "`clusterctl quota set 'shop/*' 1GiB`",
+            ),
+            ("clusterctl user create ann", "`clusterctl user add ann`"),
+        ] {
+            let error = typed(line).expect_err(line);
+            assert!(error.to_string().contains(advice), "{line}: {error}");
+            assert_eq!(error.exit_code(), 2);
         }
     }
 

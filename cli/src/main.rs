@@ -13,6 +13,7 @@ mod commands;
 mod confirm;
 mod empty;
 mod examples;
+mod guesses;
 mod hold;
 mod holders;
 mod image_list;
@@ -20,6 +21,7 @@ mod installed;
 mod invocation;
 mod logins;
 mod loss;
+mod names;
 mod old_secret;
 mod output;
 mod overview;
@@ -48,6 +50,7 @@ use commands::{
     manifest, member, placement, policy, rebalance, recover, repair, repo, scrub, skipped,
     snapshot, status, sync, tag, upgrade, upstream, webhook,
 };
+use names::Names;
 use output::Format;
 
 const COMMIT: &str = git_version::git_version!(
@@ -222,15 +225,10 @@ fn program() -> clap::Command {
 #[tokio::main(worker_threads = 4)]
 async fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
-    let done = match invocation::read(&program(), &words) {
-        Ok(matches) => run(&matches).await,
-        Err(error) => Err(error),
-    };
-    match done {
+    match run_as_typed(&words).await {
         Ok(()) | Err(CommandError::DryRun) => ExitCode::SUCCESS,
         Err(error) => {
-            let is_reached = !error.may_pass();
-            let words = Vec::from_iter(std::env::args_os());
+            let is_reached = !error.may_pass() && !output::has_remarks();
             let hint = invocation::host_hint(&words).filter(|_| is_reached);
             let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
             eprintln!("clusterctl: {error}{hint}");
@@ -239,9 +237,36 @@ async fn main() -> ExitCode {
     }
 }
 
+/// Converts the names on the command line, runs the command, and suggests other names if it finds nothing.
+async fn run_as_typed(words: &[OsString]) -> Result<(), CommandError> {
+    let program = program();
+    let typed = invocation::read(&program, words)?;
+    let (access, mut names) = (arguments_of(&typed)?.access, Names::of(&program, &typed));
+    let endpoints = || access.endpoints(&typed);
+    let converted = names.convert((program, words), endpoints).await?;
+    let outcome = run(converted.as_ref().unwrap_or(&typed)).await;
+    let is_empty = outcome.is_ok() && output::found_nothing();
+    if is_empty {
+        names.note_empty_answer();
+    }
+    if (is_empty
+        || matches!(
+            outcome,
+            Err(CommandError::Refused(_) | CommandError::Denied(_))
+        ))
+        && let Ok(endpoints) = endpoints()
+    {
+        names.suggest(&endpoints).await;
+    }
+    outcome
+}
+
+fn arguments_of(matches: &ArgMatches) -> Result<Arguments, CommandError> {
+    Arguments::from_arg_matches(matches).map_err(|error| CommandError::Usage(error.to_string()))
+}
+
 async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
-    let arguments = Arguments::from_arg_matches(matches)
-        .map_err(|error| CommandError::Usage(error.to_string()))?;
+    let arguments = arguments_of(matches)?;
     let output = arguments.output;
     let secret_file = arguments.access.secret_file();
     // What needs no node needs no secret.

@@ -8,6 +8,11 @@ use comfy_table::{ContentArrangement, Table, presets};
 use parking_lot::Mutex;
 use serde_json::Value;
 
+/// The notes and warnings that the command has printed.
+static REMARKS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+/// The number of items in the lists that the command has printed, or `None` if it has printed no list.
+static LISTED: Mutex<Option<usize>> = Mutex::new(None);
+
 /// How to print.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
@@ -80,9 +85,36 @@ pub(crate) fn printable(text: &str) -> String {
 
 /// A line on standard error, once: a plan and its reply carry the same warnings.
 pub(crate) fn remark(label: &str, text: &str) {
-    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    if PRINTED.lock().insert(text.to_owned()) {
+    if REMARKS.lock().insert(text.to_owned()) {
         eprintln!("clusterctl: {label}: {}", printable(text));
+    }
+}
+
+/// Returns true if the command has printed a note or a warning.
+pub(crate) fn has_remarks() -> bool {
+    !REMARKS.lock().is_empty()
+}
+
+/// Records how many items a list has. A command that does not print its list with [`list`] calls this itself.
+pub(crate) fn count_listed(count: usize) {
+    *LISTED.lock().get_or_insert(0) += count;
+}
+
+/// Returns true if the command has printed lists, and all of them were empty.
+pub(crate) fn found_nothing() -> bool {
+    *LISTED.lock() == Some(0)
+}
+
+/// Shortens `items` to `limit`, and says so on standard error. To learn whether a list is cut, a command requests one
+/// item more than it prints. `noun` names one item, such as `event`.
+pub(crate) fn cut<T>(items: &mut Vec<T>, limit: usize, noun: &str) {
+    if items.len() > limit {
+        items.truncate(limit);
+        let shown = input::counted(limit, noun);
+        remark(
+            "note",
+            &format!("the list is cut after {shown}; raise --limit to see more"),
+        );
     }
 }
 
@@ -94,6 +126,7 @@ pub(crate) fn list<T, const N: usize>(
     row: impl Fn(&T) -> [String; N],
     json: impl Fn(&T) -> Value,
 ) {
+    count_listed(items.len());
     match format {
         Format::Json => println!("{:#}", Value::from_iter(items.iter().map(json))),
         Format::Table => rows(columns, items.iter().map(row)),

@@ -10,6 +10,19 @@ pub(crate) fn with_tag(first: &str, tag: Option<&str>) -> Result<(String, String
     split(first, tag, ':', "TAG")
 }
 
+/// Returns the repositories and the tags of a rule or search. If `tags` has its default value, the tags may also follow
+/// the repositories after a colon.
+pub(crate) fn with_tag_pattern(
+    repositories: String,
+    tags: String,
+    default: &str,
+) -> (String, String) {
+    with_tag(&repositories, None)
+        .ok()
+        .filter(|_| tags == default)
+        .unwrap_or((repositories, tags))
+}
+
 /// Returns the repository and the digest.
 pub(crate) fn with_digest(
     first: &str,

@@ -40,3 +40,29 @@ pub(crate) fn timeout_ms(text: &str) -> Result<u64, DurationError> {
         .map(|seconds| u64::from(seconds) * 1000)
         .or_else(|_| duration_ms(text))
 }
+
+/// Parses a time to wait like [`duration_or_zero_ms`], but also accepts a bare number of seconds.
+pub(crate) fn wait_ms(text: &str) -> Result<u64, DurationError> {
+    timeout_ms(text).or_else(|_| duration_or_zero_ms(text))
+}
+
+/// Parses a number of seconds, or a duration such as `10m`, into a number of seconds from 1 to `MAX`.
+pub(crate) fn seconds<const MAX: u64>(text: &str) -> Result<u64, String> {
+    let seconds = text
+        .parse()
+        .or_else(|_| duration_ms(text).map(|ms| ms.div_ceil(1000)));
+    match seconds {
+        Ok(seconds) if (1..=MAX).contains(&seconds) => Ok(seconds),
+        Ok(seconds) => Err(format!("{seconds} seconds is not in 1..={MAX}")),
+        Err(_) => Err("expected a number of seconds, or a duration such as 10m".to_owned()),
+    }
+}
+
+/// Parses the time after which something expires, like [`seconds`]. This rejects the unit `M`, which could mean minutes
+/// or months.
+pub(crate) fn lifetime_seconds<const MAX: u64>(text: &str) -> Result<u64, String> {
+    match input::period(text) {
+        Err(error @ DurationError::Ambiguous) => Err(error.to_string()),
+        _ => seconds::<MAX>(text),
+    }
+}

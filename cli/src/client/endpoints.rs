@@ -147,6 +147,14 @@ impl Endpoints {
         }
     }
 
+    /// Returns the host of the server that the user is logged in to, or an empty string for an operator.
+    pub(crate) fn registry_host(&self) -> &str {
+        let origin = self
+            .server()
+            .and_then(|server| server.origin.split_once("://"));
+        origin.map_or("", |(_, host)| host)
+    }
+
     /// Returns the command-line options that control how a change's plan is reviewed, such as `--dry-run`.
     pub(crate) fn review(&self) -> &Review {
         &self.invocation.review

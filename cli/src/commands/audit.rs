@@ -35,7 +35,7 @@ pub(crate) struct Filter {
     /// Maximum number of events to list.
     #[arg(long, default_value_t = 100)]
     limit: u32,
-    /// Only changes by this principal, such as user:ann or 'robot:*'.
+    /// Only changes by this principal, such as ann, 'robot:*' or group:developers.
     #[arg(long, value_name = "PATTERN")]
     principal: Option<String>,
     /// Only these actions, such as manifest.push, 'tag.*' or delete.
@@ -123,7 +123,7 @@ pub(crate) async fn run(
 async fn list(endpoints: &Endpoints, filter: Filter) -> Result<Vec<Event>, CommandError> {
     let mut wanted = ListEventsRequest {
         before: 0,
-        limit: filter.limit,
+        limit: filter.limit.saturating_add(1),
         principal: filter.principal.unwrap_or_default(),
         action: filter.action.unwrap_or_default(),
         target: filter.target.unwrap_or_default(),
@@ -141,6 +141,7 @@ async fn list(endpoints: &Endpoints, filter: Filter) -> Result<Vec<Event>, Comma
             break;
         }
     }
+    output::cut(&mut events, filter.limit as usize, "event");
     Ok(events)
 }
 

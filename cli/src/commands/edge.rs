@@ -40,8 +40,7 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 pub(crate) struct Warm {
     /// REPOSITORY:TAG or REPOSITORY@DIGEST.
-    #[arg(value_parser = image)]
-    image: WarmImage,
+    image: String,
     /// Warm only the edges in these regions.
     #[arg(long = "region", value_name = "REGION", value_delimiter = ',')]
     regions: Vec<String>,
@@ -256,7 +255,7 @@ async fn warm(endpoints: &Endpoints, format: Format, arguments: Warm) -> Result<
     }
     let wanted = WarmImage {
         platforms: arguments.only.platforms.clone(),
-        ..arguments.image.clone()
+        ..image(&arguments.image).map_err(|problem| CommandError::Usage(problem.to_owned()))?
     };
     let resolve = async || {
         Ok(EdgeClient::new(endpoints.channel().await?)

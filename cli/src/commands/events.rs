@@ -18,7 +18,7 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(crate) struct Arguments {
     /// Start after this sequence number; 0 starts at the oldest event. The default is 0, but --follow by default prints
     /// only new events.
-    #[arg(long, value_name = "SEQUENCE")]
+    #[arg(long, value_name = "SEQUENCE", value_parser = sequence)]
     since: Option<u64>,
     /// Wait for further events, and continue on another node if one fails.
     #[arg(long, short)]
@@ -29,6 +29,11 @@ pub(crate) struct Arguments {
     /// Only changes to this repository, resource or node.
     #[arg(long, value_name = "PATTERN")]
     target: Option<String>,
+}
+
+fn sequence(text: &str) -> Result<u64, &'static str> {
+    text.parse()
+        .map_err(|_| "expected an event's sequence number; for a time, use `audit list --since`")
 }
 
 pub(crate) async fn run(
@@ -72,6 +77,7 @@ pub(crate) async fn run(
                             .to_owned(),
                     ));
                 }
+                output::count_listed(feed.events.len());
                 feed.events.iter().for_each(|event| print(format, event));
                 if !follow && feed.next == feed.latest {
                     return Ok(());

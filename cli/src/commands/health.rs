@@ -22,7 +22,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
 pub(crate) struct Arguments {
     /// Wait up to this long, such as 10m, until the cluster is healthy and any one node may stop. Use this option before
     /// you stop the next node.
-    #[arg(long, value_name = "DURATION", value_parser = values::duration_or_zero_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = values::wait_ms)]
     wait: Option<u64>,
 }
 

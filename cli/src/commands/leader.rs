@@ -22,7 +22,7 @@ pub(crate) enum Command {
         #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
         to: Option<u64>,
         /// Timeout, at most 60 seconds.
-        #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=60))]
+        #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = crate::values::seconds::<60>)]
         timeout: u64,
     },
 }

@@ -242,7 +242,7 @@ async fn list_deleted(
     };
     let mut manifests: Vec<DeletedManifest> = Vec::new();
     let mut now_ms = 0;
-    while manifests.len() < limit {
+    while manifests.len() <= limit {
         let asked = client.deleted_manifests(client::request(request.clone()));
         let page = asked.await?.into_inner();
         now_ms = page.now_ms;
@@ -252,7 +252,8 @@ async fn list_deleted(
         }
         request.after = page.next;
     }
-    manifests.truncate(limit);
+    output::cut(&mut manifests, limit, "manifest");
+    output::count_listed(manifests.len());
     match format {
         Format::Json => println!("{:#}", Value::from_iter(manifests.iter().map(as_json))),
         Format::Table => {

@@ -30,7 +30,7 @@ pub(crate) enum Command {
         #[arg(value_name = "NODE", value_parser = clap::value_parser!(u64).range(1..))]
         node: Option<u64>,
         /// Token lifetime.
-        #[arg(long, value_name = "SECONDS", default_value_t = 3_600, value_parser = clap::value_parser!(u64).range(1..=2_592_000))]
+        #[arg(long, value_name = "SECONDS", default_value_t = 3_600, value_parser = crate::values::lifetime_seconds::<2_592_000>)]
         valid: u64,
     },
     /// List members with their addresses, roles and readiness.
@@ -42,7 +42,7 @@ pub(crate) enum Command {
         #[arg(value_name = "ID=HOST:PORT", value_parser = client::parse_member)]
         member: (u64, String),
         /// Timeout; allow time for the new node to receive a snapshot.
-        #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..=2_592_000))]
+        #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = crate::values::seconds::<2_592_000>)]
         timeout: u64,
         /// Add as a learner, which stores copies and serves requests but does not count towards the quorum.
         #[arg(long)]
@@ -73,7 +73,7 @@ pub(crate) enum Command {
         #[arg(value_name = "ID=HOST:PORT", value_parser = client::parse_member)]
         new: (u64, String),
         /// Timeout; allow time for the new node to receive a snapshot and blobs.
-        #[arg(long, value_name = "SECONDS", default_value_t = 86_400, value_parser = clap::value_parser!(u64).range(1..=2_592_000))]
+        #[arg(long, value_name = "SECONDS", default_value_t = 86_400, value_parser = crate::values::seconds::<2_592_000>)]
         timeout: u64,
     },
     /// Copy a node's blobs to other nodes and wait until it can be removed. It continues to serve requests.

@@ -35,7 +35,7 @@ pub(crate) struct DrainArguments {
     #[arg(long, conflicts_with = "timeout")]
     no_wait: bool,
     /// Stop waiting after this timeout; the drain continues in the background.
-    #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u64).range(1..=2_592_000))]
+    #[arg(long, value_name = "SECONDS", value_parser = crate::values::seconds::<2_592_000>)]
     timeout: Option<u64>,
 }
 

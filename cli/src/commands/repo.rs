@@ -18,7 +18,7 @@ use crate::plan;
 pub(crate) enum Command {
     /// List repositories with their sizes. UNIQUE is the part that no other repository shares.
     List {
-        /// Only names that contain this text.
+        /// Only names that contain this text, or that match a pattern such as 'shop/*'.
         search: Option<String>,
         /// Include empty repositories that garbage collection has not removed yet.
         #[arg(long)]

@@ -37,10 +37,12 @@ pub(crate) async fn run(
         principal: arguments.principal.unwrap_or_default(),
         request_id: arguments.id.unwrap_or_default(),
         kind: arguments.kind.unwrap_or_default(),
-        limit: arguments.limit,
+        limit: arguments.limit + 1,
     });
     let mut health = HealthClient::new(endpoints.connection().await?);
-    let listed = health.list_requests(wanted).await?.into_inner();
+    let mut listed = health.list_requests(wanted).await?.into_inner();
+    output::cut(&mut listed.requests, arguments.limit as usize, "request");
+    output::count_listed(listed.requests.len());
     match format {
         Format::Json => println!("{:#}", json!(listed)),
         Format::Table if listed.requests.is_empty() => {

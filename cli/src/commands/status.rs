@@ -35,7 +35,7 @@ const COLUMNS: [&str; 9] = [
 pub(crate) struct Arguments {
     /// Refresh at this interval (2 seconds if omitted) until interrupted.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "2",
-        value_parser = clap::value_parser!(u64).range(1..))]
+        value_parser = crate::values::seconds::<{ u64::MAX }>)]
     watch: Option<u64>,
 }
 

@@ -16,9 +16,9 @@ use crate::{plan, reference};
 pub(crate) enum Command {
     /// List the tags of a repository, by name.
     List {
-        /// Repository name.
+        /// Repository name, or REPOSITORY:SEARCH.
         repository: String,
-        /// Only tags that contain this text.
+        /// Only tags that contain this text, or that match a pattern such as 'v1.*'.
         search: Option<String>,
     },
     /// Delete a tag. Its manifest stays, and `tag restore` undoes it.
@@ -72,9 +72,14 @@ pub(crate) async fn run(
             let request = client::request(TagHistoryRequest {
                 repository,
                 tag,
-                limit,
+                // A limit of 0 selects the node's default.
+                limit: limit.saturating_add(u32::from(limit > 0)),
             });
-            let events = client.tag_history(request).await?.into_inner().events;
+            let mut events = client.tag_history(request).await?.into_inner().events;
+            if limit > 0 {
+                output::cut(&mut events, limit as usize, "change");
+            }
+            output::count_listed(events.len());
             print_history(&events, format);
         }
         Command::Restore {
@@ -143,9 +148,11 @@ async fn list(
     search: Option<String>,
 ) -> Result<(), CommandError> {
     let (mut content, mut tags) = (client::content(endpoints).await?, Vec::new());
+    let (repository, search) =
+        reference::with_tag_pattern(repository, search.unwrap_or_default(), "");
     let mut wanted = ListTagsRequest {
         repository,
-        search: search.unwrap_or_default(),
+        search,
         after: None,
     };
     loop {

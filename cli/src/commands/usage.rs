@@ -30,6 +30,7 @@ pub(crate) async fn run(
     };
     let report = client::content(endpoints).await?.usage(wanted).await?;
     let report = report.into_inner();
+    output::count_listed(report.repositories.len());
     if format == Format::Json {
         println!("{:#}", json!(report));
     } else {

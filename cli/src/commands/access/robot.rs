@@ -17,7 +17,7 @@ const JWKS_MAX_BYTES: u64 = 128 * 1024;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Add a robot and print its token once. With --oidc-issuer, no token is created, and the robot logs in with OIDC
-    /// ID tokens.
+    /// ID tokens. To replace a robot's token later, run `token create robot:NAME`, and `token revoke` for the old one.
     Add {
         /// Robot name.
         name: String,

@@ -31,6 +31,7 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, arguments: Argume
         .explain(wanted)
         .await?
         .into_inner();
+    output::count_listed(usize::from(reply.state != "absent"));
     match format {
         Format::Json => println!("{:#}", json!(reply)),
         Format::Table => print!("{}", text(&reply)),

@@ -14,6 +14,9 @@ use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format};
 use crate::plan;
 
+/// The number of releases after which a node cuts the list.
+const LISTED_MAX: usize = 100;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Move the tags of a release file in one step. Promoting between repositories copies no blob.
@@ -80,6 +83,10 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
                 .await?
                 .into_inner()
                 .releases;
+            if releases.len() == LISTED_MAX {
+                let note = format!("the list shows only the newest {LISTED_MAX} releases");
+                output::remark("note", &note);
+            }
             output::list(
                 format,
                 &releases,

@@ -8,6 +8,7 @@ use super::{Outcome, connect, list, remove, save};
 use crate::client::Endpoints;
 use crate::output::{self, Format};
 use crate::plan;
+use crate::reference::with_tag_pattern;
 
 const COLUMNS: [&str; 8] = [
     "repositories",
@@ -79,8 +80,9 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
             keep_tags,
             untagged,
         } => {
+            let (tagged, tags) = with_tag_pattern(repositories.clone(), tags, "*");
             let entry = json!({
-                "repositories": repositories, "tags": tags, "keep_last": keep_last,
+                "repositories": tagged, "tags": tags, "keep_last": keep_last,
                 "pushed_within": pushed_within, "pulled_within": pulled_within, "keep_tags": keep_tags,
             });
             let entry = untagged.map_or(
@@ -108,10 +110,13 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
             tags,
             untagged,
         } => {
-            let name = format!(
-                "{repositories} {}",
-                if untagged { "(untagged)" } else { &tags }
-            );
+            let tags = if untagged {
+                "(untagged)".to_owned()
+            } else {
+                tags
+            };
+            let (repositories, tags) = with_tag_pattern(repositories, tags, "*");
+            let name = format!("{repositories} {tags}");
             remove(endpoints, format, "retention", name).await
         }
         Command::Run { repositories } => run_now(endpoints, format, repositories).await,

@@ -9,6 +9,7 @@ use super::{Outcome, connect, image, list, remove, save, with_exempt};
 use crate::client::{CommandError, Endpoints, request};
 use crate::commands::access::read_text;
 use crate::output::Format;
+use crate::reference::with_tag_pattern;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Immutable {
@@ -89,6 +90,7 @@ pub(super) async fn immutable(
 ) -> Outcome {
     match command {
         Immutable::Add { repositories, tags } => {
+            let (repositories, tags) = with_tag_pattern(repositories, tags, "*");
             save(
                 endpoints,
                 format,
@@ -107,6 +109,7 @@ pub(super) async fn immutable(
             .await
         }
         Immutable::Remove { repositories, tags } => {
+            let (repositories, tags) = with_tag_pattern(repositories, tags, "*");
             remove(
                 endpoints,
                 format,

@@ -35,6 +35,13 @@ pub(crate) async fn run(
     format: Format,
     arguments: Arguments,
 ) -> Result<(), CommandError> {
+    if !arguments.path.exists()
+        && let Some(advice) = crate::guesses::for_import(&arguments.path.to_string_lossy())
+    {
+        return Err(refused(format!(
+            "there is no such file or directory; {advice}"
+        )));
+    }
     let options = arguments.options.to_wire()?;
     let selection = Selection {
         repositories: arguments.repos,

@@ -1,0 +1,145 @@
+//! Names the right command for a command that people are likely to guess. The guessed command is never run.
+
+use clap::Command;
+
+/// Each entry has the guessed words that follow a command, and the advice to print. An empty command stands for
+/// `clusterctl` itself.
+#[rustfmt::skip]
+const GUESSES: &[(&str, &[&str], &str)] = &[
+    ("", &["team", "teams", "project", "namespace"],
+     "a team is a repository pattern with an owner: run `clusterctl grant add user:NAME owner 'TEAM/*'`"),
+    ("", &["promote", "copy", "cp", "retag"], PROMOTE),
+    ("", &["rename", "move", "mv"], RENAME),
+    ("", &["search", "images", "image", "which"], SEARCH),
+    ("", &["tags"], "to list tags, run `clusterctl tag list REPOSITORY`"),
+    ("", &["repos", "repository", "repositories", "list", "ls"], "to list repositories, run `clusterctl repo list`"),
+    ("", &["inspect", "show", "describe", "info"], INSPECT),
+    ("", &["block", "unblock", "quarantine", "ban"], BLOCK),
+    ("", &["lock", "protect", "hold"], LOCK),
+    ("", &["history", "rollback", "undo"],
+     "`clusterctl tag history REPOSITORY:TAG` lists a tag's changes, and `clusterctl tag restore` moves it back"),
+    ("", &["delete", "remove", "rm"], "use `clusterctl tag delete`, `manifest delete` or `repo delete`"),
+    ("", &["push", "pull", "build"], "clusterctl transfers no single images; use a client such as docker, podman or oras"),
+    ("", &["log", "logs"], "`clusterctl audit list` shows changes, and `clusterctl requests` shows refused and failed requests"),
+    ("", &["passwd", "password"], "change your own password on the page /ui/account; an operator runs `clusterctl user passwd NAME`"),
+    ("", &["access", "permissions", "who"], ACCESS),
+    ("", &["cve", "vulnerabilities"], "run `clusterctl scan show IMAGE`, or `clusterctl scan find CVE-ID`"),
+    ("repo", &["rename", "move", "mv", "copy"], RENAME),
+    ("repo", &["search", "find"], SEARCH),
+    ("repo", &["add", "create"], "a repository is created by the first push to it"),
+    ("repo", &["access", "members", "permissions"], ACCESS),
+    ("repo", &["tags"], "to list tags, run `clusterctl tag list REPOSITORY`"),
+    ("tag", &["promote", "add", "create", "set", "cp", "move"], PROMOTE),
+    ("tag", &["rename", "mv"], "run `clusterctl tag copy REPOSITORY:OLD REPOSITORY:NEW`, and then `clusterctl tag delete REPOSITORY:OLD`"),
+    ("tag", &["search", "find"], SEARCH),
+    ("tag", &["show", "inspect"], INSPECT),
+    ("tag", &["block", "unblock"], BLOCK),
+    ("tag", &["lock", "protect"], LOCK),
+    ("tag", &["rollback", "undo"], "run `clusterctl tag restore REPOSITORY:TAG --revision REVISION`, with a revision from `tag history`"),
+    ("manifest", &["show", "inspect"], INSPECT),
+    ("release", &["promote"], PROMOTE),
+    ("robot", &["rotate", "token"], "run `clusterctl token create robot:NAME`, and then `clusterctl token revoke` for the old token"),
+];
+
+const ACCESS: &str = "to see who has access, run `clusterctl grant list REPOSITORY`";
+const BLOCK: &str =
+    "run `clusterctl manifest block IMAGE --reason TEXT`, or `clusterctl manifest unblock IMAGE`";
+const INSPECT: &str =
+    "run `clusterctl explain REPOSITORY:TAG`, or open the image's page in the web UI";
+const LOCK: &str =
+    "to keep a tag from being moved or deleted, run `clusterctl immutable add REPOSITORY:TAG`";
+const PROMOTE: &str = "to promote an image, run `clusterctl tag copy SOURCE TARGET`";
+const RENAME: &str = "a repository cannot be renamed in place: copy its tags with `clusterctl tag copy` or \
+    `clusterctl release apply`, and then run `clusterctl repo delete`";
+const SEARCH: &str = "to search for images, run `clusterctl find TEXT`";
+
+/// Verbs that people use for each other. A command usually has only one verb of each set.
+const SYNONYMS: [&[&str]; 3] = [
+    &["add", "set", "create", "new", "apply"],
+    &["remove", "delete", "revoke", "unset"],
+    &["list", "show", "status", "get"],
+];
+
+/// Returns advice if `word`, which is no subcommand of `command`, is a likely guess. `path` has the words of `command`
+/// without the program's name, and `rest` has the words that were typed after `word`.
+pub(crate) fn advice(command: &Command, path: &str, word: &str, rest: &[String]) -> Option<String> {
+    let word = word.to_lowercase();
+    let is_guess =
+        |(parent, words, _): &&(&str, &[&str], &str)| *parent == path && words.contains(&&*word);
+    if let Some((.., advice)) = GUESSES.iter().find(is_guess) {
+        return Some((*advice).to_owned());
+    }
+    let verbs = SYNONYMS
+        .iter()
+        .find(|verbs| !path.is_empty() && verbs.contains(&&*word))?;
+    let verb = verbs
+        .iter()
+        .find(|verb| command.find_subcommand(verb).is_some())?;
+    let mut line = vec!["clusterctl".to_owned(), path.to_owned(), (*verb).to_owned()];
+    line.extend(
+        rest.iter()
+            .map(|word| input::shell_word(&input::without_password(word))),
+    );
+    Some(format!("you may mean `{}`", line.join(" ")))
+}
+
+/// Returns advice if the argument of `clusterctl import` looks like another registry instead of a file.
+pub(crate) fn for_import(path: &str) -> Option<String> {
+    let image = oci::TypedImage::parse(&format!("{}/", path.trim_end_matches('/')));
+    let host = image.host.filter(|host| oci::is_host(host))?;
+    let is_file = [".tar", ".gz", ".tgz", ".zst", ".xz", ".bz2"]
+        .iter()
+        .any(|end| host.ends_with(end));
+    (!is_file).then(|| {
+        format!(
+            "`import` reads only files; to copy images from the registry {host}, run `clusterctl \
+             sync add NAME --from {host} --repos PATTERN`"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_guess_is_no_command_and_its_advice_names_only_commands() {
+        let program = crate::program();
+        for (path, words, advice) in GUESSES {
+            let parent = program.find_subcommand(path).unwrap_or(&program);
+            assert!(
+                words
+                    .iter()
+                    .all(|word| parent.find_subcommand(word).is_none()),
+                "{words:?}"
+            );
+            for line in advice.split("`clusterctl ").skip(1) {
+                let mut command = &program;
+                let mut words = line.split([' ', '`']);
+                while command.has_subcommands() {
+                    command = command
+                        .find_subcommand(words.next().unwrap())
+                        .expect(advice);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_host_gets_advice_for_import() {
+        for path in [
+            "old.test",
+            "old.test:5000",
+            "https://old.test/v2/",
+            "old.test/shop/api:v1",
+        ] {
+            assert!(
+                for_import(path).unwrap().contains("--from old.test"),
+                "{path}"
+            );
+        }
+        for path in ["images.tar", "./layout", "/srv/a.b", "layout", "../a", "-"] {
+            assert_eq!(for_import(path), None, "{path}");
+        }
+    }
+}
