@@ -38,7 +38,8 @@ pub fn known_age(history: &[TagChange]) -> Option<Timestamp> {
         .filter(|time| time.0 > 0 && last.digest.is_some())
 }
 
-fn dated(history: &[TagChange]) -> Option<TagChange> {
+/// Like [`last_change`], for a tag whose history has been read already. `history` must be ordered newest first.
+pub fn dated(history: &[TagChange]) -> Option<TagChange> {
     let mut last = history.first()?.clone();
     let is_copied = last.subject == IMPORT_SUBJECT || last.subject.starts_with(SYNC_SUBJECT_PREFIX);
     if is_copied

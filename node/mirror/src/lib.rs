@@ -21,7 +21,7 @@ pub mod selection;
 mod store;
 pub mod sync;
 
-pub use age::{TAG_TIME_HEADER, known_age, last_change};
+pub use age::{TAG_TIME_HEADER, dated, known_age, last_change};
 pub use assumed::Assumed;
 pub use error::{MirrorError, optional};
 pub use local::Local;

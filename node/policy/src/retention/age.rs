@@ -2,10 +2,11 @@
 //! other tags out of the newest N.
 
 use std::cmp::Reverse;
+use std::collections::HashMap;
 
 use metadata::age::{Now, Stamp};
 use metadata::ids::LogIndex;
-use metadata::query::{self, TagRecord};
+use metadata::query::{self, TagChange, TagRecord};
 use metadata::view::{MetadataView, ViewError};
 use oci::{RepositoryName, Tag};
 
@@ -37,14 +38,7 @@ pub(super) struct Aged {
 }
 
 impl Aged {
-    fn load(
-        view: &dyn MetadataView,
-        name: &RepositoryName,
-        tag: Tag,
-        record: TagRecord,
-        now_ms: u64,
-    ) -> Result<Aged, ViewError> {
-        let last = mirror::last_change(view, name, &tag)?;
+    fn new(tag: Tag, record: TagRecord, last: Option<TagChange>, now_ms: u64) -> Aged {
         let arrived_ms = last.as_ref().map_or(now_ms, |change| change.proposed_at.0);
         let log_time = last.as_ref().and_then(|change| change.log_time);
         let origin = match last.map(|last| last.source_time.map(|time| time.0)) {
@@ -52,7 +46,7 @@ impl Aged {
             Some(Some(time_ms)) => Origin::Dated(time_ms.min(arrived_ms)),
             Some(None) => Origin::Here,
         };
-        Ok(Aged {
+        Aged {
             tag,
             record,
             arrived: Stamp {
@@ -61,7 +55,7 @@ impl Aged {
             },
             origin,
             key: (arrived_ms, record.index),
-        })
+        }
     }
 
     /// Returns a lower bound on the tag's age. For an imported tag, this includes the age that it had on arrival. The
@@ -87,12 +81,18 @@ pub(super) fn newest_first(
     name: &RepositoryName,
     now_ms: u64,
 ) -> Result<Vec<Aged>, ViewError> {
+    // One pass over all histories is several times faster than a seek for each tag.
+    let mut last_changes = HashMap::new();
+    query::tag_histories(view, name, |tag, history| {
+        let last = mirror::dated(history).filter(|last| last.digest.is_some());
+        last_changes.extend(last.map(|last| (tag, last)));
+    })?;
     let tags = query::tags_set_since(view, name, LogIndex(0), None, usize::MAX)?.into_iter();
-    let tags = tags
-        .map(|(tag, record)| Aged::load(view, name, tag, record, now_ms))
-        .collect::<Result<Vec<_>, _>>()?;
     let (mut dated, mut others): (Vec<_>, Vec<_>) = tags
-        .into_iter()
+        .map(|(tag, record)| {
+            let last = last_changes.remove(&tag);
+            Aged::new(tag, record, last, now_ms)
+        })
         .partition(|one| matches!(one.origin, Origin::Dated(_)));
     // Order the tags without a source timestamp by log index, because the nodes' clocks may disagree.
     others.sort_by_key(|one| one.record.index);

@@ -1,6 +1,6 @@
 //! Predicts how the retention rules will affect a single image, or the images in owners' image sets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use metadata::keep::{self, Deleter, Reason, Reasons};
 use metadata::resource::Stored;
@@ -10,7 +10,7 @@ use oci::{Digest, Reference, RepositoryName, Tag, glob_matches};
 use proto::resource::RetentionRule;
 
 use super::freed::freed;
-use super::plan::{Retentions, decide, deleter_of, is_deciding, untagged_rule};
+use super::plan::{Retentions, decide, decide_among, deleter_of, is_deciding, untagged_rule};
 use super::{UNTAGGED_REASON, times_of};
 
 type Read<T> = Result<T, ViewError>;
@@ -26,15 +26,21 @@ pub struct Outlook {
     pub deleted: Option<&'static str>,
 }
 
-/// Predicts what the next retention run will do with one image. This is as slow as a dry run of the whole repository,
-/// because a tag's rank depends on all other tags.
+/// Predicts what the next retention run will do with one image. If the repository has a retention rule, this reads all of
+/// its tags, because a tag's rank depends on the others.
 pub fn outlook(
     view: &dyn MetadataView,
     name: &RepositoryName,
     digest: Digest,
     now_ms: u64,
 ) -> Read<Outlook> {
-    let plan = decide(view, name, times_of(view, now_ms)?)?;
+    // The image's fate depends only on its own tags, and on the indexes above it and their tags.
+    let (mut pending, mut above) = (vec![digest], HashSet::from([digest]));
+    while let Some(child) = pending.pop() {
+        let indexes = query::referencing(view, name, &child, usize::MAX)?;
+        pending.extend(indexes.into_iter().filter(|index| above.insert(*index)));
+    }
+    let plan = decide_among(view, name, times_of(view, now_ms)?, Some(&above))?;
     let mut outlook = Outlook::default();
     let is_untagged = query::manifest(view, name, &digest)?
         .is_some_and(|record| record.unneeded_since.is_some() && record.subject.is_none());

@@ -2,14 +2,14 @@
 //! time.
 
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use metadata::age::{Now, Stamp};
 use metadata::ids::{LogIndex, LogTime};
 use metadata::keep::{Deleter, Reason, Reasons};
 use metadata::policy::{self, Pulls};
-use metadata::query::{self, Attachments};
+use metadata::query::{self, Attachments, ManifestRecord};
 use metadata::resource::{self, Stored};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Algorithm, Digest, Hasher, RepositoryName, Tag, glob_matches};
@@ -258,6 +258,16 @@ impl Judge<'_> {
         Ok((kept, deleted))
     }
 
+    /// Counts a tag towards the ranks of the older tags, without deciding about it.
+    fn pass_over(&mut self, aged: &Aged) {
+        let deleter = deleter_of(self.rules, &aged.tag);
+        for (rule, ranking) in self.rules.iter().zip(&mut self.ranks) {
+            if is_deciding(rule, &aged.tag, deleter) && aged.tag.attachment().is_none() {
+                ranking.next(aged);
+            }
+        }
+    }
+
     fn decide(&mut self, aged: Aged) -> Read<Decision> {
         let digest = aged.record.digest;
         let deleter = deleter_of(self.rules, &aged.tag);
@@ -312,6 +322,16 @@ impl Judge<'_> {
 
 /// Like [`plan`], but does not compute the manifests and bytes that are freed.
 pub(super) fn decide(view: &dyn MetadataView, name: &RepositoryName, times: Times) -> Read<Plan> {
+    decide_among(view, name, times, None)
+}
+
+/// Like [`decide`], but if `only` is given, the plan covers only those manifests and their tags.
+pub(super) fn decide_among(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    times: Times,
+    only: Option<&HashSet<Digest>>,
+) -> Read<Plan> {
     let rules = policy::matching::<Retentions>(view, name)?;
     let mut plan = Plan {
         at: view.applied(),
@@ -330,9 +350,13 @@ pub(super) fn decide(view: &dyn MetadataView, name: &RepositoryName, times: Time
         sets: HashMap::new(),
     };
     for aged in age::newest_first(view, name, times.now.unix_ms)? {
-        plan.decisions.push(judge.decide(aged)?);
+        if only.is_none_or(|only| only.contains(&aged.record.digest)) {
+            plan.decisions.push(judge.decide(aged)?);
+        } else {
+            judge.pass_over(&aged);
+        }
     }
-    plan.untagged = untagged(view, name, &rules, times)?;
+    plan.untagged = untagged(view, name, &rules, times, only)?;
     judge.leave_kept_images(&mut plan)?;
     Ok(Plan { rules, ..plan })
 }
@@ -351,19 +375,29 @@ fn untagged(
     name: &RepositoryName,
     rules: &[Stored<RetentionRule>],
     times: Times,
+    only: Option<&HashSet<Digest>>,
 ) -> Read<Vec<(Digest, LogTime)>> {
     let Some(period_ms) = untagged_rule(rules).map(|rule| rule.body.untagged_ms) else {
         return Ok(Vec::new());
     };
     let (now, mut old, mut doomed) = (query::time(view)?.0, Vec::new(), Vec::new());
-    query::browse::each_manifest(view, name, |digest, record| {
+    let mut visit = |digest: Digest, record: ManifestRecord| {
         // Skip referrers, because their subject may be in another repository. Garbage collection removes referrers
         // whose subject was deleted.
         let since = record
             .unneeded_since
             .filter(|since| record.subject.is_none() && since.plus_ms(period_ms) < now);
         old.extend(since.map(|since| (digest, since)));
-    })?;
+    };
+    if let Some(only) = only {
+        for digest in only {
+            query::manifest(view, name, digest)?
+                .into_iter()
+                .for_each(|record| visit(*digest, record));
+        }
+    } else {
+        query::browse::each_manifest(view, name, visit)?;
+    }
     if !old.is_empty() {
         let earlier = metadata::cached::earlier_images(view, name)?;
         old.retain(|(digest, _)| !earlier.contains_key(digest));
