@@ -175,6 +175,8 @@ enum Command {
     /// Inspect, run, pause and resume garbage collection.
     #[command(subcommand)]
     Gc(gc::Command),
+    /// Search all repositories by name, tag or digest.
+    Find(commands::find::Arguments),
     /// List, inspect and delete repositories.
     #[command(subcommand)]
     Repo(repo::Command),
@@ -311,6 +313,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         Command::Upstream(command) => upstream::run(&nodes()?, output, command).await,
         Command::Sync(command) => sync::run(&nodes()?, output, command).await,
         Command::Skipped(command) => skipped::run(&nodes()?, output, command).await,
+        Command::Find(find) => commands::find::run(&nodes()?, output, find).await,
         Command::Repo(command) => repo::run(&nodes()?, output, command).await,
         Command::Tag(command) => tag::run(&nodes()?, output, command).await,
         Command::Manifest(command) => manifest::run(&nodes()?, output, command).await,

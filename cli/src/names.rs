@@ -35,6 +35,7 @@ fn needs_node(kind: NameKind, text: &str) -> bool {
             .is_some_and(|digest| Digest::parse(&digest).is_err());
     match kind {
         NameKind::Subject => !text.contains(':'),
+        NameKind::SubjectOrRepository => true,
         NameKind::Actor => !text.contains(':') || text.to_lowercase().starts_with("group:"),
         NameKind::Image => is_unusual || !(has_tag || has_digest),
         NameKind::Repository => is_unusual || has_tag || has_digest,

@@ -9,7 +9,10 @@ use crate::{examples, review};
 /// The headings of the main help page. Every top-level command is listed under exactly one heading.
 const TASKS: [(&str, &[&str]); 8] = [
     ("Log in", &["login", "logout", "whoami"]),
-    ("Images", &["repo", "tag", "manifest", "explain", "release"]),
+    (
+        "Images",
+        &["find", "repo", "tag", "manifest", "explain", "release"],
+    ),
     (
         "Rules",
         &[

@@ -115,6 +115,7 @@ pub const OPERATIONS: &[Operation] = &[
     row("Access/List",                Admin,    NoPlan,  &["list_grants", "list_memberships", "list_robots", "list_tokens", "list_users"], &[
         "grant list", "group list", "robot list", "token list", "user list",
     ]),
+    row("Access/ListRepositoryAccess", Owner,   NoPlan,  &["list_repository_access"], &[]),
     row("Access/Login",               Account,  NoPlan,  &[],                      &["login"]),
     row("Access/Logout",              Account,  NoPlan,  &[],                      &["logout"]),
     row("Access/PutUser",             Operator, NoPlan,  &["add_user", "set_password"], &["user add", "user passwd"]),
@@ -166,6 +167,7 @@ pub const OPERATIONS: &[Operation] = &[
     row("Content/DeleteRepository",   Maintain, Deletes, &["delete_repository"],   &["repo delete"]),
     row("Content/DeleteTag",          Maintain, Deletes, &["delete_tag"],          &["tag delete"]),
     row("Content/DeleteUntagged",     Maintain, Deletes, &["delete_untagged_images"], &[]),
+    row("Content/FindImages",         Pull,     NoPlan,  &["find_images"],         &["find"]),
     row("Content/GetRepository",      Pull,     NoPlan,  &["get_repository"],      &["repo show"]),
     row("Content/ListManifests",      Pull,     NoPlan,  &["get_image", "list_images"], &["manifest list"]),
     row("Content/ListRepositories",   Pull,     NoPlan,  &["list_repositories"],   &["repo list"]),

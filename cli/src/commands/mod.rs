@@ -11,6 +11,7 @@ pub(crate) mod debug;
 pub(crate) mod edge;
 pub(crate) mod events;
 mod explain;
+pub(crate) mod find;
 pub(crate) mod gc;
 pub(crate) mod health;
 pub(crate) mod help;

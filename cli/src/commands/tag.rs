@@ -7,6 +7,7 @@ use proto::admin::{
 };
 use serde_json::{Value, json};
 
+use super::find::TagOrder;
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
 use crate::{plan, reference};
@@ -14,12 +15,15 @@ use crate::{plan, reference};
 /// What to do with a tag.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the tags of a repository, by name.
+    /// List the tags of a repository.
     List {
         /// Repository name, or REPOSITORY:SEARCH.
         repository: String,
         /// Only tags that contain this text, or that match a pattern such as 'v1.*'.
         search: Option<String>,
+        /// The order of the tags. With version, the highest version comes first.
+        #[arg(long, value_enum, value_name = "ORDER", default_value_t = TagOrder::Name)]
+        sort: TagOrder,
     },
     /// Delete a tag. Its manifest stays, and `tag restore` undoes it.
     Delete {
@@ -58,7 +62,11 @@ pub(crate) async fn run(
     command: Command,
 ) -> Result<(), CommandError> {
     match command {
-        Command::List { repository, search } => list(endpoints, format, repository, search).await?,
+        Command::List {
+            repository,
+            search,
+            sort,
+        } => list(endpoints, format, repository, search, sort).await?,
         Command::Delete { repository, tag } => {
             delete(endpoints, format, &repository, tag.as_deref()).await?
         }
@@ -146,6 +154,7 @@ async fn list(
     format: Format,
     repository: String,
     search: Option<String>,
+    sort: TagOrder,
 ) -> Result<(), CommandError> {
     let (mut content, mut tags) = (client::content(endpoints).await?, Vec::new());
     let (repository, search) =
@@ -154,6 +163,7 @@ async fn list(
         repository,
         search,
         after: None,
+        by_version: sort == TagOrder::Version,
     };
     loop {
         let page = content

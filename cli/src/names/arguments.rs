@@ -38,6 +38,7 @@ const GRAMMARS: &[(&str, &str, Grammar)] = &[
     ("explain", "principal", Name(Subject)),
     ("grant add", "repositories", Name(Pattern)),
     ("grant add", "subject", Name(Subject)),
+    ("grant list", "subject", Name(NameKind::SubjectOrRepository)),
     ("grant remove", "repositories", Deleted(Pattern)),
     ("grant remove", "subject", Name(Subject)),
     ("group", "group", Account("group")),

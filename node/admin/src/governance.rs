@@ -1,6 +1,7 @@
 //! Applies resource documents and manages image policies.
 
 mod scans;
+mod unsearched;
 
 use std::sync::Arc;
 

@@ -33,6 +33,7 @@ mod principal;
 mod releases;
 mod remotes;
 mod removal;
+mod repository_access;
 pub mod requests;
 mod retention;
 mod retention_pause;
@@ -47,6 +48,7 @@ mod tests;
 mod tokens;
 mod typos;
 mod upgrade;
+mod users_of;
 mod webhooks;
 
 use std::sync::Arc;

@@ -52,6 +52,14 @@ impl Access for AccessService {
         }))
     }
 
+    async fn list_repository_access(
+        &self,
+        request: Request<wire::RepositoryAccessRequest>,
+    ) -> Reply<wire::RepositoryAccess> {
+        let (admin, who, wanted) = open(&self.admin, request)?;
+        reply(admin.repository_access(&who, &wanted.repositories).await)
+    }
+
     async fn set_auth(&self, request: Request<wire::SetAuthRequest>) -> Reply<wire::AccessChange> {
         changed(if request.get_ref().enabled {
             self.admin.enable_auth(OPERATOR).await

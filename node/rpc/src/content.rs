@@ -49,6 +49,14 @@ impl Content for ContentService {
         )
     }
 
+    async fn find_images(
+        &self,
+        request: Request<wire::FindImagesRequest>,
+    ) -> Reply<wire::FoundImages> {
+        let (catalog, who, wanted) = open(&self.0, request)?;
+        reply(catalog.find(&who, wanted).await)
+    }
+
     async fn read_name(&self, request: Request<wire::ReadNameRequest>) -> Reply<wire::NameReading> {
         let (catalog, who, wanted) = open(&self.0, request)?;
         reply(catalog.read_name(&who, wanted).await)
@@ -102,11 +110,12 @@ impl Content for ContentService {
             after: wanted.after,
             limit: PAGE,
         };
-        reply(
-            catalog
-                .tags(&who, &wanted.repository, query, TagOrder::Name)
-                .await,
-        )
+        let order = if wanted.by_version {
+            TagOrder::Version
+        } else {
+            TagOrder::Name
+        };
+        reply(catalog.tags(&who, &wanted.repository, query, order).await)
     }
 
     async fn list_manifests(

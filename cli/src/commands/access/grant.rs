@@ -1,12 +1,12 @@
 //! `clusterctl grant`.
 
 use clap::{Args, Subcommand};
-use proto::admin::GrantRequest;
+use proto::admin::{GrantRequest, HeldRole, RepositoryAccessRequest};
 use proto::resource::Grant;
 use serde_json::json;
 
 use super::{all, change};
-use crate::client::{CommandError, Endpoints, request};
+use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
 
 #[derive(Debug, Subcommand)]
@@ -15,9 +15,11 @@ pub(crate) enum Command {
     Add(Grants),
     /// Remove a grant. Give the same subject, role and pattern as for `grant add`.
     Remove(Grants),
-    /// List grants.
+    /// List grants, or show who has access to a repository.
     List {
-        /// List only the grants of this subject.
+        /// A subject, to list only its own grants. A repository or a pattern, to list everybody who has a role there,
+        /// including through groups and wider patterns.
+        #[arg(value_name = "SUBJECT|REPOSITORY")]
         subject: Option<String>,
     },
 }
@@ -76,6 +78,11 @@ pub(crate) async fn run(
             )
             .await?;
         }
+        Command::List {
+            subject: Some(name),
+        } if !is_subject(&name) => {
+            list_access(endpoints, format, name).await?;
+        }
         Command::List { subject } => {
             let mut grants = all::<Grant>(endpoints, "grant").await?;
             grants.retain(|(_, grant)| {
@@ -92,5 +99,37 @@ pub(crate) async fn run(
             );
         }
     }
+    Ok(())
+}
+
+fn is_subject(text: &str) -> bool {
+    text.contains(':') || ["anonymous", "authenticated"].contains(&&*text.to_lowercase())
+}
+
+async fn list_access(
+    endpoints: &Endpoints,
+    format: Format,
+    repositories: String,
+) -> Result<(), CommandError> {
+    let wanted = request(RepositoryAccessRequest { repositories });
+    let mut access = client::access(endpoints).await?;
+    let listed = access.list_repository_access(wanted).await?.into_inner();
+    let row = |one: &HeldRole| {
+        let state = if one.is_disabled { "disabled" } else { "" }.to_owned();
+        [
+            &one.subject,
+            &one.role,
+            &one.repositories,
+            &one.through,
+            &state,
+        ]
+        .map(String::clone)
+    };
+    let columns = ["SUBJECT", "ROLE", "REPOSITORIES", "THROUGH", "STATE"];
+    output::list(format, &listed.roles, columns, row, |one| json!(one));
+    listed
+        .notes
+        .iter()
+        .for_each(|note| output::remark("note", note));
     Ok(())
 }

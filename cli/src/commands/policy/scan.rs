@@ -61,7 +61,7 @@ pub(crate) enum Command {
     },
     /// List the images affected by a given vulnerability, or by any vulnerability in a given package.
     Find {
-        /// A vulnerability ID such as CVE-2026-1234, or a package name such as openssl.
+        /// A vulnerability ID such as CVE-2026-1234, or the name of a package or source package, such as openssl.
         id: String,
     },
 }
@@ -243,6 +243,9 @@ async fn find(endpoints: &Endpoints, format: Format, id: String) -> Outcome {
             .await?
             .into_inner();
         images.extend(page.images);
+        page.notes
+            .iter()
+            .for_each(|note| output::remark("note", note));
         wanted.after = page.next;
         if wanted.after.is_empty() {
             break;

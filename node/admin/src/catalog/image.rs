@@ -40,6 +40,13 @@ pub struct Image {
     pub summary: Option<ImageSummary>,
     /// The first 100 tags that point to the manifest.
     pub tags: Vec<String>,
+    /// The first 100 tags of the indexes that list this manifest as one of their platforms.
+    pub index_tags: Vec<String>,
+    /// The source commit, from the annotation or label `org.opencontainers.image.revision`. An index without that
+    /// annotation gets the commit of its first platform. Empty if the image names none.
+    pub source_commit: String,
+    /// The source repository, from the annotation or label `org.opencontainers.image.source`.
+    pub source_url: String,
     /// The digest in the manifest's `subject` field, if it has one.
     pub subject: Option<String>,
     /// The annotations of the manifest.
@@ -110,6 +117,22 @@ impl Catalog {
     /// Returns the details of an image. `reference` is a tag or a digest.
     #[crate::boxed]
     pub async fn image(&self, principal: &Principal, name: &str, reference: &str) -> Result<Image> {
+        let mut image = self.one_manifest(principal, name, reference).await?;
+        let first = image.platforms.iter().find(|one| one.size_bytes.is_some());
+        if let Some(first) = first.filter(|_| image.source_commit.is_empty())
+            && let Ok(platform) = self.one_manifest(principal, name, &first.digest).await
+        {
+            (image.source_commit, image.source_url) = (platform.source_commit, platform.source_url);
+        }
+        Ok(image)
+    }
+
+    async fn one_manifest(
+        &self,
+        principal: &Principal,
+        name: &str,
+        reference: &str,
+    ) -> Result<Image> {
         let (name, reference) = (RepositoryName::parse(name)?, Reference::parse(reference)?);
         principal.require(&name, Role::Pull)?;
         let repository = name.clone();
@@ -140,6 +163,17 @@ impl Catalog {
                 image.config = Some(ImageConfig::of(&json));
             }
         }
+        let labels = image.config.as_ref().map(|config| &config.labels);
+        [image.source_commit, image.source_url] = ["revision", "source"].map(|name| {
+            let key = format!("org.opencontainers.image.{name}");
+            let value = image
+                .annotations
+                .get(&key)
+                .or(labels.and_then(|labels| labels.get(&key)));
+            value
+                .map(|value| format!("{value:.300}"))
+                .unwrap_or_default()
+        });
         Ok(image)
     }
 
@@ -207,6 +241,10 @@ fn describe(
         subject: record.subject.map(|subject| subject.to_string()),
         ..Image::default()
     };
+    for index in query::referencing(view, name, &digest, LISTED_MAX)? {
+        let tags = browse::tags_of(view, name, &index, LISTED_MAX - image.index_tags.len())?;
+        image.index_tags.extend(tags.iter().map(Tag::to_string));
+    }
     let Loaded::Parsed(manifest, body) = manifests.load(&digest)? else {
         return Ok((image, None));
     };

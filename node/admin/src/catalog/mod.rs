@@ -5,6 +5,7 @@ mod changes;
 mod config;
 mod deletes;
 mod descriptions;
+mod find;
 mod image;
 mod manifests;
 mod repositories;
@@ -14,6 +15,7 @@ mod summary;
 mod tags;
 mod untagged;
 mod usage;
+mod versions;
 mod vulnerabilities;
 
 use std::sync::Arc;
@@ -29,6 +31,7 @@ pub use config::{Chart, ImageConfig};
 pub use image::{Attachment, Image, Layer, Platform};
 pub use repositories::Query;
 pub use restores::DeletedPage;
+pub(crate) use summary::is_runnable;
 pub(crate) use tags::is_attached;
 pub use tags::{History, HistoryEntry, SORTED_MAX, TagOrder, TagView};
 

@@ -95,6 +95,16 @@ impl<'v> Manifests<'v> {
     }
 }
 
+/// Returns true if the manifest is a container image, as opposed to an index, a chart or another artifact.
+pub(crate) fn is_runnable(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> Result<bool> {
+    let loaded = Manifests::new(view, name).load(digest)?;
+    Ok(matches!(loaded, Loaded::Parsed(manifest, _) if kind(&manifest) == "image"))
+}
+
 /// Returns the platform name of an index entry. Returns `None` for `unknown/unknown`, which BuildKit uses for
 /// attestations.
 pub(super) fn platform(child: &Descriptor) -> Option<String> {

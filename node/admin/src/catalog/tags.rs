@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::summary::Manifests;
+use super::versions::{self, Firsts};
 use super::{Catalog, Query, unknown};
-use crate::{AdminError, Principal, Result};
+use crate::{AdminError, Principal, Result, plan};
 
 /// The maximum number of tags that can be sorted by time. There is a limit because sorting reads every tag.
 pub const SORTED_MAX: usize = 5000;
@@ -29,6 +30,8 @@ pub enum TagOrder {
     Name,
     /// Sorted by when the tag was last set, newest first.
     Pushed,
+    /// Sorted as versions, highest first. Tags that are no versions come last.
+    Version,
 }
 
 /// The options for listing tags.
@@ -115,6 +118,7 @@ impl Catalog {
                     is_wanted,
                 )?,
                 TagOrder::Pushed => newest(view, &name, &query, is_wanted)?,
+                TagOrder::Version => highest(view, &name, &query, is_wanted)?,
             };
             let ((tags, next), mut manifests) = (
                 page.ok_or_else(|| unknown(&name))?,
@@ -237,6 +241,32 @@ pub(crate) fn is_attached(tag: &str) -> bool {
         && tag.split_once('.').is_some_and(|(digest, suffix)| {
             digest.len() == 71 && Tag::COSIGN_SUFFIXES.contains(&suffix)
         })
+}
+
+/// Returns a page of tags, highest version first.
+fn highest(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    query: &Query,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<Option<browse::Page<(Tag, TagRecord)>>> {
+    let after = query.after.as_deref().map(|tag| versions::key(tag, true));
+    let mut firsts = Firsts::new(after, query.limit() + 1);
+    plan::each_tag(view, name, |tag, _| {
+        if is_wanted(tag.as_str()) {
+            firsts.offer(versions::key(tag.as_str(), true), tag);
+        }
+    })?;
+    let (mut tags, mut next) = (firsts.into_values(), None);
+    if tags.len() > query.limit() {
+        tags.pop();
+        next = tags.last().map(Tag::to_string);
+    }
+    let mut page = Vec::new();
+    for tag in tags {
+        page.extend(query::tag(view, name, &tag)?.map(|record| (tag, record)));
+    }
+    Ok(query::repository_exists(view, name)?.then_some((page, next)))
 }
 
 /// Returns a page of tags, newest first. The pagination cursor has the form `REVISION:TAG`.

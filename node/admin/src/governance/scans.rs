@@ -4,7 +4,7 @@ use access::Role;
 use oci::{Digest, Reference, RepositoryName};
 use proto::admin::{AffectedImages, ImageVerdict};
 
-use super::Governance;
+use super::{Governance, unsearched};
 use crate::{Principal, Result, blocking};
 
 impl Governance {
@@ -53,7 +53,7 @@ impl Governance {
         self.inspect(principal, name, &verdict.digest).await
     }
 
-    /// Returns one page of the images affected by the given vulnerability ID or package name. Only includes images that
+    /// Returns one page of the images affected by the given vulnerability ID, package or source package. Only includes images that
     /// the principal may pull.
     #[crate::boxed]
     pub async fn find_vulnerability(
@@ -72,13 +72,14 @@ impl Governance {
         );
         blocking(move || {
             admin.look(|view| {
-                Ok(policy::scan::affected_at(
-                    view,
-                    &id,
-                    &after,
-                    admin.now_ms(),
-                    |name| principal.require(name, Role::Pull).is_ok(),
-                )?)
+                let is_visible =
+                    |name: &RepositoryName| principal.require(name, Role::Pull).is_ok();
+                let mut page =
+                    policy::scan::affected_at(view, &id, &after, admin.now_ms(), is_visible)?;
+                if page.next.is_empty() {
+                    page.notes = unsearched::notes(view, &id, is_visible)?;
+                }
+                Ok(page)
             })
         })
         .await

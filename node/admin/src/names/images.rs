@@ -9,8 +9,8 @@ use super::{Reader, reading};
 use crate::Result;
 
 impl Reader<'_> {
-    pub(super) fn image(&self, request: &ReadNameRequest) -> Result<NameReading> {
-        let (typed, kind) = (request.text.trim(), request.kind());
+    pub(super) fn image(&self, request: &ReadNameRequest, kind: NameKind) -> Result<NameReading> {
+        let typed = request.text.trim();
         let (mut image, mut notes) = (TypedImage::parse(typed), Vec::new());
         let dropped = self.drop_own_host(&mut image, &request.host)?;
         // The target of an event may be an account, a path or a rule, which must stay as it was typed.

@@ -35,11 +35,16 @@ impl Reader<'_> {
                 format!("the name is too long: it may have at most {TEXT_MAX_BYTES} bytes");
             return Err(Invalid(problem).into());
         }
-        let is_principal = matches!(request.kind(), NameKind::Subject | NameKind::Actor);
-        let mut reading = match request.kind() {
+        let kind = match request.kind() {
+            NameKind::SubjectOrRepository if self.is_subject(&request.text)? => NameKind::Subject,
+            NameKind::SubjectOrRepository => NameKind::Repository,
+            kind => kind,
+        };
+        let is_principal = matches!(kind, NameKind::Subject | NameKind::Actor);
+        let mut reading = match kind {
             NameKind::Subject => self.subject(&request.text)?,
             NameKind::Actor => self.actor(&request.text)?,
-            _ => self.image(request)?,
+            _ => self.image(request, kind)?,
         };
         if request.suggests && reading.suggestion.is_empty() {
             let nearest = if is_principal {

@@ -57,6 +57,19 @@ impl Reader<'_> {
         Ok(known)
     }
 
+    /// Returns true if `text` is better read as a user, robot or group than as a repository.
+    pub(super) fn is_subject(&self, text: &str) -> Result<bool> {
+        let text = text.trim();
+        Ok(if Subject::parse(text).is_ok() {
+            true
+        } else if text.contains(['/', '*', ':']) {
+            false
+        } else {
+            self.known_subjects()?.contains(&self.subject(text)?.name)
+                || !self.has_repository(&text.to_lowercase())?
+        })
+    }
+
     /// Reads a name without a kind as a user, unless only a robot or a group has that name.
     pub(super) fn subject(&self, text: &str) -> Result<NameReading> {
         let text = text.trim();

@@ -3,6 +3,7 @@
 use oci::{Digest, DigestPrefix, RepositoryName};
 
 use super::repository;
+use crate::ids::RepositoryId;
 use crate::key::{self, Reader, Table};
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
@@ -26,4 +27,26 @@ pub fn manifests_with_prefix(
         parts.number()?;
         Ok(Some(parts.digest()?).filter(|digest| prefix.matches(digest)))
     })
+}
+
+/// Returns the blobs and child manifests that a live manifest of any repository references, and whose digests start with
+/// `prefix`.
+pub fn referenced_with_prefix(
+    view: &dyn MetadataView,
+    prefix: &DigestPrefix,
+) -> Result<Vec<Digest>, ViewError> {
+    let start = [key::table(Table::Edge), prefix.key()].concat();
+    let (mut found, mut after) = (Vec::new(), None);
+    for _ in 0..MATCHES_MAX {
+        let next = scan::page(view, &start, after.as_deref(), 1, |key, _| {
+            Ok(Some(Reader::new(Table::Edge, key)?.digest()?))
+        })?;
+        let Some(digest) = next.first().copied() else {
+            break;
+        };
+        found.extend(Some(digest).filter(|digest| prefix.matches(digest)));
+        // Skip the other references to this digest. A base layer may have one in every image.
+        after = Some(key::edges_of(&digest, RepositoryId(u64::MAX)));
+    }
+    Ok(found)
 }

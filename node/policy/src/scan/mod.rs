@@ -184,6 +184,7 @@ fn shown(finding: Finding, rules: &[Stored<ScanRule>], now_ms: u64) -> ShownFind
         severity: severity_name(finding.severity).to_owned(),
         id: finding.id,
         package: finding.package,
+        source_package: finding.source_package,
         installed: finding.installed,
         fixed: finding.fixed,
     }
@@ -249,7 +250,7 @@ pub fn affected(
     affected_at(view, id, after, u64::MAX, is_visible)
 }
 
-/// Returns a page of the stored images with a finding whose vulnerability ID or package name is `id`. Images whose list
+/// Returns a page of the stored images with a finding whose vulnerability ID, package or source package is `id`. Images whose list
 /// of findings was truncated are included too, because they may be affected. Only repositories that pass `is_visible`
 /// are searched.
 pub fn affected_at(
@@ -266,7 +267,7 @@ pub fn affected_at(
         }
         let result = result(view, &repository, &digest)?;
         let finding = result.findings.into_iter().find(|finding| {
-            [&finding.id, &finding.package]
+            [&finding.id, &finding.package, &finding.source_package]
                 .iter()
                 .any(|text| text.eq_ignore_ascii_case(id))
         });

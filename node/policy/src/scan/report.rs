@@ -53,6 +53,32 @@ struct System {
 #[serde(rename_all = "PascalCase")]
 struct Scanned {
     vulnerabilities: Option<Vec<Vulnerability>>,
+    packages: Option<Vec<Package>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Package {
+    name: String,
+    src_name: String,
+}
+
+impl Scanned {
+    /// Returns the findings of one scanned target. Trivy names the source packages only in its list of all packages.
+    fn into_findings(self) -> Vec<Finding> {
+        let packages = self.packages.into_iter().flatten();
+        let differing = packages.filter(|one| one.src_name != one.name);
+        let sources = BTreeMap::from_iter(differing.map(|one| (one.name, one.src_name)));
+        let finding = |found: Vulnerability| {
+            let source = sources.get(&found.pkg_name);
+            found.into_finding(source.map_or("", String::as_str))
+        };
+        self.vulnerabilities
+            .into_iter()
+            .flatten()
+            .map(finding)
+            .collect()
+    }
 }
 
 #[derive(Default, Deserialize)]
@@ -93,13 +119,14 @@ impl Vulnerability {
             .unwrap_or(0)
     }
 
-    fn into_finding(self) -> Finding {
+    fn into_finding(self, source_package: &str) -> Finding {
         let short = |text: &str| format!("{text:.128}");
         Finding {
             severity: parse_severity(&self.severity).unwrap_or_default().into(),
             score: self.score(),
             id: short(&self.id),
             package: short(&self.pkg_name),
+            source_package: short(source_package),
             installed: short(&self.installed_version),
             fixed: short(&self.fixed_version),
             description: short(if self.title.is_empty() {
@@ -136,12 +163,8 @@ fn findings(report: &[u8]) -> Result<ScanResult, String> {
         .results
         .into_iter()
         .flatten()
-        .filter_map(|one| one.vulnerabilities)
-        .flatten();
-    let (mut all, mut seen) = (
-        Vec::from_iter(found.map(Vulnerability::into_finding)),
-        BTreeSet::new(),
-    );
+        .flat_map(Scanned::into_findings);
+    let (mut all, mut seen) = (Vec::from_iter(found), BTreeSet::new());
     all.retain(|one| {
         seen.insert((
             [&one.id, &one.package, &one.installed, &one.fixed].map(String::clone),
@@ -154,6 +177,7 @@ fn findings(report: &[u8]) -> Result<ScanResult, String> {
     let os = report.metadata.os.filter(|os| os.is_unsupported);
     let mut result = ScanResult {
         counts: vec![0; SEVERITIES.len()],
+        has_source_packages: true,
         unsupported_os: os
             .map(|os| format!("{:.64} {:.64}", os.family, os.name))
             .unwrap_or_default(),
@@ -173,8 +197,19 @@ fn findings(report: &[u8]) -> Result<ScanResult, String> {
             result.omitted.get_or_insert(finding.severity);
         }
     }
-    // Descriptions use only the space that the findings leave, because dropping a finding for lack of space can block
-    // pulls of the image.
+    // Source packages and descriptions use only the space that the findings leave, because dropping a finding for lack of
+    // space can block pulls of the image.
+    for finding in result
+        .findings
+        .iter_mut()
+        .filter(|one| !one.source_package.is_empty())
+    {
+        bytes += finding.source_package.len() + 2;
+        if bytes > FINDINGS_MAX_BYTES {
+            finding.source_package.clear();
+            result.has_source_packages = false;
+        }
+    }
     for finding in &mut result.findings {
         bytes += finding.description.len() + 4;
         if bytes > FINDINGS_MAX_BYTES {
@@ -211,6 +246,25 @@ mod tests {
         assert!(
             result.findings.len() > 7000
                 && result.findings.iter().all(|one| one.description.is_empty())
+        );
+    }
+
+    #[test]
+    fn a_finding_names_its_source_package_if_that_differs() {
+        let report = json!({ "SchemaVersion": 2, "Results": [{
+            "Packages": [{ "Name": "libssl3", "SrcName": "openssl" }, { "Name": "zlib", "SrcName": "zlib" }],
+            "Vulnerabilities": [{ "VulnerabilityID": "A", "PkgName": "libssl3" }, { "VulnerabilityID": "B", "PkgName": "zlib" }],
+        }] });
+        let result = findings(report.to_string().as_bytes()).unwrap();
+        let sources = Vec::from_iter(
+            result
+                .findings
+                .iter()
+                .map(|one| one.source_package.as_str()),
+        );
+        assert_eq!(
+            (sources, result.has_source_packages),
+            (vec!["openssl", ""], true)
         );
     }
 

@@ -7,7 +7,7 @@ use admin::{Change, ListedToken};
 use axum::extract::{Path, Query};
 use axum::{Extension, Json};
 use metadata::resource::Stored;
-use proto::admin::{AccessChange, CreateTokenReply, CreateTokenRequest};
+use proto::admin::{AccessChange, CreateTokenReply, CreateTokenRequest, RepositoryAccess};
 use proto::resource::{self as pb, Grant, Membership};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -28,6 +28,7 @@ pub(super) fn routes() -> OpenApiRouter {
         .routes(routes!(remove_robot))
         .routes(routes!(list_memberships, add_membership, remove_membership))
         .routes(routes!(list_grants, add_grant, remove_grant))
+        .routes(routes!(list_repository_access))
         .routes(routes!(list_tokens, create_token))
         .routes(routes!(revoke_token))
 }
@@ -143,6 +144,20 @@ async fn get_caller(call: Extension<Call>) -> Json<Caller> {
         is_admin: call.who.authorize().is_ok(),
         owns: call.who.teams(),
     })
+}
+
+/// List who has a role on a repository, including through groups and patterns.
+#[utoipa::path(get, path = "/repositories/{name}/-/access", tag = "accounts", responses((status = OK, body = RepositoryAccess)))]
+async fn list_repository_access(
+    call: Extension<Call>,
+    Path(name): Path<String>,
+) -> Result<Json<RepositoryAccess>> {
+    Ok(Json(
+        call.services
+            .admin
+            .repository_access(&call.who, &name)
+            .await?,
+    ))
 }
 
 /// List local users.

@@ -5,8 +5,8 @@ use axum::extract::{Path, Query};
 use axum::{Extension, Json};
 use http::StatusCode;
 use proto::admin::{
-    AccessChange, DeleteRepositoryReply, DeleteUntaggedReply, ManifestPage, Repository,
-    RepositoryPage, RestoreTagReply, TagPage,
+    AccessChange, DeleteRepositoryReply, DeleteUntaggedReply, FindImagesRequest, FoundImages,
+    ManifestPage, Repository, RepositoryPage, RestoreTagReply, TagPage,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -20,6 +20,7 @@ pub(super) const PAGE: usize = 100;
 
 pub(super) fn routes() -> OpenApiRouter {
     OpenApiRouter::new()
+        .routes(routes!(find_images))
         .routes(routes!(list_repositories))
         .routes(routes!(get_repository, delete_repository))
         .routes(routes!(set_description))
@@ -62,7 +63,8 @@ struct All {
 
 #[derive(Deserialize, IntoParams)]
 struct Sort {
-    /// The sort order. `pushed` lists the newest tags first, and works only if at most 5000 tags match.
+    /// The sort order. `pushed` lists the newest tags first, and works only if at most 5000 tags match. `version`
+    /// lists the highest version first.
     #[param(inline)]
     sort: Option<TagOrder>,
     /// Set to `false` to omit each tag's policy state, such as its scan findings, signature and immutability.
@@ -91,6 +93,33 @@ struct Rollback {
 struct Restored {
     /// The tags that point to the image again.
     tags: Vec<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+struct Find {
+    /// A part of a repository's name or of a tag, `REPOSITORY:TAG`, or a digest or its first 12 digits. The digest of a
+    /// platform or a layer finds the images that use it.
+    q: String,
+    /// The pagination cursor: the `next` value of the previous page.
+    after: Option<String>,
+    /// The maximum number of images to return: 100 by default, at most 1000.
+    limit: Option<u32>,
+    /// If true, the tags of each repository are sorted as versions, highest first.
+    by_version: Option<bool>,
+}
+
+/// Search the repositories that the caller may pull, by name, tag or digest.
+#[utoipa::path(get, path = "/images", tag = "content", params(Find), responses((status = OK, body = FoundImages)))]
+async fn find_images(call: Extension<Call>, Query(find): Query<Find>) -> Result<Json<FoundImages>> {
+    let request = FindImagesRequest {
+        text: find.q,
+        after: find.after,
+        limit: find.limit.unwrap_or(100),
+        by_version: find.by_version.unwrap_or(false),
+        host: call.host().to_owned(),
+        omits_names: false,
+    };
+    Ok(Json(call.services.catalog.find(&call.who, request).await?))
 }
 
 /// List the repositories that the caller may pull.

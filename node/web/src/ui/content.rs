@@ -8,7 +8,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
 use oci::RepositoryName;
-use proto::admin::{ManifestPage, Repository, TagPage};
+use proto::admin::{ManifestPage, Repository, RepositoryAccess, TagPage};
 use serde::Deserialize;
 
 use super::page::{described, page, redirect};
@@ -106,6 +106,8 @@ struct TagsPage<'a> {
     scope: Scope,
     repository: Repository,
     list: TagPage,
+    /// Who has access to the repository, or `None` if the user may not see that.
+    access: Option<RepositoryAccess>,
     wanted: Wanted,
     can_sort: bool,
     draft: &'a Draft,
@@ -144,11 +146,16 @@ async fn tags(
         .catalog
         .tags_as(&call.who, &name, wanted.query(), how)
         .await?;
-    let sort = if order == TagOrder::Name {
-        "name"
-    } else {
-        "pushed"
+    let sort = match order {
+        TagOrder::Name => "name",
+        TagOrder::Pushed => "pushed",
+        TagOrder::Version => "version",
     };
+    let access = call
+        .services
+        .admin
+        .repository_access(&call.who, &name)
+        .await;
     page(
         &name,
         SECTION,
@@ -156,6 +163,7 @@ async fn tags(
             scope: Scope::of(&call, &name)?,
             repository,
             list,
+            access: access.ok(),
             wanted,
             can_sort,
             sort,

@@ -55,7 +55,7 @@ struct Wanted {
 impl Wanted {
     fn matches(&self, finding: &ShownFinding) -> bool {
         let text = self.q.trim().to_lowercase();
-        [&finding.id, &finding.package]
+        [&finding.id, &finding.package, &finding.source_package]
             .iter()
             .any(|field| field.to_lowercase().contains(&text))
             && parse_severity(&finding.severity) >= parse_severity(&self.severity)
@@ -103,6 +103,20 @@ impl ImagePage<'_> {
         let pull = self.explanation.as_ref().ok()?.pull.as_ref()?;
         let is_own = self.wanted.principal.trim().is_empty();
         Some(pull.reason.as_str()).filter(|_| is_own && pull.outcome == "refused")
+    }
+
+    fn has_findings(&self) -> bool {
+        self.verdict
+            .scans
+            .iter()
+            .any(|scan| !scan.summary.is_empty())
+    }
+
+    /// Returns true if the section on protection and access is shown at once. A refused push does not count, because most
+    /// readers may only pull.
+    fn is_unfolded(&self) -> bool {
+        let is_asked = !self.wanted.principal.trim().is_empty();
+        is_asked || self.refusal().is_some() || self.explanation.is_err()
     }
 
     fn file_url(&self, kind: &str, layer: &Layer) -> String {

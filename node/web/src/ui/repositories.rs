@@ -1,4 +1,4 @@
-//! The UI page that lists repositories.
+//! The UI page that lists repositories, and searches for images.
 
 use std::cmp::Reverse;
 
@@ -8,15 +8,16 @@ use axum::extract::Query;
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Router};
-use proto::admin::RepositoryPage;
+use proto::admin::{FindImagesRequest, FoundImages, NameKind, ReadNameRequest, RepositoryPage};
 use serde::Deserialize;
 
 use super::page::page;
-use super::show::ShowNumber as _;
+use super::show::{ShowNumber as _, ShowText as _};
 use crate::call::Call;
 use crate::error::Result;
 
 const PAGE: usize = 50;
+const IMAGES_PAGE: u32 = 50;
 /// The page size when sorting by size or push time. It is large because repositories are sorted only within a page.
 /// Sorting all of them would require measuring every repository.
 const SORTED_PAGE: usize = 1000;
@@ -49,6 +50,8 @@ impl Order {
 struct Wanted {
     q: String,
     after: Option<String>,
+    /// The cursor of the list of found images, which has its own pages.
+    image: Option<String>,
     all: bool,
     sort: Order,
 }
@@ -57,6 +60,8 @@ struct Wanted {
 #[template(path = "repositories.html")]
 struct RepositoriesPage<'a> {
     list: RepositoryPage,
+    /// The images whose tags or digests match the search.
+    found: FoundImages,
     wanted: Wanted,
     host: &'a str,
     needs_login: bool,
@@ -76,9 +81,34 @@ impl RepositoriesPage<'_> {
     }
 }
 
+/// Returns the text to search for in repository names, and the images that the search finds by their tags or digests.
+async fn search(call: &Call, wanted: &Wanted) -> Result<(String, FoundImages)> {
+    if wanted.q.trim().is_empty() {
+        return Ok(Default::default());
+    }
+    let (catalog, host) = (&call.services.catalog, call.host().to_owned());
+    let name = ReadNameRequest {
+        text: wanted.q.clone(),
+        kind: NameKind::Pattern.into(),
+        host: host.clone(),
+        ..ReadNameRequest::default()
+    };
+    let images = FindImagesRequest {
+        text: wanted.q.clone(),
+        after: wanted.image.clone(),
+        limit: IMAGES_PAGE,
+        by_version: false,
+        host,
+        omits_names: true,
+    };
+    let found = catalog.find(&call.who, images).await?;
+    Ok((catalog.read_name(&call.who, name).await?.name, found))
+}
+
 async fn repositories(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Result<Response> {
+    let (search, found) = search(&call, &wanted).await?;
     let query = catalog::Query {
-        search: wanted.q.clone(),
+        search,
         after: wanted.after.clone(),
         limit: if wanted.sort == Order::Name {
             PAGE
@@ -99,6 +129,7 @@ async fn repositories(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Re
     }
     let content = RepositoriesPage {
         list,
+        found,
         wanted,
         host: call.host(),
         needs_login: call.who.session().is_some(),

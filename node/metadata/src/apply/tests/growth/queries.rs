@@ -17,6 +17,10 @@ macro_rules! measure {
     };
 }
 
+fn prefix_of(digest: &oci::Digest) -> oci::DigestPrefix {
+    oci::DigestPrefix::parse(&digest.hex()[..12]).unwrap()
+}
+
 fn lookups(state: &State) -> Costs {
     let (a, one, main) = (&repository("a"), NodeId(1), &tag("main"));
     let [base, popular, gone] = &["base", "popular", "gone"].map(digest);
@@ -82,6 +86,8 @@ fn lookups(state: &State) -> Costs {
         under_replicated(view, PAGE),
         under_replicated_for(view, one, PAGE),
         blobs_without_live_copy(view, None, PAGE),
+        search::manifests_with_prefix(view, a, &prefix_of(popular)),
+        search::referenced_with_prefix(view, &prefix_of(base)),
         browse::tag_set_at(view, a, main, LogIndex(1)),
     }
 }
@@ -143,7 +149,7 @@ pub(super) fn costs(state: &State) -> Costs {
     let mut all = BTreeSet::new();
     for file in files.chain([root.join("query.rs")]) {
         let module = match file.file_stem().unwrap().to_str().unwrap() {
-            stem @ ("browse" | "usage") => format!("{stem}::"),
+            stem @ ("browse" | "search" | "usage") => format!("{stem}::"),
             _ => String::new(),
         };
         let source = std::fs::read_to_string(file).unwrap();

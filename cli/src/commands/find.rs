@@ -1,0 +1,75 @@
+//! `clusterctl find`.
+
+use clap::{Args, ValueEnum};
+use proto::admin::{FindImagesRequest, FoundImage};
+use serde_json::json;
+
+use crate::client::{self, CommandError, Endpoints};
+use crate::output::{self, Format};
+
+/// The order of the tags of a repository.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum TagOrder {
+    Name,
+    Version,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// A part of a repository's name or of a tag, REPOSITORY:TAG, or a digest or its first 12 digits. Names and tags may be
+    /// patterns. The digest of a platform or a layer finds the images that use it.
+    text: String,
+    /// The order of each repository's tags. With version, the highest version comes first.
+    #[arg(long, value_enum, value_name = "ORDER", default_value_t = TagOrder::Name)]
+    sort: TagOrder,
+    /// Maximum number of images to list.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    limit: u32,
+}
+
+pub(crate) async fn run(
+    endpoints: &Endpoints,
+    format: Format,
+    arguments: Arguments,
+) -> Result<(), CommandError> {
+    let (mut content, mut images) = (client::content(endpoints).await?, Vec::new());
+    let mut wanted = FindImagesRequest {
+        text: arguments.text,
+        after: None,
+        limit: arguments.limit + 1,
+        by_version: arguments.sort == TagOrder::Version,
+        host: endpoints.registry_host().to_owned(),
+        omits_names: false,
+    };
+    loop {
+        let page = content
+            .find_images(client::request(wanted.clone()))
+            .await?
+            .into_inner();
+        page.notes
+            .iter()
+            .for_each(|note| output::remark("note", note));
+        if !page.suggestion.is_empty() {
+            output::remark("note", &format!("you may mean {}", page.suggestion));
+        }
+        images.extend(page.images);
+        wanted.after = page.next;
+        if wanted.after.is_none() || images.len() > arguments.limit as usize {
+            break;
+        }
+    }
+    output::cut(&mut images, arguments.limit as usize, "image");
+    let columns = ["REPOSITORY", "TAG", "MATCHED BY", "PUSHED (UTC)", "DIGEST"];
+    output::list(format, &images, columns, row, |one| json!(one));
+    Ok(())
+}
+
+fn row(one: &FoundImage) -> [String; 5] {
+    [
+        one.repository.clone(),
+        if one.tag.is_empty() { "-" } else { &one.tag }.to_owned(),
+        one.matched.clone(),
+        one.pushed_unix_ms.map_or("-".to_owned(), output::moment),
+        one.digest.clone(),
+    ]
+}

@@ -1,0 +1,85 @@
+//! Counts the images that a search for a vulnerability could not cover, so that an empty result is not taken for proof.
+
+use input::plural;
+use metadata::query::{self, browse};
+use metadata::view::MetadataView;
+use oci::{Digest, RepositoryName};
+use policy::scan::counts_of;
+
+use crate::Result;
+use crate::catalog::is_runnable;
+
+/// The maximum number of unscanned manifests that are parsed to find out whether they are images.
+const PARSED_MAX: u64 = 10_000;
+const REPOSITORIES_AT_ONCE: usize = 1000;
+
+#[derive(Default)]
+struct Unsearched {
+    /// The number of images without a successful scan.
+    unscanned: u64,
+    /// The number of images with findings whose scan does not name source packages.
+    outdated: u64,
+    parsed: u64,
+}
+
+impl Unsearched {
+    fn add(
+        &mut self,
+        view: &dyn MetadataView,
+        name: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<()> {
+        let result = counts_of(view, name, digest)?.map(|stored| stored.body);
+        if let Some(result) = result.filter(|result| result.scanned_unix_ms > 0) {
+            let has_findings = result.counts.iter().any(|count| *count > 0);
+            self.outdated += u64::from(has_findings && !result.has_source_packages);
+        } else if self.parsed < PARSED_MAX {
+            self.parsed += 1;
+            self.unscanned += u64::from(is_runnable(view, name, digest)?);
+        }
+        Ok(())
+    }
+}
+
+/// Returns sentences that count the images of the visible repositories that a search for `id` may have missed.
+pub(super) fn notes(
+    view: &dyn MetadataView,
+    id: &str,
+    is_visible: impl Fn(&RepositoryName) -> bool,
+) -> Result<Vec<String>> {
+    let mut counts = Unsearched::default();
+    let mut names = query::repositories(view, None, REPOSITORIES_AT_ONCE)?;
+    while let Some(last) = names.last().cloned() {
+        for name in names.iter().filter(|name| is_visible(name)) {
+            let mut digests = Vec::new();
+            browse::each_manifest(view, name, |digest, record| {
+                digests.extend((!record.is_index && record.subject.is_none()).then_some(digest));
+            })?;
+            digests
+                .iter()
+                .try_for_each(|digest| counts.add(view, name, digest))?;
+        }
+        names = query::repositories(view, Some(last.as_str()), REPOSITORIES_AT_ONCE)?;
+    }
+    let mut notes = Vec::new();
+    if counts.unscanned > 0 {
+        let least = if counts.parsed == PARSED_MAX {
+            "at least "
+        } else {
+            ""
+        };
+        let images = plural(counts.unscanned, "image has", "images have");
+        notes.push(format!(
+            "{least}{images} no scan result, and may be affected too"
+        ));
+    }
+    // A search for a vulnerability's ID does not depend on source packages.
+    if counts.outdated > 0 && !id.to_uppercase().starts_with("CVE-") {
+        let images = plural(counts.outdated, "image has", "images have");
+        notes.push(format!(
+            "{images} a scan result without source packages, and may be affected through a package \
+             with another name; a new scan records them"
+        ));
+    }
+    Ok(notes)
+}
