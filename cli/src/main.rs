@@ -11,6 +11,7 @@ mod backlog;
 mod client;
 mod commands;
 mod confirm;
+mod deletion;
 mod empty;
 mod examples;
 mod guesses;
@@ -180,10 +181,10 @@ enum Command {
     /// List, inspect and delete repositories.
     #[command(subcommand)]
     Repo(repo::Command),
-    /// List, delete and restore tags, and show their history.
+    /// List, copy, delete and restore tags, and show their history.
     #[command(subcommand)]
     Tag(tag::Command),
-    /// List, delete and restore manifests, including untagged ones.
+    /// List, delete, restore and block manifests, including untagged ones.
     #[command(subcommand)]
     Manifest(manifest::Command),
     /// Create, verify and restore backups.

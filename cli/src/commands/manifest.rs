@@ -3,12 +3,14 @@
 use clap::Subcommand;
 use input::counted;
 use proto::admin::{
-    DeleteManifestReply, DeleteManifestRequest, DeleteUntaggedReply, DeleteUntaggedRequest,
-    DeletedManifest, DeletedManifestsRequest, ListManifestsRequest, ListedManifest,
-    RestoreManifestReply, RestoreManifestRequest,
+    BlockRequest, DeleteManifestReply, DeleteManifestRequest, DeleteUntaggedReply,
+    DeleteUntaggedRequest, DeletedManifest, DeletedManifestsRequest, ListManifestsRequest,
+    ListedManifest, RestoreManifestReply, RestoreManifestRequest, UnblockRequest,
 };
 use serde_json::{Value, json};
 
+use super::access::change;
+use super::policy;
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
 use crate::{plan, reference};
@@ -51,6 +53,23 @@ pub(crate) enum Command {
         /// Manifest digest, unless given as REPOSITORY@DIGEST.
         digest: Option<String>,
     },
+    /// Refuse all pulls of an image's digest and of its platforms. Its layers stay readable.
+    ///
+    /// An administrator's block covers every repository, and an owner's block covers the repositories that they own.
+    Block {
+        /// REPOSITORY:TAG, REPOSITORY@DIGEST or a digest.
+        image: String,
+        /// The reason that clients see when their pull is refused.
+        #[arg(long, value_name = "TEXT")]
+        reason: String,
+    },
+    /// Undo `manifest block`. Only an administrator can lift an administrator's block.
+    Unblock {
+        /// REPOSITORY:TAG, REPOSITORY@DIGEST or a digest.
+        image: String,
+    },
+    /// List the blocked digests.
+    ListBlocked,
 }
 
 /// Manifests asked for at once.
@@ -99,25 +118,54 @@ pub(crate) async fn run(
         }
         Command::Restore { repository, digest } => {
             let (repository, digest) = reference::with_digest(&repository, digest.as_deref())?;
-            let request = client::request(RestoreManifestRequest {
-                repository: repository.clone(),
-                digest: digest.clone(),
-            });
-            let RestoreManifestReply { tags } =
-                plan::submit(endpoints, format, "Gc/RestoreManifest", request)
-                    .await?
-                    .into_inner();
-            match format {
-                Format::Json => println!("{:#}", json!({ "tags": tags })),
-                Format::Table if tags.is_empty() => println!("restored {repository}@{digest}"),
-                Format::Table => println!(
-                    "restored {repository}@{digest} with tags {}",
-                    tags.join(", ")
-                ),
-            }
-            Ok(())
+            restore(endpoints, format, repository, digest).await
+        }
+        Command::Block { image, reason } => {
+            let done = format!("blocked {image}; `manifest unblock` undoes it");
+            let wanted = client::request(BlockRequest { image, reason });
+            change(endpoints, format, "Policies/Block", wanted, &done).await
+        }
+        Command::Unblock { image } => {
+            let (done, wanted) = (format!("unblocked {image}"), UnblockRequest { image });
+            change(
+                endpoints,
+                format,
+                "Policies/Unblock",
+                client::request(wanted),
+                &done,
+            )
+            .await
+        }
+        Command::ListBlocked => {
+            let keys = ["digest", "repositories", "by_owner", "reason"];
+            policy::list(endpoints, format, "block", keys).await
         }
     }
+}
+
+async fn restore(
+    endpoints: &Endpoints,
+    format: Format,
+    repository: String,
+    digest: String,
+) -> Result<(), CommandError> {
+    let request = client::request(RestoreManifestRequest {
+        repository: repository.clone(),
+        digest: digest.clone(),
+    });
+    let RestoreManifestReply { tags } =
+        plan::submit(endpoints, format, "Gc/RestoreManifest", request)
+            .await?
+            .into_inner();
+    match format {
+        Format::Json => println!("{:#}", json!({ "tags": tags })),
+        Format::Table if tags.is_empty() => println!("restored {repository}@{digest}"),
+        Format::Table => println!(
+            "restored {repository}@{digest} with tags {}",
+            tags.join(", ")
+        ),
+    }
+    Ok(())
 }
 
 async fn delete(

@@ -1,7 +1,5 @@
 //! `clusterctl repo`.
 
-use std::io::IsTerminal as _;
-
 use clap::Subcommand;
 use input::counted;
 use proto::admin::{
@@ -11,8 +9,8 @@ use proto::admin::{
 use serde_json::json;
 
 use crate::client::{self, CommandError, Endpoints, request};
+use crate::deletion::Deletion;
 use crate::output::{self, Format};
-use crate::plan;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -79,7 +77,14 @@ pub(crate) async fn run(
             yes,
         } => {
             let wanted = RepositoryRequest { name };
-            let deleted = delete(endpoints, format, &wanted, yes).await?;
+            let deletion = Deletion {
+                call: "Content/DeleteRepository",
+                repository: &wanted.name,
+                is_confirmed: yes,
+                lists_effects: false,
+            };
+            let deleted: DeleteRepositoryReply =
+                deletion.submit(endpoints, format, &wanted).await?;
             match format {
                 Format::Json => println!("{:#}", json!(deleted)),
                 Format::Table => println!(
@@ -158,65 +163,5 @@ fn show(format: Format, one: &Repository) {
     );
     if !one.description.is_empty() {
         println!("about:      {}", output::printable(&one.description));
-    }
-}
-
-/// Deletes a repository. On a terminal, first shows what would be deleted and asks for confirmation, unless `--yes`,
-/// `--dry-run` or `--plan` was given. Asks again if the repository has changed in the meantime.
-async fn delete(
-    endpoints: &Endpoints,
-    format: Format,
-    wanted: &RepositoryRequest,
-    yes: bool,
-) -> Result<DeleteRepositoryReply, CommandError> {
-    let mut review = endpoints.review().clone();
-    let call = "Content/DeleteRepository";
-    // The request has no deadline, because a large repository takes a long time to delete: each manifest needs its own
-    // Raft log entry.
-    let request = || tonic::Request::new(wanted.clone());
-    if yes || review.dry_run || !review.plan_id.is_empty() || !std::io::stdin().is_terminal() {
-        return Ok(plan::submit(endpoints, format, call, request())
-            .await?
-            .into_inner());
-    }
-    review.dry_run = true;
-    loop {
-        let change = plan::Change {
-            call,
-            review: &review,
-            works_without_plan: false,
-        };
-        let (deleted, planned, refusal) = match change.send(endpoints, request()).await {
-            Err(CommandError::NoPlans) if !review.strict => {
-                crate::confirm::confirm(
-                    &format!("delete all of {}?", wanted.name),
-                    "nothing was deleted",
-                )?;
-                return Ok(plan::submit(endpoints, format, call, request())
-                    .await?
-                    .into_inner());
-            }
-            outcome => outcome?,
-        };
-        if let Some(deleted) = deleted {
-            return Ok(deleted);
-        }
-        let planned = planned.unwrap_or_default();
-        plan::remark(&planned);
-        if review.strict && !planned.warnings.is_empty() {
-            return Err(CommandError::Refused(refusal));
-        }
-        let again = if review.dry_run {
-            ""
-        } else {
-            "the repository has changed; "
-        };
-        let question = format!(
-            "{again}this {} of {}; continue?",
-            planned.summary(),
-            wanted.name
-        );
-        crate::confirm::confirm(&question, "nothing was deleted")?;
-        (review.dry_run, review.plan_id) = (false, planned.id);
     }
 }

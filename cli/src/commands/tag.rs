@@ -2,13 +2,15 @@
 
 use clap::Subcommand;
 use proto::admin::{
-    DeleteTagReply, DeleteTagRequest, ListTagsRequest, ListedTag, RestoreTagReply,
+    CopyTagRequest, DeleteTagReply, DeleteTagRequest, ListTagsRequest, ListedTag, RestoreTagReply,
     RestoreTagRequest, TagEvent, TagHistoryRequest, TagState,
 };
+use proto::resource::ReleasedTag;
 use serde_json::{Value, json};
 
 use super::find::TagOrder;
 use crate::client::{self, CommandError, Endpoints};
+use crate::deletion::Deletion;
 use crate::output::{self, Format};
 use crate::{plan, reference};
 
@@ -25,12 +27,24 @@ pub(crate) enum Command {
         #[arg(long, value_enum, value_name = "ORDER", default_value_t = TagOrder::Name)]
         sort: TagOrder,
     },
-    /// Delete a tag. Its manifest stays, and `tag restore` undoes it.
+    /// Promote an image: point a tag to it, in the same or another repository. No blob is copied.
+    ///
+    /// Signatures and other attachments come along, and the checks of a release apply. `tag history` records the change.
+    Copy {
+        /// REPOSITORY:TAG or REPOSITORY@DIGEST.
+        source: String,
+        /// REPOSITORY:TAG. A repository alone keeps the source's tag, and a tag alone stays in the source's repository.
+        target: String,
+    },
+    /// Delete a tag, or all tags that match a pattern. Their manifests stay, and `tag restore` undoes it.
     Delete {
         /// Repository name, or REPOSITORY:TAG.
         repository: String,
-        /// Tag, unless given as REPOSITORY:TAG.
+        /// Tag or pattern, such as 'pr-17-*', unless given as REPOSITORY:TAG. If any match cannot be deleted, none is.
         tag: Option<String>,
+        /// Do not ask for confirmation on a terminal before deleting by a pattern.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Show the digests a tag has pointed to, newest first.
     History {
@@ -67,8 +81,14 @@ pub(crate) async fn run(
             search,
             sort,
         } => list(endpoints, format, repository, search, sort).await?,
-        Command::Delete { repository, tag } => {
-            delete(endpoints, format, &repository, tag.as_deref()).await?
+        Command::Copy { source, target } => copy(endpoints, format, source, target).await?,
+        Command::Delete {
+            repository,
+            tag,
+            yes,
+        } => {
+            let (repository, tag) = reference::with_tag(&repository, tag.as_deref())?;
+            delete(endpoints, format, DeleteTagRequest { repository, tag }, yes).await?;
         }
         Command::History {
             repository,
@@ -96,32 +116,50 @@ pub(crate) async fn run(
             revision,
         } => {
             let (repository, tag) = reference::with_tag(&repository, tag.as_deref())?;
-            let request = client::request(RestoreTagRequest {
-                repository: repository.clone(),
-                tag: tag.clone(),
-                revision,
-            });
-            let restored: RestoreTagReply =
-                plan::submit(endpoints, format, "Gc/RestoreTag", request)
-                    .await?
-                    .into_inner();
-            match format {
-                Format::Json => println!(
-                    "{:#}",
-                    json!({
-                        "digest": restored.digest,
-                        "is_manifest_restored": restored.is_manifest_restored,
-                    })
-                ),
-                Format::Table => {
-                    let with = if restored.is_manifest_restored {
-                        ", which is restored too"
-                    } else {
-                        ""
-                    };
-                    println!("{repository}:{tag} points to {}{with}", restored.digest);
-                }
-            }
+            restore(
+                endpoints,
+                format,
+                RestoreTagRequest {
+                    repository,
+                    tag,
+                    revision,
+                },
+            )
+            .await?;
+        }
+    }
+    Ok(())
+}
+
+async fn restore(
+    endpoints: &Endpoints,
+    format: Format,
+    wanted: RestoreTagRequest,
+) -> Result<(), CommandError> {
+    let (
+        request,
+        RestoreTagRequest {
+            repository, tag, ..
+        },
+    ) = (client::request(wanted.clone()), wanted);
+    let restored: RestoreTagReply = plan::submit(endpoints, format, "Gc/RestoreTag", request)
+        .await?
+        .into_inner();
+    match format {
+        Format::Json => println!(
+            "{:#}",
+            json!({
+                "digest": restored.digest,
+                "is_manifest_restored": restored.is_manifest_restored,
+            })
+        ),
+        Format::Table => {
+            let with = if restored.is_manifest_restored {
+                ", which is restored too"
+            } else {
+                ""
+            };
+            println!("{repository}:{tag} points to {}{with}", restored.digest);
         }
     }
     Ok(())
@@ -195,20 +233,59 @@ async fn list(
     Ok(())
 }
 
+async fn copy(
+    endpoints: &Endpoints,
+    format: Format,
+    source: String,
+    target: String,
+) -> Result<(), CommandError> {
+    let request = client::request(CopyTagRequest {
+        source,
+        target,
+        host: endpoints.registry_host().to_owned(),
+    });
+    let copied = plan::submit::<ReleasedTag>(endpoints, format, "Policies/CopyTag", request);
+    let copied = copied.await?.into_inner();
+    let (tag, digest) = (
+        format!("{}:{}", copied.repository, copied.tag),
+        &copied.after,
+    );
+    match (format, copied.before.as_str()) {
+        (Format::Json, _) => println!("{:#}", json!(copied)),
+        (Format::Table, "") => println!("{tag} points to {digest}"),
+        (Format::Table, before) if before == digest => println!("{tag} already points to {digest}"),
+        (Format::Table, before) => println!("{tag} points to {digest}, instead of {before}"),
+    }
+    Ok(())
+}
+
 async fn delete(
     endpoints: &Endpoints,
     format: Format,
-    first: &str,
-    tag: Option<&str>,
+    wanted: DeleteTagRequest,
+    yes: bool,
 ) -> Result<(), CommandError> {
-    let (repository, tag) = reference::with_tag(first, tag)?;
-    let request = client::request(DeleteTagRequest {
-        repository: repository.clone(),
-        tag: tag.clone(),
-    });
-    plan::submit::<DeleteTagReply>(endpoints, format, "Content/DeleteTag", request).await?;
+    let DeleteTagRequest { repository, tag } = &wanted;
+    let is_pattern = tag.contains('*');
+    let deletion = Deletion {
+        call: "Content/DeleteTag",
+        repository,
+        is_confirmed: yes || !is_pattern,
+        lists_effects: true,
+    };
+    let DeleteTagReply { tags } = deletion.submit(endpoints, format, &wanted).await?;
     match format {
+        Format::Json if is_pattern => {
+            println!(
+                "{:#}",
+                json!({ "repository": repository, "tag": tag, "tags": tags })
+            );
+        }
         Format::Json => println!("{:#}", json!({ "repository": repository, "tag": tag })),
+        Format::Table if is_pattern => {
+            tags.iter()
+                .for_each(|tag| println!("deleted {repository}:{tag}"));
+        }
         Format::Table => println!("deleted {repository}:{tag}"),
     }
     Ok(())

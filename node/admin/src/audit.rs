@@ -54,7 +54,7 @@ fn matches(pattern: &str, text: &str) -> bool {
 fn scope(event: &Event) -> &str {
     match event.action.split('.').next().unwrap_or_default() {
         "blob" | "manifest" | "tag" | "description" | "immutable" | "retention" | "scan"
-        | "signature" | "quota" => metadata::policy::patterns(&event.target).0,
+        | "signature" | "quota" | "block" => metadata::policy::patterns(&event.target).0,
         "grant" => event.target.rsplit(':').next().unwrap_or_default(),
         _ => &event.team,
     }

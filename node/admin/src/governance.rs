@@ -25,7 +25,9 @@ use tokio::sync::Semaphore;
 use crate::change::{Prepared, Proposal};
 use crate::documents::parse;
 use crate::imagesets::{self, SetOptions};
-use crate::{Admin, Change, Principal, Result, blocking, documents, names, plan, remotes, removal};
+use crate::{
+    Admin, Change, Principal, Result, blocking, blocks, documents, names, plan, remotes, removal,
+};
 
 static FORECASTS: Semaphore = Semaphore::const_new(2);
 
@@ -56,16 +58,19 @@ impl Governance {
         }
     }
 
-    /// Converts an image name from the form that people type.
+    /// Converts an image name from the form that people type. `host` is the host under which the caller reaches the
+    /// registry, if that is known.
     pub(crate) fn read_image(
         &self,
         caller: &Principal,
         text: &str,
         kind: NameKind,
+        host: &str,
     ) -> Result<NameReading> {
         let request = ReadNameRequest {
             text: text.to_owned(),
             kind: kind.into(),
+            host: host.to_owned(),
             ..ReadNameRequest::default()
         };
         let cache = Some(&*self.cache);
@@ -186,6 +191,9 @@ impl Governance {
             }
             imagesets::complete(view, &self.cache, &authority, sets, &mut changes)?;
             remotes::complete_document(view, &self.cache, &mut changes)?;
+            changes
+                .notes
+                .extend(blocks::complete(view, &mut changes.command)?);
             self.admin.check_disabling(view, &mut changes, is_command)?;
             let puts = |kind: &str| changes.command.puts.iter().any(|put| put.kind == kind);
             if !authority.is_admin() && puts(Retentions::NAME) {
@@ -212,7 +220,7 @@ impl Governance {
     }
 
     /// Adds to the plan how the changed rules would affect existing images.
-    async fn note_rules(
+    pub(crate) async fn note_rules(
         &self,
         principal: &Principal,
         mut prepared: Prepared,

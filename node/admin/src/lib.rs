@@ -10,6 +10,7 @@ mod accounts;
 mod audit;
 mod auth;
 pub mod backups;
+mod blocks;
 pub mod catalog;
 mod change;
 pub mod cluster;

@@ -15,7 +15,7 @@ use crate::{
     Admin, ListedToken, PAGE, Principal, Result, Review, Reviewed as _, blocking, documents, tokens,
 };
 
-const RULES: [&str; 4] = ["immutable", "retention", "scan", "signature"];
+const RULES: [&str; 5] = ["immutable", "retention", "scan", "signature", "block"];
 const NAMESPACES_MAX: usize = 1000;
 
 /// A quota and its current usage.

@@ -1,6 +1,8 @@
 //! Releases, which update many tags across repositories atomically, in one log entry. A rollback is also one log entry.
 
+mod checks;
 mod commit;
+mod copy;
 mod file;
 mod past;
 mod records;
@@ -96,7 +98,7 @@ impl Draft<'_> {
         })
     }
 
-    fn finish(self, record: PutResource) -> Publish {
+    fn finish(self, record: Option<PutResource>) -> Publish {
         let repositories = self.tags.into_iter().map(|(repository, tags)| TagUpdates {
             repository,
             tags: tags.into_values().collect(),
@@ -105,7 +107,7 @@ impl Draft<'_> {
             removed: Vec::new(),
             repositories: repositories.collect(),
             planned_at: self.view.applied(),
-            record: Some(record),
+            record,
             ..self.publish
         }
     }
@@ -240,7 +242,7 @@ impl Governance {
         principal.require_somewhere(Role::Push)?;
         let mut notes = Vec::new();
         let (name, moves) = parse(&request.document, |typed| {
-            let Ok(reading) = self.read_image(principal, &typed, NameKind::Pattern) else {
+            let Ok(reading) = self.read_image(principal, &typed, NameKind::Pattern, "") else {
                 return typed;
             };
             notes.extend(reading.notes);
@@ -273,7 +275,7 @@ impl Governance {
                 .iter()
                 .map(|one| draft.add(one))
                 .collect::<Result<_>>()?;
-            Ok((release, ABSENT))
+            Ok((release, Some(ABSENT)))
         });
         let released = released.await?;
         if let Some(release) = released.release.as_ref().filter(|_| !request.dry_run) {
@@ -360,7 +362,7 @@ impl Governance {
                     is_rolled_back: true,
                     ..stored.body
                 },
-                stored.revision,
+                Some(stored.revision),
             ))
         })
         .await
@@ -374,74 +376,14 @@ impl Governance {
         blocking(move || admin.look(|view| records::list(view, &authority))).await
     }
 
-    /// Fails if the scan or signature rules of a source repository refuse any manifest that the release copies.
-    ///
-    /// The check uses the planned digests, because a source tag may move. It covers every manifest, because a refused
-    /// image may be attached to an accepted one.
-    async fn check_pull_rules(&self, mut promoted: Vec<Promoted>) -> Result<()> {
-        // Check the source images before their attachments, because their errors are the most useful.
-        promoted.sort_by_key(|one| one.digest != one.root);
-        for Promoted {
-            from,
-            digest,
-            reference,
-            root,
-        } in promoted
-        {
-            if let Some(refusal) = self.policies.refusal_of(&from, &reference, digest).await? {
-                let cause = if digest == root {
-                    refusal
-                } else {
-                    format!(
-                        "the image's referrer or attachment {digest} is refused, and must be \
-                         signed, fixed or deleted first: {refusal}"
-                    )
-                };
-                return Err(AdminError::Forbidden(format!(
-                    "cannot promote {from}@{root}: {cause}"
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    /// Checks for pending scans of the released images, because the old scan result cannot be trusted while a new one
-    /// is due.
-    ///
-    /// Returns an error if an image is copied out of a repository whose rules block vulnerable images. If only the
-    /// target repository has such rules, adds a warning.
-    async fn pending_scans(
-        &self,
-        released: &[(RepositoryName, Digest, RepositoryName)],
-        planner: &mut Planner,
-    ) -> Result<Option<AdminError>> {
-        let blocks = |name| {
-            self.admin
-                .look(|view| Ok(policy::Rules::load(view, name)?.block_findings()))
-        };
-        for (from, digest, to) in released {
-            let is_binding = from != to && blocks(from)?;
-            if (is_binding || blocks(to)?) && self.policies.awaits_scan(from, *digest).await? {
-                let text = format!(
-                    "a scan of {from}@{digest} is pending, and may refuse it; wait with `clusterctl scan wait`"
-                );
-                if is_binding {
-                    return Ok(Some(AdminError::Precondition(text)));
-                }
-                planner.warn([text]);
-            }
-        }
-        Ok(None)
-    }
-
     /// Plans and commits a release, and plans it again after a concurrent change. `plan` returns the release record and
-    /// the revision that the stored record is expected to have.
+    /// the revision that the stored record is expected to have. Without a revision, no record is stored.
     async fn publish(
         &self,
         principal: &Principal,
         name: &str,
         dry_run: bool,
-        plan: impl Fn(&mut Draft<'_>) -> Result<(Release, LogIndex)>,
+        plan: impl Fn(&mut Draft<'_>) -> Result<(Release, Option<LogIndex>)>,
     ) -> Result<NamedRelease> {
         replanning(|| async {
             let mut planner = Planner::default();
@@ -457,17 +399,22 @@ impl Governance {
                     notes: Vec::new(),
                 };
                 let (release, revision) = plan(&mut draft)?;
-                let record = resource::put_command::<Releases>(
-                    &records::key(name, &release),
-                    release.clone(),
-                    Some(revision),
-                )?;
+                let record = revision.map(|revision| {
+                    let key = records::key(name, &release);
+                    resource::put_command::<Releases>(&key, release.clone(), Some(revision))
+                });
                 planner.note(std::mem::take(&mut draft.notes));
                 let promoted = std::mem::take(&mut draft.promoted);
                 let released = std::mem::take(&mut draft.released);
-                Ok((release, draft.finish(record), promoted, released))
+                Ok((
+                    release,
+                    draft.finish(record.transpose()?),
+                    promoted,
+                    released,
+                ))
             });
             let (release, publish, promoted, released) = planned.await?;
+            self.check_blocks(&released)?;
             // Look for pending scans before checking the pull rules, so that a scan that finishes in between is not
             // missed.
             let pending = self.pending_scans(&released, &mut planner).await?;

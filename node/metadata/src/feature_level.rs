@@ -78,6 +78,9 @@ pub const EDGES_LEVEL: u32 = 6;
 /// From this level on, votes and write copies are spread over zones, and the leader records lost zones.
 pub(crate) const ZONES_LEVEL: u32 = 7;
 
+/// From this level on, every node refuses pulls of blocked digests.
+pub const BLOCKS_LEVEL: u32 = 7;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",

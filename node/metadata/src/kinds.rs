@@ -128,6 +128,7 @@ pub const KINDS: &[Declaration] = &[
     kind("retention-pause", Backup::Settings, Restore::Kept, Readers::AuditLog, "retention rules"),
     kind("scan", Backup::Settings, Restore::Kept, Readers::Owners, "scan and signature rules"),
     kind("signature", Backup::Settings, Restore::Kept, Readers::Owners, "scan and signature rules"),
+    kind("block", Backup::Settings, Restore::Kept, Readers::Owners, "blocked digests"),
     kind("imageset", Backup::Settings, Restore::Kept, Readers::Owners, "image sets"),
     kind("imageset-member", Backup::Settings, Restore::Kept, Readers::Cluster, "image sets"),
     kind("imageset-keep", Backup::Settings, Restore::Kept, Readers::Cluster, "image sets"),

@@ -112,6 +112,11 @@ impl Policies {
             && self
                 .was_just_pushed(pull, login.principal())
                 .map_err(PolicyError::Unreadable)?
+            && self
+                .block_refusal(pull)
+                .await
+                .map_err(PolicyError::Unreadable)?
+                .is_none()
         {
             return Ok(());
         }

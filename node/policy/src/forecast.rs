@@ -24,7 +24,7 @@ pub enum Forecast {
 impl Rules {
     /// Returns true if any of these rules can refuse a pull, rather than only report on the image.
     pub fn can_refuse(&self) -> bool {
-        self.require_signature() || self.block_findings()
+        self.has_blocks || self.require_signature() || self.block_findings()
     }
 
     /// Returns true if the rules refuse pulls of unsigned images.
@@ -173,6 +173,7 @@ impl Policies {
             }
         }
         let scans = Rules {
+            has_blocks: false,
             revision: rules.revision,
             scans: rules.scans.clone(),
             signatures: Vec::new(),

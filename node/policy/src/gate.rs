@@ -1,4 +1,4 @@
-//! Decides which pulls the scan and signature rules refuse.
+//! Decides which pulls the blocks and the scan and signature rules refuse.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,11 +11,13 @@ use metadata::{event, policy, query};
 use mirror::cache::Target;
 use mirror::{MirrorError, Result, Source};
 use oci::{Digest, Manifest, MediaType, Reference, RepositoryName};
+use parking_lot::Mutex;
 use proto::admin::{ImageVerdict, SignatureCheck};
 use proto::resource::{ScanRule, SignatureRule};
 use quick_cache::sync::Cache;
 
 use crate::Policies;
+use crate::block::{self, Blocked};
 use crate::class::Class;
 use crate::platforms::LISTED_MAX;
 use crate::scan::{self, Scans};
@@ -97,6 +99,8 @@ pub struct Rules {
     pub(crate) revision: LogIndex,
     pub(crate) scans: Vec<Stored<ScanRule>>,
     pub(crate) signatures: Vec<Stored<SignatureRule>>,
+    /// True if a block covers the repository. The blocks themselves are shared by all repositories.
+    pub(crate) has_blocks: bool,
 }
 
 impl Rules {
@@ -119,17 +123,19 @@ impl Rules {
             revision: resource::revision(view)?,
             scans: policy::matching::<Scans>(view, name)?,
             signatures,
+            has_blocks: block::covers(view, name)?,
         })
     }
 
     /// Returns true if any rule verifies signatures or can refuse a pull.
     pub fn have_effect(&self) -> bool {
-        !self.signatures.is_empty() || self.scans.iter().any(|rule| rule.body.block.is_some())
+        !self.signatures.is_empty() || self.can_refuse()
     }
 }
 
 pub(crate) struct State {
     rules: Cache<RepositoryName, Arc<Rules>>,
+    pub(crate) blocked: Mutex<Option<Arc<Blocked>>>,
     /// The cached class of each manifest. The key includes the media type, because the same bytes can be pushed with
     /// different media types.
     classes: Cache<(Digest, Option<MediaType>), Class>,
@@ -141,6 +147,7 @@ impl Default for State {
     fn default() -> State {
         State {
             rules: Cache::new(REMEMBERED),
+            blocked: Mutex::default(),
             classes: Cache::new(REMEMBERED),
             verified: Cache::new(REMEMBERED),
             unsigned: Cache::new(REMEMBERED),
@@ -279,6 +286,11 @@ impl Policies {
         pull: &Pull<'_>,
         requester: Requester<'_>,
     ) -> Result<Option<String>> {
+        if rules.has_blocks
+            && let Some(refusal) = self.block_refusal(pull).await?
+        {
+            return Ok(Some(refusal));
+        }
         for rule in &rules.signatures {
             if !rule.body.is_required || !requester.is_bound_by(&rule.body.exempt) {
                 continue;

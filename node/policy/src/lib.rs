@@ -1,8 +1,9 @@
 //! The policies that run outside the Raft state machine: retention, vulnerability scans, signature verification, and
-//! blocking pulls based on scans and signatures. Immutable tags and quotas are enforced by `metadata::apply`.
+//! refusing pulls because of scans, signatures and blocks. Immutable tags and quotas are enforced by `metadata::apply`.
 //!
 //! This crate must not depend on HTTP servers, gRPC, Raft or authentication.
 
+pub mod block;
 mod class;
 mod error;
 mod exceptions;

@@ -141,8 +141,8 @@ impl Content for ContentService {
     ) -> Reply<wire::DeleteTagReply> {
         let (catalog, who, wanted) = open(&self.0, request)?;
         let deleted = catalog
-            .delete_tag(&who, &wanted.repository, &wanted.tag)
+            .delete_matching_tags(&who, &wanted.repository, &wanted.tag)
             .await;
-        reply(deleted.map(|()| wire::DeleteTagReply {}))
+        reply(deleted.map(|tags| wire::DeleteTagReply { tags }))
     }
 }

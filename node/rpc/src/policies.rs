@@ -102,12 +102,30 @@ impl Policies for PoliciesService {
         )
     }
 
+    async fn block(&self, request: Request<wire::BlockRequest>) -> Reply<wire::AccessChange> {
+        let (governance, who, wanted) = open(&self.0, request)?;
+        changed(governance.block(&who, &wanted.image, &wanted.reason).await)
+    }
+
+    async fn unblock(&self, request: Request<wire::UnblockRequest>) -> Reply<wire::AccessChange> {
+        let (governance, who, wanted) = open(&self.0, request)?;
+        changed(governance.unblock(&who, &wanted.image).await)
+    }
+
     async fn apply_release(
         &self,
         request: Request<wire::ApplyRequest>,
     ) -> Reply<wire::NamedRelease> {
         let (governance, who, wanted) = open(&self.0, request)?;
         reply(governance.apply_release(&who, &wanted).await)
+    }
+
+    async fn copy_tag(
+        &self,
+        request: Request<wire::CopyTagRequest>,
+    ) -> Reply<proto::resource::ReleasedTag> {
+        let (governance, who, wanted) = open(&self.0, request)?;
+        reply(governance.copy_tag(&who, &wanted).await)
     }
 
     async fn roll_back_release(

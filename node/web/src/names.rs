@@ -1,7 +1,9 @@
 //! Converts the images and principals in a request's filters from the forms that people type.
 
+use admin::AdminError;
 use axum::response::Response;
 use http::{HeaderName, Uri};
+use oci::{Reference, RepositoryName};
 use proto::admin::{NameKind, ReadNameRequest};
 use responses::headers;
 
@@ -56,6 +58,17 @@ pub(crate) async fn convert(call: &Call, uri: &mut Uri) -> Result<Notes> {
         *uri = converted;
     }
     Ok(notes)
+}
+
+/// Joins the repository and the tag or digest of a request's path into one image name.
+pub(crate) fn image(name: &str, reference: &str) -> Result<String> {
+    let name = RepositoryName::parse(name).map_err(AdminError::from)?;
+    Ok(
+        match Reference::parse(reference).map_err(AdminError::from)? {
+            Reference::Tag(tag) => format!("{name}:{tag}"),
+            Reference::Digest(digest) => format!("{name}@{digest}"),
+        },
+    )
 }
 
 impl Notes {

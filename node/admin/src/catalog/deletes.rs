@@ -1,5 +1,6 @@
 //! Deleting tags, images and repositories.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -14,7 +15,7 @@ use metadata::query::{self, browse};
 use metadata::resource::Invalid;
 use metadata::response::{Rejection, Response};
 use metadata::view::MetadataView;
-use oci::{Digest, RepositoryName, Tag};
+use oci::{Digest, RepositoryName, Tag, glob_matches};
 use proto::admin::DeleteManifestReply;
 
 use super::changes::Trial;
@@ -25,13 +26,41 @@ use crate::{AdminError, Principal, Result, blocking, deadline};
 
 const TAGS_NAMED: usize = 100;
 const TAGS_AT_ONCE: usize = 500;
+/// The maximum number of tags that a pattern may match. They must fit into one log entry.
+const MATCHES_MAX: usize = 10_000;
 const DELETE_BATCH: usize = 1000;
 
 impl Catalog {
-    /// Deletes a tag. The image that it points to is not deleted.
+    /// Deletes a tag like [`Catalog::delete_matching_tags`], but does not report what was deleted.
     #[crate::boxed]
     pub async fn delete_tag(&self, principal: &Principal, name: &str, tag: &str) -> Result<()> {
-        self.delete_tags(principal, name, &[tag]).await
+        self.delete_matching_tags(principal, name, tag)
+            .await
+            .map(drop)
+    }
+
+    /// Deletes a tag or, if `pattern` has a `*`, all matching tags atomically. Returns the deleted tags. The images that
+    /// they point to are not deleted.
+    #[crate::boxed]
+    pub async fn delete_matching_tags(
+        &self,
+        principal: &Principal,
+        name: &str,
+        pattern: &str,
+    ) -> Result<Vec<String>> {
+        if !pattern.contains('*') {
+            self.delete_tags(principal, name, &[pattern]).await?;
+            return Ok(vec![pattern.to_owned()]);
+        }
+        let (name, pattern) = (RepositoryName::parse(name)?, pattern.to_owned());
+        Tag::parse(&pattern.replace('*', "x"))?;
+        self.may_delete(principal, &name)?;
+        self.change(principal, &name, move |trial| {
+            let tags = matching_tags(trial, &pattern)?;
+            delete_tags(trial, &tags)?;
+            Ok(tags.iter().map(Tag::to_string).collect())
+        })
+        .await
     }
 
     /// Deletes several tags atomically. The images that they point to are not deleted.
@@ -179,6 +208,38 @@ impl Catalog {
                 .sum::<u64>();
         }
     }
+}
+
+/// Returns the tags that match `pattern`. The tags of signatures and other attachments are left out unless the pattern
+/// names them, because deleting one would take the signature away from an image that stays.
+fn matching_tags(trial: &mut Trial<'_>, pattern: &str) -> Result<BTreeSet<Tag>> {
+    let (name, spared) = (trial.name, Cell::new(0));
+    let is_wanted = |tag: &str| {
+        let is_match = glob_matches(pattern, tag);
+        let is_spared = is_match
+            && !pattern.starts_with("sha256-")
+            && Tag::parse(tag).is_ok_and(|tag| tag.attachment().is_some());
+        spared.set(spared.get() + u64::from(is_spared));
+        is_match && !is_spared
+    };
+    let (tags, more) =
+        browse::tags(&trial.state, name, None, MATCHES_MAX, is_wanted)?.unwrap_or_default();
+    if more.is_some() {
+        return Err(Invalid(format!(
+            "{pattern} matches more than {MATCHES_MAX} tags; use a narrower pattern, or a retention rule"
+        ))
+        .into());
+    } else if tags.is_empty() {
+        return Err(AdminError::NotFound(format!(
+            "a tag that matches {name}:{pattern}"
+        )));
+    } else if spared.get() > 0 {
+        let kept = input::plural(spared.get(), "tag is", "tags are");
+        trial.planner.note([format!(
+            "{kept} kept for signatures or other attachments; the pattern 'sha256-*' selects such tags"
+        )]);
+    }
+    Ok(tags.into_iter().map(|(tag, _)| tag).collect())
 }
 
 fn delete_tags(trial: &mut Trial<'_>, tags: &BTreeSet<Tag>) -> Result<()> {

@@ -1,6 +1,7 @@
 //! Reads and writes resources as TOML or JSON documents. A document is applied in a single log entry, so an invalid
 //! document changes nothing.
 
+mod blocks;
 mod described;
 mod diff;
 pub(crate) mod fields;
@@ -90,12 +91,13 @@ const fn codec<K: Described>() -> Codec {
     }
 }
 
-const CODECS: [Codec; 22] = [
+const CODECS: [Codec; 23] = [
     codec::<Immutables>(),
     codec::<Quotas>(),
     codec::<Retentions>(),
     codec::<Scans>(),
     codec::<Signatures>(),
+    codec::<policy::block::Blocks>(),
     codec::<cache::Upstreams>(),
     codec::<mirror::sync::Rules>(),
     codec::<metadata::imageset::ImageSets>(),
@@ -317,7 +319,7 @@ fn remove<K: Described>(
     ))
 }
 
-fn check_count<K: Kind>(count: usize) -> Result<()> {
+pub(crate) fn check_count<K: Kind>(count: usize) -> Result<()> {
     if count > RESOURCES_MAX && K::NAME != Grants::NAME && K::NAME != Memberships::NAME {
         return Err(AdminError::Precondition(format!(
             "too many resources of the kind {}: a cluster can have at most {RESOURCES_MAX}",

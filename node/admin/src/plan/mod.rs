@@ -4,6 +4,7 @@
 //! accepted the plan.
 
 mod access;
+mod blocks;
 mod expiry;
 mod pulls;
 mod quotas;

@@ -16,7 +16,7 @@ use oci::{Digest, RepositoryName, Tag, glob_matches};
 
 use super::expiry::Expiry;
 use super::quotas::note_quota;
-use super::{Action, Planner, Pulls};
+use super::{Action, Planner, Pulls, blocks};
 use crate::documents::state_after;
 use crate::{Governance, Result};
 
@@ -44,9 +44,9 @@ fn rules(change: &ChangeResources) -> impl Iterator<Item = (&str, &str, bool)> {
         .filter(|(kind, ..)| KINDS.contains(kind))
 }
 
-/// Returns true if the change includes a rule or image set that [`note_rules`] must examine.
+/// Returns true if the change includes a rule, block or image set that [`note_rules`] must examine.
 pub(crate) fn concerns_images(change: &ChangeResources) -> bool {
-    rules(change).next().is_some()
+    rules(change).next().is_some() || blocks::changed(change).next().is_some()
 }
 
 pub(crate) fn each_tag(
@@ -94,6 +94,7 @@ pub(crate) fn note_rules(
     }
     let after = &state_after(&saved, &members);
     drop(members);
+    blocks::note_blocks([view, after], change, planner)?;
     let mut pulls = Pulls::default();
     let mut expiry = Expiry::new([view, after], now_ms);
     for (name, one) in &touched([view, after], change, is_preview, planner)? {

@@ -83,6 +83,12 @@ impl Principal {
         self.authority().iter().flat_map(Authority::teams).collect()
     }
 
+    /// Returns true if the principal is an administrator, or owns all repositories that `pattern` matches.
+    pub fn owns(&self, pattern: &str) -> bool {
+        self.authority()
+            .is_ok_and(|authority| authority.owns(pattern))
+    }
+
     /// Returns true if the principal is an administrator or owns at least one repository pattern.
     pub fn is_manager(&self) -> bool {
         self.authority().is_ok()
@@ -305,7 +311,7 @@ impl Authority {
 
     /// Returns the owned patterns that are not contained in another owned pattern. Nested patterns do not count,
     /// because owners can grant those to themselves.
-    fn outermost(&self) -> impl Iterator<Item = &RepositoryPattern> {
+    pub(crate) fn outermost(&self) -> impl Iterator<Item = &RepositoryPattern> {
         let is_wider = |outer: &RepositoryPattern, inner: &RepositoryPattern| {
             outer.contains(inner.as_str())
                 && (outer.as_str() < inner.as_str() || !inner.contains(outer.as_str()))

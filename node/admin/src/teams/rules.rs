@@ -1,6 +1,7 @@
 //! Policy rules created by owners. They apply in addition to the administrators' rules, which owners can see but not
 //! change.
 
+use ::policy::block::Blocks;
 use ::policy::retention::{Retentions, UNTAGGED};
 use ::policy::scan::Scans;
 use ::policy::signature::Signatures;
@@ -41,6 +42,7 @@ macro_rules! delegated_rule {
         }
     };
 }
+delegated_rule!(Blocks);
 delegated_rule!(Immutables);
 delegated_rule!(Retentions);
 delegated_rule!(Scans, check_interval);

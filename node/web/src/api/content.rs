@@ -218,7 +218,7 @@ async fn list_tags(
     ))
 }
 
-/// Delete a tag. Its image stays.
+/// Delete a tag or, with a `*` in it, all matching tags in one step. Their images stay.
 #[utoipa::path(delete, path = "/repositories/{name}/-/tags/{tag}", tag = "content", responses((status = NO_CONTENT)))]
 async fn delete_tag(
     call: Extension<Call>,

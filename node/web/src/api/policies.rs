@@ -3,9 +3,11 @@
 use axum::extract::{Path, Query};
 use axum::{Extension, Json};
 use proto::admin::{
-    AccessChange, AffectedImages, ApplyReply, ApplyRequest, ExplainImageRequest, ImageExplanation,
-    ImageVerdict, NamedRelease, Releases, RetainReply, RewindReply, RewindRequest, ScanOverview,
+    AccessChange, AffectedImages, ApplyReply, ApplyRequest, CopyTagRequest, ExplainImageRequest,
+    ImageExplanation, ImageVerdict, NamedRelease, Releases, RetainReply, RewindReply,
+    RewindRequest, ScanOverview,
 };
+use proto::resource::ReleasedTag;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
@@ -15,6 +17,7 @@ use utoipa_axum::routes;
 use super::accounts::changed;
 use crate::call::Call;
 use crate::error::Result;
+use crate::names;
 
 pub(super) fn routes() -> OpenApiRouter {
     OpenApiRouter::new()
@@ -27,6 +30,8 @@ pub(super) fn routes() -> OpenApiRouter {
         .routes(routes!(list_vulnerable_images))
         .routes(routes!(find_vulnerability))
         .routes(routes!(list_releases, apply_release))
+        .routes(routes!(copy_tag))
+        .routes(routes!(block_image, unblock_image))
         .routes(routes!(roll_back_release))
         .routes(routes!(rewind))
 }
@@ -306,4 +311,63 @@ async fn rewind(
     Ok(Json(
         call.services.governance.rewind(&call.who, &request).await?,
     ))
+}
+
+#[derive(Deserialize, ToSchema)]
+struct CopyTarget {
+    /// `REPOSITORY:TAG`, or a repository to keep the source's tag, or a tag in the source's repository.
+    target: String,
+}
+
+/// Promote an image: point a tag to it, in the same or another repository, with the checks of a release.
+#[utoipa::path(post, path = "/repositories/{name}/-/images/{reference}/copy", tag = "policies", responses((status = OK, body = ReleasedTag)))]
+async fn copy_tag(
+    call: Extension<Call>,
+    Path((name, reference)): Path<(String, String)>,
+    Json(CopyTarget { target }): Json<CopyTarget>,
+) -> Result<Json<ReleasedTag>> {
+    let request = CopyTagRequest {
+        source: names::image(&name, &reference)?,
+        target,
+        host: call.host().to_owned(),
+    };
+    Ok(Json(
+        call.services
+            .governance
+            .copy_tag(&call.who, &request)
+            .await?,
+    ))
+}
+
+#[derive(Deserialize, ToSchema)]
+struct BlockReason {
+    /// One line of text, which clients see when their pull is refused.
+    reason: String,
+}
+
+/// Refuse all pulls of an image's digest and of its platforms. An administrator's block covers every repository, and an
+/// owner's block covers the owner's repositories.
+#[utoipa::path(post, path = "/repositories/{name}/-/images/{reference}/block", tag = "policies", responses((status = OK, body = AccessChange)))]
+async fn block_image(
+    call: Extension<Call>,
+    Path((name, reference)): Path<(String, String)>,
+    Json(BlockReason { reason }): Json<BlockReason>,
+) -> Result<Json<AccessChange>> {
+    let image = names::image(&name, &reference)?;
+    changed(
+        call.services
+            .governance
+            .block(&call.who, &image, &reason)
+            .await,
+    )
+}
+
+/// Lift the blocks of an image's digest that the caller may lift.
+#[utoipa::path(delete, path = "/repositories/{name}/-/images/{reference}/block", tag = "policies", responses((status = OK, body = AccessChange)))]
+async fn unblock_image(
+    call: Extension<Call>,
+    Path((name, reference)): Path<(String, String)>,
+) -> Result<Json<AccessChange>> {
+    let image = names::image(&name, &reference)?;
+    changed(call.services.governance.unblock(&call.who, &image).await)
 }

@@ -361,12 +361,19 @@ async fn delete_tags(
             .filter(|(key, _)| key == "tag")
             .map(|(_, tag)| tag.as_str()),
     );
-    let deleted = call
-        .services
-        .catalog
-        .delete_tags(&call.who, &name, &tags)
-        .await;
-    let notice = deleted.map(|()| format!("Deleted {}.", (tags.len() as u64).counted("tag")));
+    let catalog = &call.services.catalog;
+    let deleted = if let Some((_, pattern)) = fields.iter().find(|(key, _)| key == "pattern") {
+        let deleted = catalog
+            .delete_matching_tags(&call.who, &name, pattern.trim())
+            .await;
+        deleted.map(|tags| tags.len())
+    } else {
+        catalog
+            .delete_tags(&call.who, &name, &tags)
+            .await
+            .map(|()| tags.len())
+    };
+    let notice = deleted.map(|count| format!("Deleted {}.", input::counted(count, "tag")));
     redirect(&call, &Scope::of(&call, &name)?.url, notice)
 }
 

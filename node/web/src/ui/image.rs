@@ -78,6 +78,9 @@ struct ImagePage<'a> {
     matching: usize,
     wanted: Wanted,
     may_scan: bool,
+    may_copy: bool,
+    may_block: bool,
+    is_blocked: bool,
     host: &'a str,
 }
 
@@ -190,6 +193,9 @@ async fn image(
             .cloned()
             .collect(),
         matching: matching.count(),
+        may_copy: call.who.require_somewhere(access::Role::Push).is_ok(),
+        may_block: call.who.owns(&name),
+        is_blocked: governance.is_blocked(&name, &image.digest),
         verdict,
         explanation: explanation.map_err(|error| HttpError::from(error).message().to_owned()),
         may_ask_as: call.who.is_manager(),

@@ -5,6 +5,7 @@ mod assets;
 mod confirm;
 mod content;
 mod image;
+mod image_actions;
 mod login;
 mod namespaces;
 mod operations;
@@ -31,6 +32,7 @@ pub(super) fn router() -> Router {
         .merge(operations::routes())
         .merge(policies::routes())
         .merge(image::routes())
+        .merge(image_actions::routes())
         .merge(namespaces::routes())
         .merge(releases::routes())
         .merge(remotes::routes())

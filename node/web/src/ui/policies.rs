@@ -1,4 +1,4 @@
-//! UI pages for policy rules: immutable tags, retention, quotas, scans and signatures.
+//! UI pages for policy rules: immutable tags, retention, quotas, scans, signatures and blocks.
 
 use admin::{Preview, Review, ReviewOptions};
 use askama::Template;
@@ -29,7 +29,7 @@ pub(super) struct Tab {
     fields: &'static [(&'static str, &'static str, &'static str)],
 }
 
-const TABS: [Tab; 6] = [
+const TABS: [Tab; 7] = [
     Tab {
         name: "immutable",
         title: "Immutable tags",
@@ -84,6 +84,20 @@ const TABS: [Tab; 6] = [
             ("keys", "Keys or certificates", "-----BEGIN PUBLIC KEY-----"),
             ("required", "Refuse unsigned images", ""),
             ("exempt", "Exempt", "robot:signer"),
+        ],
+    },
+    Tab {
+        name: "block",
+        title: "Blocked images",
+        about: "Nobody can pull a blocked digest or its platforms. You can also block an image on its \
+             page. For an administrator, Repositories must be *.",
+        fields: &[
+            (
+                "digest",
+                "Digest",
+                "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855",
+            ),
+            ("reason", "Reason", "contains a leaked key"),
         ],
     },
 ];

@@ -1,0 +1,210 @@
+//! Blocks and unblocks images, and records the platforms of a blocked index.
+
+use std::collections::BTreeSet;
+
+use metadata::command::{ChangeResources, Command};
+use metadata::difference;
+use metadata::pattern::RepositoryPattern;
+use metadata::policy::patterns;
+use metadata::query::{self, Attachments};
+use metadata::resource::{self, ABSENT, Invalid, Kind as _};
+use metadata::view::MetadataView;
+use oci::{Digest, RepositoryName, TypedImage, glob_matches};
+use policy::block::{Blocks, PLATFORMS_MAX};
+use proto::resource::Block;
+
+use crate::change::Proposal;
+use crate::teams::Authority;
+use crate::{AdminError, Change, Governance, Principal, Result, documents};
+
+/// Returns the repository that `image` names, if any, and the image's digest.
+fn resolve(
+    view: &dyn MetadataView,
+    authority: &Authority,
+    image: &str,
+) -> Result<(Option<RepositoryName>, Digest)> {
+    let typed = TypedImage::parse(image);
+    if typed.name().is_empty() {
+        return Ok((None, Digest::parse(&typed.digest.unwrap_or_default())?));
+    }
+    let name = RepositoryName::parse(&typed.name())?;
+    authority.require(name.as_str())?;
+    let digest = match (typed.digest, typed.tag) {
+        (Some(digest), _) => Digest::parse(&digest)?,
+        (None, Some(tag)) => {
+            let digest = difference::resolve(view, &name, &oci::Reference::parse(&tag)?)?;
+            digest.ok_or_else(|| AdminError::NotFound(format!("the tag {name}:{tag}")))?
+        }
+        (None, None) => {
+            let problem = "expected REPOSITORY:TAG, REPOSITORY@DIGEST or a digest";
+            return Err(Invalid(problem.to_owned()).into());
+        }
+    };
+    Ok((Some(name), digest))
+}
+
+/// Returns the patterns on which the caller's new block applies: `*` for an administrator, and for an owner the widest
+/// owned patterns that contain the repository.
+fn scopes(authority: &Authority, name: Option<&RepositoryName>) -> Vec<String> {
+    if authority.is_admin() {
+        return vec!["*".to_owned()];
+    }
+    let owned = authority.outermost();
+    let covering = owned.filter(|pattern| name.is_none_or(|name| pattern.matches(name)));
+    covering
+        .map(|pattern| pattern.as_str().to_owned())
+        .collect()
+}
+
+/// Returns the manifests below `digest` in the repositories that match `pattern`, or `None` if none of them has the
+/// manifest.
+fn platforms(
+    view: &dyn MetadataView,
+    pattern: &str,
+    digest: Digest,
+) -> Result<Option<BTreeSet<String>>> {
+    let pattern: RepositoryPattern = pattern.parse()?;
+    let mut found = None::<BTreeSet<String>>;
+    for name in query::matching_repositories(view, &[pattern], None, usize::MAX)? {
+        if query::manifest(view, &name, &digest)?.is_some() {
+            let closure =
+                query::closure(view, &name, [digest], Attachments::None, PLATFORMS_MAX + 2)?;
+            let stored = closure.manifests.iter().map(|(digest, ..)| digest);
+            let below = stored.chain(&closure.absent).filter(|one| **one != digest);
+            found
+                .get_or_insert_default()
+                .extend(below.map(Digest::to_string));
+        }
+    }
+    Ok(found)
+}
+
+/// Adds the platforms to each block that `change` writes. The block must list them, because the index may be deleted while
+/// its platforms stay. Returns a note for each digest that is not stored.
+pub(crate) fn complete(
+    view: &dyn MetadataView,
+    change: &mut ChangeResources,
+) -> Result<Vec<String>> {
+    let (after, mut notes) = (documents::state_after(view, change), Vec::new());
+    for put in change
+        .puts
+        .iter_mut()
+        .filter(|put| put.kind == Blocks::NAME)
+    {
+        let (pattern, digest) = patterns(&put.name);
+        let found = platforms(view, pattern, Digest::parse(digest)?)?;
+        if found.is_none() {
+            notes.push(format!(
+                "no repository of {pattern} has a manifest {digest}. If it is an index, block it again \
+                 once it is stored, so that its platforms are refused too. A layer cannot be blocked"
+            ));
+        }
+        let earlier = resource::get::<Blocks>(view, &put.name)?.map(|stored| stored.body.platforms);
+        let mut all = found.unwrap_or_default();
+        all.extend(earlier.unwrap_or_default());
+        let block = Block {
+            platforms: all.into_iter().collect(),
+            ..resource::get::<Blocks>(&after, &put.name)?
+                .map(|stored| stored.body)
+                .unwrap_or_default()
+        };
+        *put = resource::put_command::<Blocks>(&put.name, block, put.expected)?;
+    }
+    Ok(notes)
+}
+
+impl Governance {
+    /// Refuses all pulls of an image and of its platforms. An administrator's block covers every repository. An owner's
+    /// block covers the repositories that they own.
+    #[crate::boxed]
+    pub async fn block(&self, principal: &Principal, image: &str, reason: &str) -> Result<Change> {
+        let (authority, mut notes) = (principal.authority()?, Vec::new());
+        let prepared = self.admin.prepare(principal, |view| {
+            let (repository, digest) = resolve(view, &authority, image)?;
+            let (mut change, mut added) = (ChangeResources::default(), 0);
+            for pattern in scopes(&authority, repository.as_ref()) {
+                let name = format!("{pattern} {digest}");
+                let mut block = Block {
+                    reason: reason.trim().to_owned(),
+                    ..Block::default()
+                };
+                authority.admit::<Blocks>(view, &name, &mut block)?;
+                let stored = resource::get::<Blocks>(view, &name)?;
+                added += usize::from(stored.is_none());
+                let expected = stored.map_or(ABSENT, |stored| stored.revision);
+                change.puts.push(resource::put_command::<Blocks>(
+                    &name,
+                    block,
+                    Some(expected),
+                )?);
+            }
+            authority.check_room::<Blocks>(view, added)?;
+            let blocks = resource::select::<Blocks, _>(view, None, usize::MAX, |one| {
+                (!one.body.by_owner).then_some(())
+            })?;
+            documents::check_count::<Blocks>(if authority.is_admin() {
+                blocks.len() + added
+            } else {
+                0
+            })?;
+            notes = complete(view, &mut change)?;
+            Ok(Proposal::from(vec![Command::ChangeResources(change)]))
+        });
+        let mut prepared = Box::pin(self.note_rules(principal, prepared.await?, false)).await?;
+        prepared.planner.note(notes);
+        self.admin.commit(principal, prepared).await
+    }
+
+    /// Lifts the blocks of an image's digest that the principal may lift. If `image` names a repository, only the blocks
+    /// that cover it are lifted.
+    #[crate::boxed]
+    pub async fn unblock(&self, principal: &Principal, image: &str) -> Result<Change> {
+        let (authority, mut remaining) = (principal.authority()?, None);
+        let prepared = self.admin.prepare(principal, |view| {
+            let (repository, digest) = resolve(view, &authority, image)?;
+            let mut blocks = authority.list::<Blocks>(view, None, usize::MAX)?;
+            blocks.retain(|block| {
+                let (pattern, blocked) = patterns(&block.name);
+                blocked == digest.to_string()
+                    && repository.as_ref().is_none_or(|name| glob_matches(pattern, name.as_str()))
+            });
+            let own = blocks.iter().filter(|block| authority.manages::<Blocks>(block));
+            let deletes = own.map(|block| resource::delete_command::<Blocks>(&block.name, Some(block.revision)));
+            let change = ChangeResources {
+                deletes: deletes.collect(),
+                ..ChangeResources::default()
+            };
+            if let Some(name) = &repository {
+                let after = documents::state_after(view, &change);
+                remaining = policy::block::Blocked::load(&after)?.refusal(&after, name, name, digest)?;
+            }
+            match (change.deletes.is_empty(), blocks.is_empty(), &remaining) {
+                (false, ..) => Ok(Proposal::from(vec![Command::ChangeResources(change)])),
+                (true, false, _) => Err(AdminError::Forbidden(format!(
+                    "only an administrator or an owner of the wider team can lift the block of {digest}"
+                ))),
+                (true, true, Some(refusal)) => Err(AdminError::Precondition(format!(
+                    "this digest has no block of its own; it is refused because {refusal}"
+                ))),
+                (true, true, None) => Err(AdminError::NotFound(format!("a block of {digest}"))),
+            }
+        });
+        let mut prepared = Box::pin(self.note_rules(principal, prepared.await?, false)).await?;
+        prepared
+            .planner
+            .warn(remaining.map(|refusal| format!("pulls stay refused, because {refusal}")));
+        self.admin.commit(principal, prepared).await
+    }
+
+    /// Returns true if a block refuses pulls of this manifest. Returns false if that cannot be determined.
+    pub fn is_blocked(&self, name: &str, digest: &str) -> bool {
+        let refusal = self.admin.look(|view| {
+            let (name, digest) = (RepositoryName::parse(name)?, Digest::parse(digest)?);
+            Ok(self
+                .policies
+                .blocked()?
+                .refusal(view, &name, &name, digest)?)
+        });
+        refusal.is_ok_and(|refusal| refusal.is_some())
+    }
+}

@@ -1,0 +1,191 @@
+//! Blocks, which refuse every pull of a digest. Unlike scan and signature rules, a block has no exceptions. See design
+//! decision 79.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use metadata::feature_level::BLOCKS_LEVEL;
+use metadata::ids::LogIndex;
+use metadata::pattern::RepositoryPattern;
+use metadata::resource::{self, Invalid};
+use metadata::view::{MetadataView, ViewError};
+use metadata::{policy, query};
+use mirror::{Result, optional};
+use oci::{Digest, RepositoryName, glob_matches};
+use proto::resource::Block;
+
+use crate::platforms::LISTED_MAX;
+use crate::{Policies, Pull};
+
+type Read<T> = std::result::Result<T, ViewError>;
+
+const REASON_MAX_CHARS: usize = 200;
+/// The maximum number of manifests below a blocked index. Every node keeps all blocked digests in memory.
+pub const PLATFORMS_MAX: usize = 128;
+
+metadata::plain_kind! {
+    /// Blocks, named by their repository pattern and their digest.
+    pub Blocks(Block) = "block",
+    const FEATURE_LEVEL: u32 = BLOCKS_LEVEL;
+    fn validate(name: &str, block: &Block) -> std::result::Result<(), Invalid> {
+        validate(name, block)
+    }
+    fn summary(block: &Block) -> String {
+        block.reason.clone()
+    }
+}
+
+fn validate(name: &str, block: &Block) -> std::result::Result<(), Invalid> {
+    let (repositories, digest) = policy::patterns(name);
+    repositories.parse::<RepositoryPattern>()?;
+    Digest::parse(digest).map_err(|error| Invalid(format!("digest: {error}")))?;
+    let length = block.reason.chars().count();
+    let problem = if !(1..=REASON_MAX_CHARS).contains(&length)
+        || input::printable(&block.reason) != block.reason
+    {
+        format!("reason: expected one line of 1 to {REASON_MAX_CHARS} characters")
+    } else if !block.by_owner && repositories != "*" {
+        "repositories: an administrator's block covers every repository, so this must be *"
+            .to_owned()
+    } else if block.platforms.len() > PLATFORMS_MAX {
+        format!("the index has more than {PLATFORMS_MAX} manifests below it; block them one by one")
+    } else {
+        return Ok(());
+    };
+    Err(Invalid(problem))
+}
+
+/// Returns true if any block covers the repository.
+pub(crate) fn covers(view: &dyn MetadataView, name: &RepositoryName) -> Read<bool> {
+    // Most clusters have no blocks, which one seek shows.
+    Ok(!resource::list::<Blocks>(view, "", None, 1)?.is_empty()
+        && policy::find_overlapping::<Blocks>(view, name.as_str(), |_| true)?.is_some())
+}
+
+struct Entry {
+    repositories: String,
+    /// The digest that was blocked. It differs from the entry's key for the platforms of an index.
+    root: Digest,
+    reason: String,
+    by_owner: bool,
+}
+
+/// All blocks of the cluster, indexed by the digests that they refuse.
+pub struct Blocked {
+    revision: LogIndex,
+    by_digest: HashMap<Digest, Vec<Arc<Entry>>>,
+}
+
+impl Blocked {
+    /// Reads all blocks. `view` may be a simulated state that contains unsaved blocks.
+    pub fn load(view: &dyn MetadataView) -> Read<Blocked> {
+        let mut by_digest = HashMap::<Digest, Vec<Arc<Entry>>>::new();
+        resource::select::<Blocks, ()>(view, None, 1, |block| {
+            let (repositories, digest) = policy::patterns(&block.name);
+            let entry = Arc::new(Entry {
+                repositories: repositories.to_owned(),
+                root: Digest::parse(digest).ok()?,
+                reason: block.body.reason,
+                by_owner: block.body.by_owner,
+            });
+            let platforms = block
+                .body
+                .platforms
+                .iter()
+                .flat_map(|text| Digest::parse(text));
+            for digest in platforms.chain([entry.root]) {
+                by_digest.entry(digest).or_default().push(entry.clone());
+            }
+            None
+        })?;
+        Ok(Blocked {
+            revision: resource::revision(view)?,
+            by_digest,
+        })
+    }
+
+    /// Returns the reason for refusing a pull of `pulled`, if a block in the repository covers `part`. That is `pulled`
+    /// itself, or a manifest below it.
+    fn reason(&self, name: &RepositoryName, pulled: Digest, part: Digest) -> Option<String> {
+        let entries = self.by_digest.get(&part)?.iter();
+        let covering = entries.filter(|entry| glob_matches(&entry.repositories, name.as_str()));
+        let entry = covering.min_by_key(|entry| (entry.by_owner, entry.root != pulled))?;
+        let who = if entry.by_owner {
+            "an owner"
+        } else {
+            "an administrator"
+        };
+        let what = if entry.root == pulled {
+            "the image".to_owned()
+        } else if entry.root == part {
+            format!("the image's platform {part}")
+        } else if part == pulled {
+            format!("the index {}, which lists this image", entry.root)
+        } else {
+            format!(
+                "the index {}, which shares the platform {part} with this image",
+                entry.root
+            )
+        };
+        Some(format!("{who} has blocked {what}: {}", entry.reason))
+    }
+
+    /// Returns the reason why the blocks that cover the repository `covered` refuse a manifest, or `None` if they do not.
+    /// The manifest and those below it are read from the repository `stored_in`.
+    ///
+    /// An index is refused if any manifest below it is, because a client that has cached the platform requests only the
+    /// index.
+    pub fn refusal(
+        &self,
+        view: &dyn MetadataView,
+        stored_in: &RepositoryName,
+        covered: &RepositoryName,
+        digest: Digest,
+    ) -> Read<Option<String>> {
+        let (mut pending, mut seen) = (vec![digest], HashSet::new());
+        let mut reason = self.reason(covered, digest, digest);
+        while reason.is_none()
+            && seen.len() <= LISTED_MAX
+            && !self.by_digest.is_empty()
+            && let Some(index) = pending.pop()
+        {
+            let children = query::references(view, stored_in, &index)?
+                .unwrap_or_default()
+                .manifests;
+            reason = children
+                .iter()
+                .find_map(|child| self.reason(covered, digest, *child));
+            pending.extend(children.into_iter().filter(|child| seen.insert(*child)));
+        }
+        Ok(reason)
+    }
+}
+
+impl Policies {
+    /// Returns the current blocks. They are read again only after a resource has changed.
+    pub fn blocked(&self) -> Result<Arc<Blocked>> {
+        self.local.look(|view| {
+            let (revision, mut cached) = (resource::revision(view)?, self.gates.blocked.lock());
+            Ok(match &*cached {
+                Some(blocked) if blocked.revision == revision => blocked.clone(),
+                _ => cached.insert(Arc::new(Blocked::load(view)?)).clone(),
+            })
+        })
+    }
+
+    /// Returns the reason why a block refuses a pull, or `None` if no block does.
+    pub(crate) async fn block_refusal(&self, pull: &Pull<'_>) -> Result<Option<String>> {
+        let (blocked, name) = (self.blocked()?, pull.repository);
+        let (refusal, record) = self.local.look(|view| {
+            let refusal = blocked.refusal(view, name, name, pull.digest)?;
+            Ok((refusal, query::manifest(view, name, &pull.digest)?))
+        })?;
+        if refusal.is_some() || record.is_some() || pull.upstream.is_none() {
+            return Ok(refusal);
+        }
+        // A pull-through cache may serve an index that it has not stored, so the state does not list its platforms.
+        let manifest = optional(self.manifest(pull).await)?;
+        let mut children = manifest.iter().flat_map(|manifest| manifest.manifests());
+        Ok(children.find_map(|child| blocked.reason(name, pull.digest, child.digest)))
+    }
+}
