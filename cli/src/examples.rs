@@ -109,7 +109,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("user add", "ann --password-stdin < password.txt"),
     (
         "webhook add",
-        "deploy https://ci.example.com/hook --repos 'shop/*'",
+        "deploy https://ci.example.com/hook --repos 'shop/*' --action tag.update",
     ),
 ];
 

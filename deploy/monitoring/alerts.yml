@@ -343,6 +343,18 @@ groups:
           description: "`clusterctl health` names it. Give its user a new token, and revoke the old one."
           runbook: deploy/docs/access.md#add-robots-and-tokens
 
+  - name: argosy-quotas
+    rules:
+      - alert: ArgosyQuotaNearlyFull
+        expr: max by (job) (argosy_quotas_nearly_full) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: A quota of cluster {{ $labels.job }} is at least 90% full.
+          description: Run `clusterctl quota list` to see which one. Its owners can delete images, or you can raise the limit.
+          runbook: deploy/docs/policies.md
+
   - name: argosy-webhooks
     rules:
       - alert: ArgosyWebhookFailing

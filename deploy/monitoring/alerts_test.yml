@@ -635,6 +635,23 @@ tests:
           - labels: '{alertname="ArgosyWebhookEventsDropped", severity="warning", job="argosy", webhook="ci"}'
             value: 1
 
+  - name: a quota is nearly full
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x30
+      - series: argosy_quotas_nearly_full{job="argosy", instance="a"}
+        values: 0x4 2x25
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 25m
+        exp_samples:
+          - labels: '{alertname="ArgosyQuotaNearlyFull", severity="warning", job="argosy"}'
+            value: 1
+
   - name: a sync rule keeps failing
     interval: 1m
     input_series:

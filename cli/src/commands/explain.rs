@@ -29,7 +29,9 @@ pub(crate) async fn run(
             for line in &reply.lines {
                 println!("{line}");
             }
-            for (id, copy) in &copies {
+            // Manifests are part of the Raft state, so the nodes keep no separate copies of them.
+            let is_manifest = reply.blob.is_none() && !reply.manifests.is_empty();
+            for (id, copy) in copies.iter().filter(|_| !is_manifest) {
                 println!("node {id}: {}", describe_copy(copy.as_ref(), reply.now_ms));
             }
         }

@@ -224,7 +224,7 @@ pub(crate) async fn whoami(endpoints: &Endpoints, format: Format) -> Result<(), 
     if format == Format::Json {
         println!(
             "{:#}",
-            json!({ "server": server, "principal": who.principal, "is_admin": who.is_admin, "owns": who.owns })
+            json!({ "server": server, "principal": who.principal, "is_admin": who.is_admin, "owns": who.owns, "is_auditor": who.is_auditor })
         );
         return Ok(());
     }
@@ -243,6 +243,9 @@ pub(crate) async fn whoami(endpoints: &Endpoints, format: Format) -> Result<(), 
         println!("administers the registry");
     } else if !who.owns.is_empty() {
         println!("owns {}", who.owns.join(", "));
+    }
+    if who.is_auditor {
+        println!("audits the registry");
     }
     Ok(())
 }

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use proto::admin::{
-    AddWebhookReply, AddWebhookRequest, ListWebhooksRequest, RemoveWebhookRequest, WebhookStatus,
+    AddWebhookReply, AddWebhookRequest, ListWebhooksRequest, RemoveWebhookRequest,
+    TestWebhookRequest, WebhookStatus,
 };
 use serde_json::json;
 
@@ -20,6 +21,11 @@ pub(crate) enum Command {
     Add(Add),
     /// List webhooks with their backlog and last error.
     List,
+    /// Send one test message to a webhook. Exits with 1 unless the endpoint accepts it.
+    Test {
+        /// Webhook name.
+        name: String,
+    },
     /// Remove a webhook. Its undelivered events are dropped.
     Remove {
         /// Webhook name.
@@ -43,10 +49,11 @@ pub(crate) struct Add {
     name: String,
     /// An http or https URL.
     url: String,
-    /// The payload format: Docker registry notifications or CloudEvents.
-    #[arg(long, default_value = "docker", value_parser = ["docker", "cloudevents"], ignore_case = true)]
+    /// The payload format: Docker registry notifications, CloudEvents, or messages for Slack and compatible chats.
+    #[arg(long, default_value = "docker", value_parser = ["docker", "cloudevents", "slack"], ignore_case = true)]
     format: String,
-    /// Only these actions, such as manifest.push or '*'. The default is 'manifest.*' and 'tag.*'.
+    /// Only these actions, such as tag.delete or '*'. tag.update selects every event that gives a tag a new image. The
+    /// default is 'manifest.*' and 'tag.*', or for Slack tag.update and quota.warning.
     #[arg(long = "action", value_name = "PATTERN", value_delimiter = ',')]
     actions: Vec<String>,
     /// Only these repositories, such as 'team/*'.
@@ -98,6 +105,7 @@ pub(crate) async fn run(
                 }
             }
         }
+        Command::Test { name } => test(endpoints, format, name).await?,
         Command::Allow { host } => {
             let (entry, done) = (json!({ "host": host }), format!("allowed {host}"));
             policy::set(endpoints, format, "allowed-host", entry, &done).await?;
@@ -135,6 +143,19 @@ pub(crate) async fn run(
             )
             .await?;
         }
+    }
+    Ok(())
+}
+
+async fn test(endpoints: &Endpoints, format: Format, name: String) -> Result<(), CommandError> {
+    let wanted = request(TestWebhookRequest { name: name.clone() });
+    client::events(endpoints)
+        .await?
+        .test_webhook(wanted)
+        .await?;
+    match format {
+        Format::Json => println!("{:#}", json!({ "name": name, "is_delivered": true })),
+        Format::Table => println!("the endpoint of {name} accepted the test message"),
     }
     Ok(())
 }

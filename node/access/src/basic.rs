@@ -35,7 +35,7 @@ pub(crate) struct Refusal {
 ///
 /// Basic authentication splits at the first colon, so `robot:NAME` with a token arrives as the user `robot` and the
 /// password `NAME:TOKEN`.
-fn without_kind<'a>(user: &'a str, password: &'a str) -> (&'a str, &'a str) {
+pub(crate) fn without_kind<'a>(user: &'a str, password: &'a str) -> (&'a str, &'a str) {
     let is_token = |secret| personal::id_of(secret).is_some() || jwt::header(secret).is_ok();
     match password.split_once(':') {
         Some((name, secret)) if matches!(user, "robot" | "user") && is_token(secret) => {

@@ -1,13 +1,13 @@
 //! The resource kinds of accounts and permissions.
 
 use bytes::Bytes;
-use metadata::feature_level::{GUARDS_LEVEL, guards_if};
+use metadata::feature_level::{AUDITORS_LEVEL, GUARDS_LEVEL, guards_if};
 use metadata::resource::{self, Invalid, Kind, Stored};
 use metadata::view::{MetadataView, ViewError};
 use proto::resource as pb;
 
 use crate::limit::TokenLimit;
-use crate::policy::{Role, Rule};
+use crate::policy::{AUDITOR, Role, Rule};
 use crate::subject::{Name, Subject};
 use crate::{oidc, password};
 
@@ -154,6 +154,43 @@ impl Kind for Tokens {
 }
 
 impl Grants {
+    /// Parses a grant from the three arguments of `clusterctl grant add`. Unlike [`Rule::parse`], this also accepts the role
+    /// `auditor`.
+    pub fn parse(subject: &str, role: &str, repositories: &str) -> Result<pb::Grant, Invalid> {
+        if !role.eq_ignore_ascii_case(AUDITOR) {
+            role.parse::<Role>().map_err(|_| {
+                Invalid(format!(
+                    "unknown role {role:?}: use pull, create, push, maintain, owner, admin or {AUDITOR}"
+                ))
+            })?;
+            return Ok(Rule::parse(subject, role, repositories)?.grant());
+        }
+        let subject = Subject::parse(subject)?;
+        if subject == Subject::Anonymous {
+            return Err(Invalid(format!("anonymous cannot be an {AUDITOR}")));
+        } else if repositories != "*" {
+            return Err(Invalid(format!(
+                "the role {AUDITOR} applies to the whole registry, so its pattern must be '*'"
+            )));
+        }
+        Ok(pb::Grant {
+            subject: subject.to_string(),
+            role: AUDITOR.to_owned(),
+            repositories: repositories.to_owned(),
+            by_owner: false,
+        })
+    }
+
+    /// Returns the key under which a grant is stored.
+    pub fn name(grant: &pb::Grant) -> String {
+        format!("{}:{}:{}", grant.subject, grant.role, grant.repositories)
+    }
+
+    /// Returns an error if a new grant would give the `owner` or `admin` role to anonymous users.
+    pub fn check_new(grant: &pb::Grant) -> Result<(), Invalid> {
+        Rule::of(grant).iter().try_for_each(Rule::check_new)
+    }
+
     /// Returns the grants made directly to `subject`, excluding grants to its groups.
     pub fn of(
         view: &dyn MetadataView,
@@ -173,10 +210,14 @@ impl Kind for Grants {
     const NAME: &'static str = "grant";
 
     fn validate(name: &str, body: &pb::Grant) -> Result<(), Invalid> {
-        is_named(name, &Rule::of(body)?.name())
+        let parsed = Grants::parse(&body.subject, &body.role, &body.repositories)?;
+        is_named(name, &Grants::name(&parsed))
     }
 
     fn feature_level(body: &pb::Grant) -> u32 {
+        if body.role == AUDITOR {
+            return AUDITORS_LEVEL;
+        }
         Subject::feature_level(&body.subject).max(guards_if(
             body.by_owner || body.role.parse() == Ok(Role::Owner),
         ))

@@ -14,6 +14,10 @@ use proto::resource as pb;
 use crate::kinds::{Grants, Memberships};
 use crate::subject::{Name, Subject};
 
+/// The role that may read the audit log, the cluster's health and its settings. It is not a [`Role`], because it includes no
+/// other role and gives no access to repositories.
+pub const AUDITOR: &str = "auditor";
+
 /// A level of access to repositories. Each role includes the roles listed before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
@@ -144,6 +148,7 @@ pub struct Permissions {
     prefix_lengths: BTreeSet<usize>,
     /// All subjects whose grants apply: the caller, their groups, `anonymous` and, after a login, `authenticated`.
     pub(crate) subjects: BTreeSet<Subject>,
+    is_auditor: bool,
 }
 
 impl Permissions {
@@ -166,6 +171,7 @@ impl Permissions {
         let mut permissions = Permissions::default();
         for subject in &subjects {
             for stored in Grants::of(view, subject)? {
+                permissions.is_auditor |= stored.body.role == AUDITOR;
                 // Skip a grant that cannot be parsed, such as one with a role that a newer version introduced.
                 if let Ok(rule) = Rule::of(&stored.body) {
                     permissions.add(rule);
@@ -204,6 +210,11 @@ impl Permissions {
     /// Returns true if `subject` names the caller or a group that includes the caller.
     pub fn is(&self, subject: &str) -> bool {
         Subject::parse(subject).is_ok_and(|subject| self.subjects.contains(&subject))
+    }
+
+    /// Returns true if the caller has the role [`AUDITOR`].
+    pub fn is_auditor(&self) -> bool {
+        self.is_auditor
     }
 
     /// Returns the caller's highest role on `repository`.

@@ -174,6 +174,13 @@ impl Session {
         self.identity.scopes.is_none() && held >= Some(role)
     }
 
+    /// Returns true if the caller has the role `auditor`. Always returns false for a bearer token, and for a token that is
+    /// limited to a role or to repositories.
+    pub fn is_auditor(&self) -> bool {
+        let held = self.permissions.as_ref();
+        self.identity.scopes.is_none() && held.is_some_and(|held| held.is_auditor())
+    }
+
     /// Returns the repository patterns on which the caller has owner rights. The list is empty for a bearer token.
     pub fn owned(&self) -> Vec<RepositoryPattern> {
         let held = self

@@ -168,7 +168,7 @@ impl Admin {
         principal: &Principal,
         after: Option<&str>,
     ) -> Result<Vec<(Stored<pb::Robot>, bool)>> {
-        let authority = principal.authority()?;
+        let authority = principal.visibility()?;
         self.read_unchecked(|view| robots_of(view, &authority, after))
             .await
     }

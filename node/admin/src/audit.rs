@@ -31,10 +31,10 @@ pub struct EventFilter {
 }
 
 impl EventFilter {
-    pub(crate) fn matches(&self, event: &Event) -> bool {
+    pub(crate) fn matches(&self, view: &dyn MetadataView, event: &Event) -> bool {
         self.matches_origin(event)
-            && matches(&self.action, &event.action)
             && matches(&self.target, &event.target)
+            && (self.action.is_empty() || event::has_action(view, event, &self.action))
     }
 
     /// Returns true if the event's principal and time match the filter.
@@ -88,7 +88,7 @@ impl Admin {
         before: Option<u64>,
         limit: usize,
     ) -> Result<EventPage> {
-        let authority = principal.authority()?;
+        let authority = principal.visibility()?;
         self.read_unchecked(|_| Ok(())).await?;
         let (admin, filter) = (self.clone(), filter.clone());
         let search = move |view: &dyn MetadataView| {
@@ -108,7 +108,8 @@ impl Admin {
                     break;
                 }
                 page.events.extend(
-                    Some(event).filter(|event| search.finds(event) && authority.owns(scope(event))),
+                    Some(event)
+                        .filter(|event| search.finds(view, event) && authority.owns(scope(event))),
                 );
             }
             Ok(page)

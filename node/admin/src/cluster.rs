@@ -147,7 +147,7 @@ impl Cluster {
     /// from the cached cluster map.
     #[crate::boxed]
     pub async fn health(&self, principal: &Principal) -> Result<HealthVerdict> {
-        if principal.authorize().is_err() {
+        if principal.authorize_reading().is_err() {
             return Ok(self.map(principal).await?.health);
         }
         let (own, others) = self.nodes.statuses_within(HEALTH_TIMEOUT).await?;
@@ -177,7 +177,7 @@ impl Cluster {
                     .clone()
             }
         };
-        if principal.authorize().is_err() {
+        if principal.authorize_reading().is_err() {
             (map.health.problems, map.health.warnings, map.health.jobs) = Default::default();
             map.health.stop_check = None;
             // The risks mention placement rules, which only administrators may see.

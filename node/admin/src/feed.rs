@@ -44,7 +44,7 @@ impl Admin {
     /// Returns up to `limit` events after the sequence number `since`. A `since` of 0 starts at the oldest event, and
     /// `None` starts after the newest.
     ///
-    /// Administrators see all events. Other callers see the events of the repositories that they may pull from.
+    /// Administrators and auditors see all events. Other callers see the events of the repositories that they may pull from.
     #[crate::boxed]
     pub async fn feed(
         &self,
@@ -58,7 +58,7 @@ impl Admin {
             .as_deref()
             .map(scope)
             .unwrap_or_default();
-        let is_admin = principal.authorize().is_ok();
+        let is_admin = principal.authorize_reading().is_ok();
         let may_see = |event: &Event| {
             // Blob events need a higher role, because they reveal digests with which the layers of a deleted image can
             // still be pulled.
@@ -94,7 +94,7 @@ impl Admin {
                 since => since,
             };
             let mut selected = event::after(view, cursor, limit.clamp(1, PAGE_MAX), |event| {
-                filter.matches(event) && may_see(event)
+                filter.matches(view, event) && may_see(event)
             })?;
             for event in selected.events.iter_mut().filter(|_| !is_admin) {
                 // The detail of a blob mount names the source repository, which the caller may not be allowed to see.

@@ -3,6 +3,7 @@
 mod scans;
 mod unsearched;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use access::Role;
@@ -11,6 +12,7 @@ use metadata::command::Command;
 use metadata::imageset::ImageSets;
 use metadata::policy::Quotas;
 use metadata::resource::Kind as _;
+use metadata::view::MetadataView;
 use oci::{Reference, RepositoryName};
 use policy::Policies;
 use policy::retention::Retentions;
@@ -103,10 +105,31 @@ impl Governance {
         kinds: &[String],
         is_mine: bool,
     ) -> Result<Vec<DescribedResource>> {
-        let authority = principal.authority()?;
-        self.admin
-            .read_unchecked(|view| documents::get(view, &authority, kinds, is_mine))
-            .await
+        let own = principal.authority();
+        let is_auditing =
+            principal.is_auditor() && principal.authorize().is_err() && !(is_mine && own.is_ok());
+        let authority = if is_auditing {
+            principal.visibility()?
+        } else {
+            own?
+        };
+        let read = |view: &dyn MetadataView| documents::get(view, &authority, kinds, is_mine);
+        let mut resources = self.admin.read_unchecked(read).await?;
+        if is_auditing {
+            // An auditor may also be an owner, and can then change that team's resources.
+            let owned = match principal.authority() {
+                Ok(own) => self
+                    .admin
+                    .look(|view| documents::get(view, &own, &[], false))?,
+                Err(_) => Vec::new(),
+            };
+            let owned = owned.iter().filter(|one| !one.is_read_only);
+            let owned = BTreeSet::from_iter(owned.map(|one| (&one.kind, &one.name)));
+            for one in &mut resources {
+                one.is_read_only = !owned.contains(&(&one.kind, &one.name));
+            }
+        }
+        Ok(resources)
     }
 
     /// Changes the resources to match the document. For a new quota, it also waits until the existing usage has been

@@ -25,7 +25,7 @@ impl Admin {
         role: &str,
         patterns: &[String],
     ) -> Result<Change> {
-        self.change_grants(principal, Vec::new(), rules(subject, role, patterns)?)
+        self.change_grants(principal, Vec::new(), grants_of(subject, role, patterns)?)
             .await
     }
 
@@ -39,8 +39,8 @@ impl Admin {
         [from, to]: [&str; 2],
     ) -> Result<Change> {
         let (old, new) = (
-            Rule::parse(subject, from, pattern)?,
-            Rule::parse(subject, to, pattern)?,
+            Grants::parse(subject, from, pattern)?,
+            Grants::parse(subject, to, pattern)?,
         );
         self.change_grants(
             principal,
@@ -53,30 +53,28 @@ impl Admin {
     async fn change_grants(
         &self,
         principal: &Principal,
-        removed: Vec<Rule>,
-        added: Vec<Rule>,
+        removed: Vec<pb::Grant>,
+        added: Vec<pb::Grant>,
     ) -> Result<Change> {
-        added.iter().try_for_each(Rule::check_new)?;
+        added.iter().try_for_each(Grants::check_new)?;
         let authority = principal.authority()?;
         self.change_unchecked(principal, |view| {
             let mut plan = Proposal::default();
-            for rule in &added {
-                let mut grant = rule.grant();
-                authority.admit::<Grants>(view, &rule.name(), &mut grant)?;
-                require_robot(view, &rule.subject)?;
-                add_missing::<Grants>(view, &rule.name(), grant, &mut plan)?;
+            for mut grant in added.iter().cloned() {
+                let name = Grants::name(&grant);
+                authority.admit::<Grants>(view, &name, &mut grant)?;
+                require_robot(view, &Subject::parse(&grant.subject)?)?;
+                add_missing::<Grants>(view, &name, grant, &mut plan)?;
             }
             authority
                 .check_room::<Grants>(view, plan.commands.len().saturating_sub(removed.len()))?;
-            for rule in &removed {
+            for grant in &removed {
                 let described = format!(
                     "a grant of {} on {} to {}",
-                    rule.role,
-                    rule.repositories.as_str(),
-                    rule.subject
+                    grant.role, grant.repositories, grant.subject
                 );
-                authority.require(rule.repositories.as_str())?;
-                let stored = authority.managed::<Grants>(view, &rule.name(), described)?;
+                authority.require(&grant.repositories)?;
+                let stored = authority.managed::<Grants>(view, &Grants::name(grant), described)?;
                 plan.commands
                     .push(resource::delete_stored::<Grants>(&stored));
             }
@@ -96,7 +94,7 @@ impl Admin {
         principal: &Principal,
         after: Option<&str>,
     ) -> Result<Vec<Stored<pb::Grant>>> {
-        let authority = principal.authority()?;
+        let authority = principal.visibility()?;
         self.read_unchecked(|view| authority.list::<Grants>(view, after, PAGE))
             .await
     }
@@ -110,7 +108,7 @@ impl Admin {
         role: &str,
         patterns: &[String],
     ) -> Result<Change> {
-        self.change_grants(principal, rules(subject, role, patterns)?, Vec::new())
+        self.change_grants(principal, grants_of(subject, role, patterns)?, Vec::new())
             .await
     }
 
@@ -360,10 +358,10 @@ pub(crate) fn group_name(text: &str) -> std::result::Result<Name, Invalid> {
     Name::group(if is_prefixed { &text[6..] } else { text })
 }
 
-fn rules(subject: &str, role: &str, patterns: &[String]) -> Result<Vec<Rule>> {
+fn grants_of(subject: &str, role: &str, patterns: &[String]) -> Result<Vec<pb::Grant>> {
     patterns
         .iter()
-        .map(|pattern| Ok(Rule::parse(subject, role, pattern)?))
+        .map(|pattern| Ok(Grants::parse(subject, role, pattern)?))
         .collect()
 }
 

@@ -165,9 +165,8 @@ impl Admin {
         principal: &Principal,
         after: Option<&str>,
     ) -> Result<Vec<Stored<K::Body>>> {
-        let page = self.read(principal, |view| {
-            Ok(resource::list::<K>(view, "", after, PAGE)?)
-        });
+        principal.authorize_reading()?;
+        let page = self.read_unchecked(|view| Ok(resource::list::<K>(view, "", after, PAGE)?));
         let redact = |stored: Stored<K::Body>| Stored {
             body: K::redact(stored.body),
             ..stored

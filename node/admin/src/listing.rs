@@ -70,6 +70,9 @@ impl Admin {
         after: Option<&str>,
         owner: fn(&dyn MetadataView, &Stored<K::Body>) -> Result<String>,
     ) -> Result<Vec<ListedResource>> {
+        if principal.is_auditor() {
+            return Ok(encode::<K>(self.list::<K>(principal, after).await?));
+        }
         tokens::require_any(principal)?;
         self.read_unchecked(|view| {
             let manager = Manager::of(view, principal)?;

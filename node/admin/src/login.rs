@@ -20,6 +20,7 @@ impl Principal {
             principal: self.name().to_owned(),
             is_admin: self.authorize().is_ok(),
             owns: self.teams(),
+            is_auditor: self.is_auditor(),
         })
     }
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use access::Role;
 use access::kinds::Grants;
-use metadata::policy::{QuotaUsages, Quotas, quota_id};
+use metadata::policy::{QuotaUsages, Quotas, is_nearly_full, quota_id};
 use metadata::query;
 use metadata::resource::{self, Stored};
+use metadata::view::{MetadataView, ViewError};
 use proto::admin::{CreateTokenReply, CreateTokenRequest, DescribedResource};
-use proto::resource::{Grant, Robot};
+use proto::resource::{Grant, Quota, Robot};
 
 use crate::teams::{self, Authority};
 use crate::{
@@ -26,6 +27,34 @@ pub struct QuotaUse {
     pub used_bytes: u64,
     /// The limit in bytes. Pushes that would exceed it are refused.
     pub limit_bytes: u64,
+}
+
+impl QuotaUse {
+    fn of(
+        view: &dyn MetadataView,
+        quota: Stored<Quota>,
+    ) -> std::result::Result<QuotaUse, ViewError> {
+        let usage = resource::get::<QuotaUsages>(view, &quota_id(&quota))?;
+        Ok(QuotaUse {
+            repositories: quota.name,
+            used_bytes: usage.map_or(0, |usage| usage.body.used_bytes),
+            limit_bytes: quota.body.limit_bytes,
+        })
+    }
+
+    /// Returns all quotas of the cluster with their usage.
+    pub fn all(view: &dyn MetadataView) -> std::result::Result<Vec<QuotaUse>, ViewError> {
+        let quotas = resource::list::<Quotas>(view, "", None, usize::MAX)?;
+        quotas
+            .into_iter()
+            .map(|quota| QuotaUse::of(view, quota))
+            .collect()
+    }
+
+    /// Returns true if so much is used that the quota's owners are warned.
+    pub fn is_nearly_full(&self) -> bool {
+        is_nearly_full(self.used_bytes, self.limit_bytes)
+    }
 }
 
 /// The resources that belong to a namespace or apply to it. Each list has at most 500 items.
@@ -81,6 +110,23 @@ impl Admin {
         .await
     }
 
+    /// Returns the nearly full quotas that cover repositories of `pattern` which the principal owns. The list is empty
+    /// unless the principal is an owner or an administrator.
+    pub fn quota_warnings(&self, principal: &Principal, pattern: &str) -> Result<Vec<QuotaUse>> {
+        let Ok(authority) = principal.authority() else {
+            return Ok(Vec::new());
+        };
+        self.look(|view| {
+            let mut quotas = authority.list::<Quotas>(view, None, usize::MAX)?;
+            quotas.retain(|quota| oci::globs_overlap(&quota.name, pattern));
+            let mut warnings = Vec::new();
+            for quota in quotas {
+                warnings.extend(Some(QuotaUse::of(view, quota)?).filter(QuotaUse::is_nearly_full));
+            }
+            Ok(warnings)
+        })
+    }
+
     /// Returns the overview of a namespace. The principal must own the namespace or be an administrator.
     #[crate::boxed]
     pub async fn namespace(&self, principal: &Principal, pattern: &str) -> Result<Namespace> {
@@ -93,14 +139,7 @@ impl Admin {
             let quotas = team
                 .list::<Quotas>(view, None, PAGE)?
                 .into_iter()
-                .map(|quota| {
-                    Ok(QuotaUse {
-                        used_bytes: resource::get::<QuotaUsages>(view, &quota_id(&quota))?
-                            .map_or(0, |usage| usage.body.used_bytes),
-                        limit_bytes: quota.body.limit_bytes,
-                        repositories: quota.name,
-                    })
-                });
+                .map(|quota| Ok(QuotaUse::of(view, quota)?));
             Ok(Namespace {
                 quotas: quotas.collect::<Result<_>>()?,
                 grants: team
@@ -130,9 +169,10 @@ impl Admin {
         role: Role,
         token: CreateTokenRequest,
     ) -> Result<CreateTokenReply> {
-        principal
-            .authority()?
-            .require_delegated(role < Role::Owner)?;
+        principal.authority()?.require_delegated(
+            role < Role::Owner,
+            format_args!("give a robot the role {role}"),
+        )?;
         // This takes three separate changes. Plan review is turned off, because stopping at the second change would
         // leave a robot without its grant and token.
         let (admin, principal, team) = (

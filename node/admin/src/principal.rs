@@ -41,6 +41,21 @@ impl Principal {
         }
     }
 
+    /// Returns true if the principal has the role `auditor`.
+    pub fn is_auditor(&self) -> bool {
+        self.session().is_some_and(Session::is_auditor)
+    }
+
+    /// Returns an error unless the principal is an administrator or an auditor. Use it only for operations that change
+    /// nothing, and that reveal no secret and no image.
+    pub fn authorize_reading(&self) -> Result<()> {
+        if self.is_auditor() {
+            Ok(())
+        } else {
+            self.authorize()
+        }
+    }
+
     /// Returns a `NotFound` error. Anonymous callers get `LoginRequired` instead, so that they cannot find out which
     /// names exist.
     pub(crate) fn not_found(&self, what: String) -> AdminError {
@@ -88,12 +103,12 @@ impl Principal {
         }
     }
 
-    /// Checks that the principal may see the cluster map. Administrators may. While authentication is off everybody
+    /// Checks that the principal may see the cluster map. Administrators and auditors may. While authentication is off everybody
     /// may, but node addresses are hidden.
     pub fn require_map(&self) -> Result<()> {
         match self {
             Principal::Anybody => Ok(()),
-            _ => self.authorize(),
+            _ => self.authorize_reading(),
         }
     }
 

@@ -27,7 +27,10 @@ impl Admin {
     pub async fn remove_account(&self, principal: &Principal, account: &str) -> Result<Change> {
         let authority = principal.authority()?;
         let account = Subject::account(account)?;
-        authority.require_delegated(matches!(account, Subject::Robot(_)))?;
+        authority.require_delegated(
+            matches!(account, Subject::Robot(_)),
+            format_args!("remove {account}"),
+        )?;
         let sources = match account {
             Subject::User(_) => self.cluster_sources(principal).await?,
             _ => ClusterSources::default(),

@@ -16,14 +16,14 @@ const ROLES_MAX: usize = 10_000;
 
 impl Admin {
     /// Returns every subject that has a role on a repository, or on any repository of a pattern. The members of a local
-    /// group are listed too. The principal must own the repositories or be an administrator.
+    /// group are listed too. The principal must own the repositories or be an administrator or an auditor.
     #[crate::boxed]
     pub async fn repository_access(
         &self,
         principal: &Principal,
         repositories: &str,
     ) -> Result<RepositoryAccess> {
-        let authority = principal.authority()?;
+        let authority = principal.visibility()?;
         let pattern: RepositoryPattern = repositories.parse()?;
         authority.require(repositories)?;
         self.read_unchecked(|_| Ok(())).await?;

@@ -1,4 +1,4 @@
-//! Adding, removing and listing webhooks.
+//! Adding, testing, removing and listing webhooks.
 
 use access::Name;
 use access::vault::Vault;
@@ -9,7 +9,7 @@ use metadata::view::MetadataView;
 use prost::Message as _;
 use proto::admin::{AddWebhookRequest, WebhookStatus};
 use proto::resource::{WebhookProgress, WebhookSecret};
-use webhook::{Progress, Webhooks};
+use webhook::{DeliveryError, Progress, TestDelivery, Webhooks};
 
 use crate::change::Proposal;
 use crate::teams::Authority;
@@ -125,10 +125,40 @@ impl Admin {
         .await
     }
 
+    /// Sends one test message to a webhook from this node, and fails unless the endpoint accepts it.
+    #[crate::boxed]
+    pub async fn test_webhook(&self, principal: &Principal, name: &str) -> Result<()> {
+        let (name, authority) = (Name::account(name)?, principal.authority()?);
+        let _turn = authority.long_call()?;
+        let failed = |error: DeliveryError| {
+            AdminError::Precondition(format!("the test delivery to {name} failed: {error}"))
+        };
+        let delivery = self.read_unchecked(|view| {
+            let stored = authority.managed::<Webhooks>(
+                view,
+                name.as_str(),
+                format!("the webhook {name}"),
+            )?;
+            TestDelivery::prepare(
+                view,
+                self.access.vault(),
+                &stored,
+                principal.name(),
+                self.now_ms(),
+            )
+            .map_err(failed)
+        });
+        let delivery = delivery.await?;
+        if !authority.is_admin() {
+            self.access.count_owner_changes(principal.name(), 1)?;
+        }
+        delivery.send().await.map_err(failed)
+    }
+
     /// Returns the webhooks that the principal manages, with their delivery progress.
     #[crate::boxed]
     pub async fn webhooks(&self, principal: &Principal) -> Result<Vec<WebhookStatus>> {
-        let authority = principal.authority()?;
+        let authority = principal.visibility()?;
         let mut all = self
             .read_unchecked(|view| Ok(webhook::statuses(view)?))
             .await?;

@@ -229,10 +229,11 @@ impl Front {
             session = gate.access.authenticate(credentials, client).await;
         }
         let refuse = |error| self.refusal(error, &head.parts, need);
-        let session = session.map_err(refuse)?;
+        let session = session
+            .map_err(|error| refuse(error).claimed_by(gate.access.claimed_account(credentials)))?;
         gate.access
             .count_request(&session, client)
-            .map_err(refuse)?;
+            .map_err(|error| refuse(error).caused_by(session.principal()))?;
         Ok(session)
     }
 

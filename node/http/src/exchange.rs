@@ -56,6 +56,8 @@ pub(super) struct Exchange {
 
 #[derive(Default)]
 struct Outcome {
+    /// The account of a caller who was authenticated, but was refused before the request had a session.
+    principal: Option<String>,
     /// The response status, or `None` if there is no response yet.
     status: Option<StatusCode>,
     length_bytes: u64,
@@ -130,6 +132,7 @@ impl Exchange {
     pub(super) fn note_error(&mut self, error: &HttpError) {
         trace::log_error(error);
         self.outcome.refusal = error.refusal().map(str::to_owned);
+        self.outcome.principal = error.principal().map(str::to_owned);
         self.outcome.error = Some(error.internal().unwrap_or(error.message()).to_owned());
         self.note_fault(error.fault().copied());
     }
@@ -162,8 +165,8 @@ impl Exchange {
     }
 
     /// Records that access was refused, for responses whose HTTP status does not show it, such as gRPC-Web responses.
-    pub(super) fn note_refusal(&mut self, reason: String) {
-        self.outcome.refusal = Some(reason);
+    pub(super) fn note_refusal(&mut self, refusal: responses::Refusal) {
+        (self.outcome.refusal, self.outcome.principal) = (Some(refusal.reason), refusal.principal);
     }
 
     /// Attaches this exchange to the response body, so that the request is logged when the body ends.
@@ -213,6 +216,9 @@ impl Exchange {
     }
 
     fn principal(&self) -> &str {
+        if let Some(principal) = &self.outcome.principal {
+            return principal;
+        }
         match (&self.head.session, &self.head.redirected_for) {
             (Some(session), _) => session.principal(),
             (None, Some(name)) => name,

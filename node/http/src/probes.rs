@@ -13,9 +13,12 @@ use tls::Tls;
 
 use super::Front;
 
-/// The only metric whose labels contain repository names. It is hidden from callers who cannot pull from all
-/// repositories.
-const NAMED_SERIES: &str = "argosy_heal_broken_image{";
+/// The metrics whose labels contain repository names. They are hidden from callers who cannot pull from all repositories.
+const NAMED_SERIES: [&str; 3] = [
+    "argosy_heal_broken_image{",
+    "argosy_quota_limit_bytes{",
+    "argosy_quota_used_bytes{",
+];
 
 pub(super) fn router() -> Router<Arc<Front>> {
     Router::new()
@@ -77,10 +80,11 @@ pub(super) async fn metrics(State(front): State<Arc<Front>>, parts: Parts) -> Re
         Ok(page) => page,
         Err(reason) => return unavailable(&reason),
     };
-    if page.contains(NAMED_SERIES) && !front.may_see_everything(&parts).await {
+    let is_named = |line: &str| NAMED_SERIES.iter().any(|start| line.starts_with(start));
+    if page.lines().any(is_named) && !front.may_see_everything(&parts).await {
         page = page
             .split_inclusive('\n')
-            .filter(|line| !line.starts_with(NAMED_SERIES))
+            .filter(|line| !is_named(line))
             .collect();
     }
     ([(CONTENT_TYPE, "text/plain; version=0.0.4")], page).into_response()

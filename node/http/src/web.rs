@@ -13,7 +13,7 @@ use futures::future::OptionFuture;
 use http::Request;
 use http::request::Parts;
 use registry::{Caller, Freshness};
-use responses::HttpError;
+use responses::{HttpError, Refusal};
 use runtime::offload::{PerCaller, Pool};
 use tokio::sync::Semaphore;
 use web::{Call, Routes, Server, WebServices};
@@ -38,10 +38,6 @@ const WAITERS: usize = 256;
 const BODY_MAX_BYTES: u32 = 64 << 10;
 const HEALTH_CALL: &str = "/api/grpc/argosy.admin.v1.Health/Check";
 const REQUESTS_CALL: &str = "/api/grpc/argosy.admin.v1.Health/ListRequests";
-
-/// A response extension that marks a gRPC-Web call as refused, since its HTTP status is 200 either way.
-#[derive(Clone)]
-struct Denial(String);
 
 pub(super) struct Web {
     front: Arc<Front>,
@@ -191,7 +187,11 @@ impl Web {
         };
         let (mut response, denial) = calls.serve(parts, body, call.who().clone()).await;
         if let Some(reason) = denial {
-            response.extensions_mut().insert(Denial(reason));
+            // The HTTP status of a gRPC-Web call is 200 even if the call is refused.
+            response.extensions_mut().insert(Refusal {
+                reason,
+                principal: None,
+            });
         }
         Ok(response.map(Body::new))
     }
@@ -218,8 +218,8 @@ impl Web {
             exchange.note_error(error);
         }
         let mut response = web::render(call, &exchange.head.parts, outcome).await;
-        if let Some(Denial(reason)) = response.extensions_mut().remove() {
-            exchange.note_refusal(reason);
+        if let Some(refusal) = response.extensions_mut().remove::<Refusal>() {
+            exchange.note_refusal(refusal);
         }
         // Stream file downloads without buffering. Their memory is already counted in the budget for blob transfers.
         if response

@@ -5,7 +5,7 @@ pub mod kept;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use oci::RepositoryName;
+use oci::{RepositoryName, Tag};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
@@ -14,8 +14,8 @@ use crate::ids::LogIndex;
 use crate::key::{self, Table};
 use crate::log::{self, MetadataLog};
 use crate::resource::{self, Invalid, Kind, SINGLETON};
-use crate::scan;
 use crate::view::{MetadataView, ViewError};
+use crate::{query, scan};
 
 pub use proto::record::{Event, EventChain, EventRetention};
 
@@ -40,6 +40,12 @@ pub const CACHE_SUBJECT_PREFIX: &str = "upstream:";
 
 /// The `detail` text of the delete events that retention rules cause.
 pub const BY_RETENTION: &str = "by retention";
+
+/// The action of the event that warns of a nearly full quota. Its target is the quota's repository pattern.
+pub const QUOTA_WARNING: &str = "quota.warning";
+
+/// The name by which filters select the events for which [`updated_tags`] returns a tag. No event has this action.
+pub const TAG_UPDATE: &str = "tag.update";
 
 impl Kind for EventRetention {
     type Body = EventRetention;
@@ -113,6 +119,38 @@ pub fn repository(event: &Event) -> Option<RepositoryName> {
     RepositoryName::parse(&event.target)
         .ok()
         .filter(|_| matches!(object, "blob" | "manifest" | "tag"))
+}
+
+/// Returns the tags to which the event gave a new image, whether by a push, a release, an import or a restore. Tags that
+/// already had that image are left out, and so are the tags of signatures and other attachments.
+pub fn updated_tags(view: &dyn MetadataView, event: &Event) -> Result<Vec<Tag>, ViewError> {
+    let sets_tags = matches!(
+        event.action.as_str(),
+        "manifest.push" | "manifest.restore" | "tag.set" | "tag.restore"
+    );
+    let Some(name) = repository(event).filter(|_| sets_tags) else {
+        return Ok(Vec::new());
+    };
+    let (mut updated, next) = (Vec::new(), LogIndex(event.revision + 1));
+    let tags = event.tags.iter().flat_map(|tag| Tag::parse(tag));
+    for tag in tags.filter(|tag| tag.attachment().is_none()) {
+        let change = query::tag_history_before(view, &name, &tag, Some(next), 1)?.pop();
+        // If the history no longer reaches back to the event, a repeated update does less harm than a missed one.
+        if change.is_none_or(|change| change.index.0 == event.revision) {
+            updated.push(tag);
+        }
+    }
+    Ok(updated)
+}
+
+/// Returns true if `pattern` selects the event by its action. A read error counts as a match of [`TAG_UPDATE`], so that no
+/// update is missed.
+pub fn has_action(view: &dyn MetadataView, event: &Event, pattern: &str) -> bool {
+    if pattern == TAG_UPDATE {
+        !updated_tags(view, event).is_ok_and(|tags| tags.is_empty())
+    } else {
+        oci::glob_matches(pattern, &event.action)
+    }
 }
 
 /// Removes the source repository from a `blob.mount` event, because it may belong to another team.

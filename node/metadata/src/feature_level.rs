@@ -81,6 +81,15 @@ pub(crate) const ZONES_LEVEL: u32 = 7;
 /// From this level on, every node refuses pulls of blocked digests.
 pub const BLOCKS_LEVEL: u32 = 7;
 
+/// From this level on, every node knows the role `auditor`.
+pub const AUDITORS_LEVEL: u32 = 7;
+
+/// From this level on, `apply` writes an event when a quota becomes nearly full.
+pub(crate) const QUOTA_WARNINGS_LEVEL: u32 = 7;
+
+/// From this level on, every leader can deliver webhooks in Slack's format, and knows the filter for updated tags.
+pub const WEBHOOK_FORMATS_LEVEL: u32 = 7;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",

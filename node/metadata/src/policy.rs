@@ -119,6 +119,12 @@ pub(crate) fn quota_id_of(created: LogIndex, repositories: &str) -> String {
     format!("{created}:{repositories}")
 }
 
+/// Returns true if at least 90% of a quota is used, which is when its owners are warned. A limit of 0 is never nearly full,
+/// because it makes repositories read-only on purpose. `apply` uses this function, so changing it needs a new feature level.
+pub fn is_nearly_full(used_bytes: u64, limit_bytes: u64) -> bool {
+    limit_bytes > 0 && used_bytes >= limit_bytes - limit_bytes / 10
+}
+
 /// True if the quota with this ID counts the blob already.
 pub fn is_counted(view: &dyn MetadataView, id: &str, digest: &Digest) -> Result<bool, ViewError> {
     Ok(scan::first_key(

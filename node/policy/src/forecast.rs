@@ -173,7 +173,7 @@ impl Policies {
             }
         }
         let scans = Rules {
-            has_blocks: false,
+            has_blocks: rules.has_blocks,
             revision: rules.revision,
             scans: rules.scans.clone(),
             signatures: Vec::new(),

@@ -25,6 +25,29 @@ pub fn request_id() -> String {
     RequestScope::current().map_or_else(String::new, |scope| scope.id().to_owned())
 }
 
+/// The reason why access was refused, for the access log. A handler whose response does not show the refusal as an error adds
+/// this as a response extension.
+#[derive(Clone, Debug, Default)]
+pub struct Refusal {
+    /// The reason, which may say more than the client is told.
+    pub reason: String,
+    /// The account that the caller proved to be, if the request was refused before it had a session.
+    pub principal: Option<String>,
+}
+
+impl Refusal {
+    /// Adds the account that the caller claimed to be, unless the reason names it already.
+    #[must_use]
+    pub fn claimed_by(mut self, account: Option<String>) -> Refusal {
+        if let Some(account) =
+            account.filter(|account| !self.reason.split(' ').any(|word| word == account))
+        {
+            self.reason += &format!("; the login was for {account}");
+        }
+        self
+    }
+}
+
 /// An answer that is an error.
 #[derive(Clone, Debug)]
 pub struct HttpError {
@@ -34,7 +57,7 @@ pub struct HttpError {
     /// What only the log may know.
     internal: Option<String>,
     /// Why access was refused, for the access log.
-    refusal: Option<String>,
+    refusal: Option<Box<Refusal>>,
     fault: Option<Box<Fault>>,
 }
 
@@ -86,8 +109,34 @@ impl HttpError {
 
     /// Adds the reason for the access log.
     pub fn with_refusal(mut self, reason: String) -> HttpError {
-        self.refusal = Some(reason);
+        self.refusal = Some(Box::new(Refusal {
+            reason,
+            principal: None,
+        }));
         self
+    }
+
+    /// Records in the refusal which account the caller claimed to be. Does nothing if this error is no refusal.
+    #[must_use]
+    pub fn claimed_by(mut self, account: Option<String>) -> HttpError {
+        self.refusal = self
+            .refusal
+            .map(|refusal| Box::new(refusal.claimed_by(account)));
+        self
+    }
+
+    /// Records in the refusal which account the caller proved to be. Does nothing if this error is no refusal.
+    #[must_use]
+    pub fn caused_by(mut self, principal: &str) -> HttpError {
+        if let Some(refusal) = &mut self.refusal {
+            refusal.principal = Some(principal.to_owned());
+        }
+        self
+    }
+
+    /// Returns the account that [`HttpError::caused_by`] has recorded.
+    pub fn principal(&self) -> Option<&str> {
+        self.refusal.as_ref()?.principal.as_deref()
     }
 
     /// The code of its first error.
@@ -102,7 +151,7 @@ impl HttpError {
 
     /// Why access was refused, for the access log.
     pub fn refusal(&self) -> Option<&str> {
-        self.refusal.as_deref()
+        self.refusal.as_ref().map(|refusal| refusal.reason.as_str())
     }
 
     /// Set if the cluster is to blame.

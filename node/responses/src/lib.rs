@@ -10,5 +10,5 @@ pub mod headers;
 pub mod scoped;
 mod services;
 
-pub use error::{Failure, HttpError, request_id};
+pub use error::{Failure, HttpError, Refusal, request_id};
 pub use fault::Fault;

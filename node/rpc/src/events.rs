@@ -68,6 +68,15 @@ impl Events for EventsService {
         changed(admin.remove_webhook(&who, &wanted.name).await)
     }
 
+    async fn test_webhook(
+        &self,
+        request: Request<wire::TestWebhookRequest>,
+    ) -> Reply<wire::TestWebhookReply> {
+        let (admin, who, wanted) = open(&self.0, request)?;
+        let sent = admin.test_webhook(&who, &wanted.name).await;
+        reply(sent.map(|()| wire::TestWebhookReply {}))
+    }
+
     async fn list_webhooks(
         &self,
         request: Request<wire::ListWebhooksRequest>,

@@ -1,12 +1,13 @@
 //! Gauges and counters that are computed on each scrape. Latencies and request counts are instead recorded as they
 //! occur, with `runtime::metrics`.
 //!
-//! Metric names have the form `argosy_<layer>_<noun>_<unit>`. Only `argosy_heal_broken_image` has repository names in
-//! its labels, and its number of series is limited.
+//! Metric names have the form `argosy_<layer>_<noun>_<unit>`. Only `argosy_heal_broken_image` and `argosy_quota_*`
+//! have repository names in their labels, and their numbers of series are limited.
 
 mod heal;
 mod jobs;
 mod page;
+mod quotas;
 mod sites;
 
 use std::sync::Arc;
@@ -62,6 +63,7 @@ impl Collector {
         collection(&mut page, &self.raft, &self.registry)?;
         webhooks(&mut page, &self.raft)?;
         backups(&mut page, &self.raft)?;
+        quotas::add(&mut page, &self.raft)?;
         sites::image_sets(&mut page, &self.raft, &self.registry)?;
         tokens(&mut page, &self.raft, self.work.clock().unix_ms())?;
         jobs::add(&mut page, &self.work.jobs().list());

@@ -13,7 +13,9 @@ pub fn listen() -> io::Result<()> {
     let mut signals = signal(SignalKind::hangup())?;
     tokio::spawn(async move {
         while signals.recv().await.is_some() {
-            tracing::info!("got SIGHUP; reloading certificates and login files");
+            tracing::info!(
+                "got SIGHUP; reloading certificates and login files. Changed settings need a restart"
+            );
             SIGNALS.send_replace(());
         }
     });

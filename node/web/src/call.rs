@@ -159,12 +159,27 @@ impl Call {
         &self.origin
     }
 
-    async fn session(&self, parts: &Parts, takes_cookie: bool) -> Result<Session, AccessError> {
+    async fn session(&self, parts: &Parts, takes_cookie: bool) -> Result<Session, HttpError> {
+        let session = self.verified_session(parts, takes_cookie).await?;
+        let counted = self.services.access.count_request(&session, self.client);
+        counted.map_err(|error| HttpError::from(error).caused_by(session.principal()))?;
+        Ok(session)
+    }
+
+    async fn verified_session(
+        &self,
+        parts: &Parts,
+        takes_cookie: bool,
+    ) -> Result<Session, HttpError> {
+        let access = &self.services.access;
         if let Some(token) = cookie(parts, SESSION_COOKIE).filter(|_| takes_cookie) {
-            match self.authenticate(&Credentials::Session(token)).await {
+            match access
+                .authenticate(&Credentials::Session(token), self.client)
+                .await
+            {
                 // Ignore an expired or invalid session cookie, and try the request's other credentials.
                 Err(AccessError::BadCredentials(_)) => {}
-                outcome => return outcome,
+                outcome => return Ok(outcome?),
             }
         }
         let credentials = match self.server.credentials(parts)? {
@@ -180,7 +195,10 @@ impl Call {
             },
             credentials => credentials,
         };
-        self.authenticate(&credentials).await
+        let session = access.authenticate(&credentials, self.client).await;
+        session.map_err(|error| {
+            HttpError::from(error).claimed_by(access.claimed_account(&credentials))
+        })
     }
 
     pub(super) async fn authenticate(

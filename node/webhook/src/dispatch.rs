@@ -9,8 +9,7 @@ use metadata::log::{self, LogError, MetadataLog};
 use metadata::query;
 use metadata::resource::{self, Invalid, Stored};
 use metadata::view::{MetadataView, ViewError};
-use prost::Message as _;
-use proto::resource::{Webhook, WebhookProgress, WebhookSecret};
+use proto::resource::{Webhook, WebhookProgress};
 use runtime::Age as _;
 use runtime::{Clock, Job, Shutdown};
 
@@ -122,9 +121,8 @@ impl Worker {
             return Ok(());
         }
         let webhook = &self.webhook.body;
-        let outcome = if webhook.team.is_empty()
-            || messages.is_empty()
-            || log::read(&*log, |view| AllowedHosts::allow(view, &webhook.url))?
+        let outcome = if messages.is_empty()
+            || log::read(&*log, |view| AllowedHosts::allow_delivery(view, webhook))?
         {
             self.deliver(&messages, end, &mut progress).await
         } else {
@@ -158,7 +156,7 @@ impl Worker {
         progress.dropped += oldest.saturating_sub(progress.cursor);
         progress.cursor = progress.cursor.max(oldest);
         let mut selected = event::after(view, progress.cursor, BATCH_EVENTS, |event| {
-            kinds::wants(webhook, event) && format.can_express(event)
+            kinds::wants(view, webhook, event) && format.can_express(event)
         })?;
         if !webhook.team.is_empty() {
             selected.events.iter_mut().for_each(event::hide_source);
@@ -207,19 +205,7 @@ impl Worker {
     fn endpoint(&mut self) -> Result<&Endpoint, DeliveryError> {
         match &mut self.endpoint {
             Some(endpoint) => Ok(endpoint),
-            none => {
-                let slot = self
-                    .dispatcher
-                    .vault
-                    .get(&kinds::secret_name(&self.webhook.name))
-                    .ok();
-                let secret =
-                    slot.and_then(|slot| WebhookSecret::decode(slot.value?.as_slice()).ok());
-                Ok(none.insert(Endpoint::new(
-                    &self.webhook.body,
-                    &secret.ok_or(DeliveryError::NoSecret)?,
-                )?))
-            }
+            none => Ok(none.insert(Endpoint::of(&self.webhook, &self.dispatcher.vault)?)),
         }
     }
 }

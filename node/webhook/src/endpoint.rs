@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use access::vault::Vault;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use metadata::resource::Invalid;
+use metadata::resource::{Invalid, Stored};
+use metadata::view::ViewError;
+use prost::Message as _;
 use proto::resource::{Webhook, WebhookSecret};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Client, StatusCode, Url};
@@ -28,19 +31,27 @@ const RESERVED_HEADERS: [&str; 5] = [
 /// The error of a failed delivery. Its text is stored and displayed, so it must not contain the full URL or the
 /// response body.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DeliveryError {
+pub enum DeliveryError {
+    /// The response's status was not 2xx.
     #[error("the endpoint responded with {0}")]
     Status(StatusCode),
+    /// The request got no response.
     #[error("{0}")]
     Transport(String),
+    /// The webhook's URL and signing key cannot be decrypted.
     #[error(
         "its secret cannot be read with this cluster's key; add the webhook again with --replace"
     )]
     NoSecret,
+    /// The webhook belongs to a team, and its host is not on the allowlist.
     #[error("its host is no longer allowed for the webhooks of teams")]
     HostNotAllowed,
+    /// The stored definition is invalid.
     #[error(transparent)]
     Invalid(#[from] Invalid),
+    /// The replicated state cannot be read.
+    #[error(transparent)]
+    View(#[from] ViewError),
 }
 
 impl From<reqwest::Error> for DeliveryError {
@@ -118,7 +129,19 @@ pub(crate) struct Endpoint {
     signer: Hmac<Sha256>,
 }
 
+/// Returns the name under which a webhook's secret is stored in the vault.
+pub fn secret_name(name: &str) -> String {
+    format!("webhook/{name}")
+}
+
 impl Endpoint {
+    /// Creates the endpoint of a webhook, with the URL, headers and signing key from the vault.
+    pub(crate) fn of(webhook: &Stored<Webhook>, vault: &Vault) -> Result<Endpoint, DeliveryError> {
+        let slot = vault.get(&secret_name(&webhook.name)).ok();
+        let secret = slot.and_then(|slot| WebhookSecret::decode(slot.value?.as_slice()).ok());
+        Endpoint::new(&webhook.body, &secret.ok_or(DeliveryError::NoSecret)?)
+    }
+
     pub(crate) fn new(
         webhook: &Webhook,
         secret: &WebhookSecret,

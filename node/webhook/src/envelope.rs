@@ -1,4 +1,4 @@
-//! Formats events as request bodies, either as Docker registry notifications or as CloudEvents 1.0 in structured mode.
+//! Formats events as request bodies, as Docker registry notifications, CloudEvents 1.0 in structured mode or Slack messages.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -9,6 +9,9 @@ use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, MediaType, RepositoryName};
 use serde_json::{Value, json};
 
+use crate::slack;
+
+const DOCKER_TYPE: &str = "application/vnd.docker.distribution.events.v1+json";
 /// The end of the year 9999, which is the latest time that RFC 3339 can represent.
 const LATEST_MS: u64 = 253_402_300_799_000;
 
@@ -16,6 +19,7 @@ const LATEST_MS: u64 = 253_402_300_799_000;
 pub(crate) enum Format {
     Docker,
     CloudEvents,
+    Slack,
 }
 
 /// One webhook request, ready to be signed and sent.
@@ -40,8 +44,9 @@ impl Format {
         match text.to_lowercase().as_str() {
             "" | "docker" => Ok(Format::Docker),
             "cloudevents" => Ok(Format::CloudEvents),
+            "slack" => Ok(Format::Slack),
             _ => Err(Invalid(format!(
-                "unknown format {text:?}: use docker or cloudevents"
+                "unknown format {text:?}: use docker, cloudevents or slack"
             ))),
         }
     }
@@ -50,13 +55,14 @@ impl Format {
         match self {
             Format::Docker => "docker",
             Format::CloudEvents => "cloudevents",
+            Format::Slack => "slack",
         }
     }
 
     /// Returns true if this format can represent the event. Docker's format only supports repository events, not
     /// administrative ones.
     pub(crate) fn can_express(self, event: &Event) -> bool {
-        self == Format::CloudEvents || event::repository(event).is_some()
+        self != Format::Docker || event::repository(event).is_some()
     }
 
     /// Builds the request for one event. Like Docker's registry, it does not batch events, because many receivers only
@@ -68,21 +74,30 @@ impl Format {
         event: &Event,
     ) -> Result<Message, ViewError> {
         let id = format!("{}-{}", source.cluster_id, event.sequence);
+        self.message_with_id(view, source, event, id)
+    }
+
+    pub(crate) fn message_with_id(
+        self,
+        view: &dyn MetadataView,
+        source: &Source<'_>,
+        event: &Event,
+        id: String,
+    ) -> Result<Message, ViewError> {
         let time = UNIX_EPOCH + Duration::from_millis(event.unix_ms.min(LATEST_MS));
         let time = humantime::format_rfc3339_millis(time).to_string();
-        let (content_type, body) = match event::repository(event).filter(|_| self == Format::Docker)
-        {
-            Some(repository) => {
+        let (content_type, body) = match (self, event::repository(event)) {
+            (Format::Docker, Some(repository)) => {
                 let target = target(view, source, event, &repository)?;
-                (
-                    "application/vnd.docker.distribution.events.v1+json",
-                    docker(source, event, &id, &time, &target),
-                )
+                (DOCKER_TYPE, docker(source, event, &id, &time, &target))
             }
-            None => (
+            // Only a test delivery has no repository. An empty list cannot make the receiver deploy anything.
+            (Format::Docker, None) => (DOCKER_TYPE, json!({ "events": [] })),
+            (Format::CloudEvents, _) => (
                 "application/cloudevents+json",
                 cloud_event(source, event, &id, &time),
             ),
+            (Format::Slack, _) => ("application/json", slack::message(event)),
         };
         Ok(Message {
             id,

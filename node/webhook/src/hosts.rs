@@ -3,7 +3,7 @@
 use metadata::feature_level::GUARDS_LEVEL;
 use metadata::resource::{self, Invalid};
 use metadata::view::{MetadataView, ViewError};
-use proto::resource::AllowedHost;
+use proto::resource::{AllowedHost, Webhook};
 use reqwest::Url;
 
 metadata::plain_kind! {
@@ -34,6 +34,14 @@ fn allows(entry: &str, url: &str) -> bool {
 }
 
 impl AllowedHosts {
+    /// Returns true if requests may be sent to the webhook. An administrator's webhook needs no allowed host.
+    pub(crate) fn allow_delivery(
+        view: &dyn MetadataView,
+        webhook: &Webhook,
+    ) -> Result<bool, ViewError> {
+        Ok(webhook.team.is_empty() || AllowedHosts::allow(view, &webhook.url)?)
+    }
+
     /// Returns true if an administrator has allowed the host of `url`.
     pub fn allow(view: &dyn MetadataView, url: &str) -> Result<bool, ViewError> {
         let entries = resource::list::<AllowedHosts>(view, "", None, usize::MAX)?;

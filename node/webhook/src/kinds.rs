@@ -1,7 +1,8 @@
 //! The resource kinds that store webhooks and their delivery progress.
 
 use access::Name;
-use metadata::event::{self, Event};
+use metadata::event::{self, Event, QUOTA_WARNING, TAG_UPDATE};
+use metadata::feature_level::{RESOURCES_LEVEL, WEBHOOK_FORMATS_LEVEL};
 use metadata::kinds::KINDS;
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, Invalid, Kind};
@@ -14,6 +15,8 @@ use crate::endpoint;
 use crate::envelope::Format;
 
 const DEFAULT_ACTIONS: [&str; 2] = ["manifest.*", "tag.*"];
+/// The default actions of a Slack webhook. People read these messages, so signatures and scan reports would be noise.
+const DEFAULT_SLACK_ACTIONS: [&str; 2] = [TAG_UPDATE, QUOTA_WARNING];
 /// The action names of all events that concern a repository, separated by spaces.
 const CONTENT_ACTIONS: &str = "blob.push blob.mount blob.delete manifest.push manifest.delete manifest.restore manifest.collect \
     tag.set tag.delete tag.restore";
@@ -59,6 +62,19 @@ impl Kind for Webhooks {
         endpoint::authorities(body).map(drop)
     }
 
+    fn feature_level(body: &Webhook) -> u32 {
+        // An older leader would skip the events that these actions select, and never deliver them.
+        let has_new_action = body
+            .actions
+            .iter()
+            .any(|action| [TAG_UPDATE, QUOTA_WARNING].contains(&action.as_str()));
+        if has_new_action || body.format == Format::Slack.name() {
+            WEBHOOK_FORMATS_LEVEL
+        } else {
+            RESOURCES_LEVEL
+        }
+    }
+
     fn team(body: &Webhook) -> &str {
         &body.team
     }
@@ -89,12 +105,18 @@ pub fn definition(request: &AddWebhookRequest) -> Result<Webhook, Invalid> {
         .iter()
         .map(|action| action.to_lowercase())
         .collect();
+    let format = Format::parse(&request.format)?;
     if actions.is_empty() {
-        actions = DEFAULT_ACTIONS.map(str::to_owned).into();
+        let defaults = if format == Format::Slack {
+            DEFAULT_SLACK_ACTIONS
+        } else {
+            DEFAULT_ACTIONS
+        };
+        actions = defaults.map(str::to_owned).into();
     }
     Ok(Webhook {
         url: endpoint::displayed(&request.url)?,
-        format: Format::parse(&request.format)?.name().to_owned(),
+        format: format.name().to_owned(),
         actions,
         repositories: request.repositories.clone(),
         max_backlog: Some(request.max_backlog)
@@ -103,11 +125,6 @@ pub fn definition(request: &AddWebhookRequest) -> Result<Webhook, Invalid> {
         ca_pem: request.ca_pem.clone(),
         team: String::new(),
     })
-}
-
-/// Returns the name under which a webhook's secret is stored in the vault.
-pub fn secret_name(name: &str) -> String {
-    format!("webhook/{name}")
 }
 
 /// Returns the first of the webhook's action patterns that cannot match any event that the webhook may receive.
@@ -122,18 +139,27 @@ pub fn unknown_action(webhook: &Webhook) -> Option<&str> {
             let mut audited = KINDS.iter().filter(|kind| !kind.is_bookkeeping());
             any(OBJECTS, object) || audited.any(|kind| glob_matches(object, kind.name))
         });
-        !(any(CONTENT_ACTIONS, pattern) || (webhook.repositories.is_empty() && is_of_cluster))
+        // Docker's format cannot express a quota's warning.
+        let is_of_quota =
+            glob_matches(pattern, QUOTA_WARNING) && webhook.format != Format::Docker.name();
+        !(*pattern == TAG_UPDATE
+            || is_of_quota
+            || any(CONTENT_ACTIONS, pattern)
+            || (webhook.repositories.is_empty() && is_of_cluster))
     })
 }
 
-pub(crate) fn wants(webhook: &Webhook, event: &Event) -> bool {
-    let any = |patterns: &[String], text: &str| {
-        patterns.iter().any(|pattern| glob_matches(pattern, text))
-    };
-    any(&webhook.actions, &event.action)
-        && (webhook.repositories.is_empty()
-            || event::repository(event)
-                .is_some_and(|name| any(&webhook.repositories, name.as_str())))
+pub(crate) fn wants(view: &dyn MetadataView, webhook: &Webhook, event: &Event) -> bool {
+    // The target of a quota's warning is a pattern. It matches only if the webhook covers all of the quota's repositories.
+    let names_repositories = event.action == QUOTA_WARNING || event::repository(event).is_some();
+    let mut patterns = webhook.repositories.iter();
+    let is_covered = webhook.repositories.is_empty()
+        || (names_repositories && patterns.any(|pattern| glob_matches(pattern, &event.target)));
+    is_covered
+        && webhook
+            .actions
+            .iter()
+            .any(|pattern| event::has_action(view, event, pattern))
 }
 
 /// Returns the number of events up to `last` that the webhook has not processed yet.

@@ -10,8 +10,11 @@ mod endpoint;
 mod envelope;
 mod hosts;
 mod kinds;
+mod slack;
+mod test_delivery;
 
 pub use dispatch::Dispatcher;
-pub use endpoint::{new_secret, signing_secret};
+pub use endpoint::{DeliveryError, new_secret, secret_name, signing_secret};
 pub use hosts::AllowedHosts;
-pub use kinds::{Progress, Webhooks, definition, secret_name, statuses, unknown_action};
+pub use kinds::{Progress, Webhooks, definition, statuses, unknown_action};
+pub use test_delivery::TestDelivery;

@@ -28,8 +28,8 @@ pub(crate) enum Command {
 pub(crate) struct Grants {
     /// user:NAME, robot:NAME, group:NAME, authenticated or anonymous.
     subject: String,
-    /// pull, create (new tags only), push, maintain (also deletes), owner (also manages the team's access and rules) or
-    /// admin.
+    /// pull, create (new tags only), push, maintain (also deletes), owner (also manages the team's access and rules),
+    /// admin, or auditor (reads the audit log and the settings, only on '*').
     role: String,
     /// Repository patterns, in quotes; * matches any characters, including /.
     #[arg(required = true, value_name = "PATTERN")]

@@ -21,7 +21,9 @@ const HTPASSWD_MAX_BYTES: u64 = 3 << 20;
 pub(crate) enum Command {
     /// Add a user, who has no rights until `grant add`.
     Add(WithPassword),
-    /// Change a user's password.
+    /// Change a user's password. This needs an operator's credentials.
+    ///
+    /// To change your own password, open the page /ui/account of the registry.
     Passwd(WithPassword),
     /// Remove a user of any login source with their grants, memberships, tokens and sessions.
     ///
@@ -105,6 +107,12 @@ pub(crate) async fn run(
                 change,
                 &format!("added {}", subject("user", &user.name.to_lowercase())),
             );
+        }
+        Command::Passwd(_) if endpoints.server().is_some() => {
+            return Err(CommandError::Denied(format!(
+                "{}. To change your own password, open the page /ui/account of the registry",
+                proto::OPERATORS_ONLY
+            )));
         }
         Command::Passwd(user) => {
             let wanted = user.request(true)?;

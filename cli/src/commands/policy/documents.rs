@@ -183,6 +183,12 @@ pub(super) async fn diff(endpoints: &Endpoints, format: Format, files: Files) ->
     };
     let wanted = files.request(true)?;
     let kinds = pruned_kinds(wanted.get_ref());
+    if !wanted.get_ref().prune && format == Format::Table {
+        output::remark(
+            "note",
+            "only the resources in the files are compared; add --prune to see those that the files lack",
+        );
+    }
     let outcome = change.make(endpoints, format, wanted).await;
     let (reply, plan) = outcome.map_err(failed)?;
     let plan = plan.unwrap_or_default();

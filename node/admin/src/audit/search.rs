@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use metadata::event::Event;
+use metadata::event::{self, Event, TAG_UPDATE};
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
 use oci::{RepositoryName, Tag};
@@ -47,15 +47,19 @@ impl<'f> Search<'f> {
         })
     }
 
-    pub(super) fn finds(&self, event: &Event) -> bool {
+    pub(super) fn finds(&self, view: &dyn MetadataView, event: &Event) -> bool {
         if !self.filter.matches_origin(event) {
             return false;
         }
         let took_the_tag = self.took_the_tag(event);
         let deletes_tags =
             took_the_tag || (event.action == "manifest.delete" && !event.tags.is_empty());
-        (self.has_action(&event.action) || (deletes_tags && self.has_action("tag.delete")))
-            && (took_the_tag || self.has_target(event))
+        // The web UI wraps the search text in `*` wildcards.
+        let wants_updates = self.filter.action.trim_matches('*') == TAG_UPDATE;
+        (took_the_tag || self.has_target(event))
+            && (self.has_action(&event.action)
+                || (deletes_tags && self.has_action("tag.delete"))
+                || (wants_updates && event::has_action(view, event, TAG_UPDATE)))
     }
 
     /// Returns true if `action` matches the filter. One part of an action is enough: `delete` matches `tag.delete`.

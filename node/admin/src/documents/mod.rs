@@ -186,7 +186,10 @@ fn plan<K: Described>(
     let Target {
         view, authority, ..
     } = target;
-    authority.require_delegated(K::OWNER_MAX > 0)?;
+    authority.require_delegated(
+        K::OWNER_MAX > 0,
+        format_args!("apply resources of kind {}", K::NAME),
+    )?;
     authority.check_entries::<K>(view, entries.len())?;
     check_count::<K>(entries.len())?;
     let (mut named, mut added) = (BTreeSet::new(), 0_usize);

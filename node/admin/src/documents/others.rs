@@ -25,17 +25,17 @@ use crate::teams::Delegated;
 
 impl Described for Grants {
     fn read(fields: &mut Fields) -> Parsed<(String, pb::Grant)> {
-        let rule = Rule::parse(
+        let grant = Grants::parse(
             &fields.required("subject")?,
             &fields.required("role")?,
             &fields.repositories()?,
         )?;
-        rule.check_new()?;
+        Grants::check_new(&grant)?;
         Ok((
-            rule.name(),
+            Grants::name(&grant),
             pb::Grant {
                 by_owner: fields.by_owner()?,
-                ..rule.grant()
+                ..grant
             },
         ))
     }

@@ -141,10 +141,12 @@ impl Described for Quotas {
         Ok(format!(
             "{used} used ({} bytes){}",
             usage.used_bytes,
-            if usage.is_counted {
-                ""
-            } else {
+            if !usage.is_counted {
                 ", still counting"
+            } else if policy::is_nearly_full(usage.used_bytes, quota.body.limit_bytes) {
+                ", 90% or more of the limit"
+            } else {
+                ""
             }
         ))
     }

@@ -34,7 +34,7 @@ impl Reader<'_> {
     /// Returns the users, robots and groups that the caller can see in accounts, groups and grants.
     fn known_subjects(&self) -> Result<BTreeSet<String>> {
         let mut known = BTreeSet::new();
-        let Ok(authority) = self.caller.authority() else {
+        let Ok(authority) = self.caller.visibility() else {
             return Ok(known);
         };
         let grants = authority.list::<Grants>(self.view, None, usize::MAX)?;
@@ -66,7 +66,8 @@ impl Reader<'_> {
             false
         } else {
             self.known_subjects()?.contains(&self.subject(text)?.name)
-                || !self.has_repository(&text.to_lowercase())?
+                // An auditor may ask about repositories that it cannot list.
+                || !(self.caller.is_auditor() || self.has_repository(&text.to_lowercase())?)
         })
     }
 

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use access::kinds::{Grants, Memberships, Robots};
-use access::{Name, Permissions, Role, Rule, Subject};
+use access::{AUDITOR, Name, Permissions, Role, Rule, Subject};
 use metadata::command::ChangeResources;
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, Kind as _};
 use metadata::view::MetadataView;
 
 use super::Planner;
-use crate::Result;
 use crate::teams::Authority;
+use crate::{AdminError, Result};
 
 /// The accounts that gain permissions through a change.
 #[derive(Default)]
@@ -54,9 +54,18 @@ pub(crate) fn note_access(
             && resource::get::<Grants>(view, &put.name)?.is_none()
             && let Some(grant) = resource::get::<Grants>(after, &put.name)?
         {
-            let rule = Rule::of(&grant.body)?;
-            planner.warn(anonymous_write(&rule));
-            gains.add(&rule.subject, Some(&rule));
+            let (subject, rule) = (
+                Subject::parse(&grant.body.subject)?,
+                Rule::of(&grant.body).ok(),
+            );
+            planner.warn(rule.as_ref().and_then(anonymous_write));
+            if subject == Subject::Authenticated && grant.body.role == AUDITOR {
+                let name = &put.name;
+                planner.warn([format!(
+                    "the grant {name} lets every account read the audit log and all settings"
+                )]);
+            }
+            gains.add(&subject, rule.as_ref());
         } else if put.kind == Memberships::NAME
             && let Some(membership) = resource::get::<Memberships>(after, &put.name)?
         {
@@ -77,7 +86,35 @@ pub(crate) fn note_access(
             }
         }
     }
+    // The removal of an account also deletes its grants, and leaves it no role at all.
+    if change.puts.is_empty() && change.deletes.iter().all(|one| one.kind == Grants::NAME) {
+        for delete in &change.deletes {
+            planner.note(remaining_role([view, after], &delete.name)?);
+        }
+    }
     note_robots([view, after], authority, gains, planner)
+}
+
+/// Returns a note if the subject of a removed grant keeps the role through a group or a wider pattern.
+fn remaining_role([view, after]: [&dyn MetadataView; 2], grant: &str) -> Result<Option<String>> {
+    let stored = resource::get::<Grants>(view, grant)?;
+    let Some(removed) = stored.and_then(|stored| Rule::of(&stored.body).ok()) else {
+        return Ok(None);
+    };
+    let permissions = Permissions::load(after, &removed.subject, &[])?;
+    let covering = permissions.covering(removed.repositories.as_str());
+    // A higher role on the same pattern already gets a warning of its own.
+    let remaining = covering
+        .filter(|rule| rule.role >= removed.role)
+        .find(|rule| rule.subject != removed.subject || rule.repositories != removed.repositories);
+    Ok(remaining.map(|rule| {
+        format!(
+            "{} can still use the role {} there, through the grant {}",
+            removed.subject,
+            removed.role,
+            rule.name()
+        )
+    }))
 }
 
 fn anonymous_write(rule: &Rule) -> Option<String> {
@@ -114,6 +151,17 @@ fn beyond_team(
     Ok(Some((team, beyond)))
 }
 
+/// Returns true if the robot belongs to a team, and has the role `auditor` through a grant that not every account has.
+fn is_team_auditor(view: &dyn MetadataView, robot: &str) -> Result<bool> {
+    let is_auditor = |subject: Subject| {
+        Ok::<_, AdminError>(Permissions::load(view, &subject, &[])?.is_auditor())
+    };
+    let stored = resource::get::<Robots>(view, robot)?;
+    Ok(stored.is_some_and(|stored| !stored.body.team.is_empty())
+        && is_auditor(Subject::Robot(Name::account(robot)?))?
+        && !is_auditor(Subject::Authenticated)?)
+}
+
 fn note_robots(
     [view, after]: [&dyn MetadataView; 2],
     authority: &Authority,
@@ -128,6 +176,11 @@ fn note_robots(
     }
     let mut by_team = BTreeMap::<String, Vec<(&String, Rule)>>::new();
     for robot in &gains.robots {
+        if is_team_auditor(after, robot)? && !is_team_auditor(view, robot)? {
+            planner.warn([format!(
+                "robot:{robot} becomes an {AUDITOR}, and the owners of its team make its tokens"
+            )]);
+        }
         let Some((team, beyond)) =
             beyond_team(after, robot)?.filter(|(_, beyond)| !beyond.is_empty())
         else {

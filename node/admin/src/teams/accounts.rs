@@ -1,7 +1,7 @@
 //! The rules for what owners may do with their team's grants, robots and webhooks.
 
 use access::kinds::{Grants, Memberships, Robots};
-use access::{Name, Role, Rule, Subject};
+use access::{AUDITOR, Name, Role, Rule, Subject};
 use metadata::resource::{self, Invalid};
 use metadata::view::MetadataView;
 use proto::resource::{Grant, OidcTrust, Robot, Webhook};
@@ -52,6 +52,10 @@ impl Delegated for Grants {
     }
 
     fn adopt(view: &dyn MetadataView, _: &Authority, name: &str, grant: &mut Grant) -> Result<()> {
+        if grant.role == AUDITOR {
+            let problem = format!("only an administrator can grant the role {AUDITOR}");
+            return Err(AdminError::Forbidden(problem));
+        }
         let (rule, stored) = (Rule::of(grant)?, resource::get::<Grants>(view, name)?);
         if stored.is_none() && rule.subject == Subject::Anonymous && rule.role > Role::Pull {
             return Err(AdminError::Forbidden(

@@ -5,6 +5,7 @@ mod kinds;
 mod rules;
 
 use std::collections::{BTreeSet, HashMap};
+use std::fmt;
 
 use access::kinds::Grants;
 use access::{Role, Rule};
@@ -76,6 +77,16 @@ impl Principal {
             return Err(refusal);
         }
         Ok(Authority::owner(self.name(), patterns))
+    }
+
+    /// Returns whose settings and events the principal may read. An auditor reads as much as an administrator, so the result
+    /// must never authorize a change.
+    pub(crate) fn visibility(&self) -> Result<Authority> {
+        if self.is_auditor() {
+            Ok(Authority::Admin)
+        } else {
+            self.authority()
+        }
     }
 
     /// Returns the repository patterns that the principal owns. Empty for administrators and for other non-owners.
@@ -180,10 +191,17 @@ impl Authority {
         turn.map(Some)
     }
 
-    /// Fails if the caller is an owner and `is_delegated` is false. Administrators always pass.
-    pub(crate) fn require_delegated(&self, is_delegated: bool) -> Result<()> {
+    /// Fails if the caller is an owner and `is_delegated` is false. Administrators always pass. `action` completes the
+    /// message, such as "remove a user".
+    pub(crate) fn require_delegated(
+        &self,
+        is_delegated: bool,
+        action: fmt::Arguments<'_>,
+    ) -> Result<()> {
         match self {
-            Authority::Owner { name, .. } if !is_delegated => Err(AdminError::Denied(name.clone())),
+            Authority::Owner { name, .. } if !is_delegated => Err(AdminError::Forbidden(format!(
+                "{name} needs the role admin on * to {action}"
+            ))),
             _ => Ok(()),
         }
     }
@@ -211,7 +229,10 @@ impl Authority {
         after: Option<&str>,
         limit: usize,
     ) -> Result<Vec<Stored<K::Body>>> {
-        self.require_delegated(K::IS_LISTED)?;
+        self.require_delegated(
+            K::IS_LISTED,
+            format_args!("list resources of kind {}", K::NAME),
+        )?;
         Ok(resource::select::<K, _>(view, after, limit, |stored| {
             self.sees::<K>(&stored).then_some(stored)
         })?)
@@ -225,7 +246,7 @@ impl Authority {
         name: &str,
         described: String,
     ) -> Result<Stored<K::Body>> {
-        self.require_delegated(K::OWNER_MAX > 0)?;
+        self.require_delegated(K::OWNER_MAX > 0, format_args!("change {described}"))?;
         match resource::get::<K>(view, name)? {
             Some(stored) if self.manages::<K>(&stored) => Ok(stored),
             Some(stored) if self.sees::<K>(&stored) => Err(AdminError::Forbidden(format!(
@@ -249,10 +270,10 @@ impl Authority {
         if self.is_admin() {
             return Ok(());
         }
-        self.require_delegated(K::OWNER_MAX > 0)?;
+        self.require_delegated(K::OWNER_MAX > 0, format_args!("change {} {name}", K::NAME))?;
         K::adopt(view, self, name, body)?;
         let scope = K::scope(name, body);
-        self.require_delegated(scope.is_some())?;
+        self.require_delegated(scope.is_some(), format_args!("change {} {name}", K::NAME))?;
         self.require(scope.unwrap_or_default())?;
         if resource::get::<K>(view, name)?.is_some_and(|stored| !self.manages::<K>(&stored)) {
             return Err(AdminError::Forbidden(format!(

@@ -29,6 +29,7 @@ const DOCUMENT: &str = r#"
     retention = [{repositories='app*', tags='dev-*', keep_last=3}]
     scan = [{repositories='app*', every='1d', block='high', allow='CVE-2026-1=2031-01-01', exempt='robot:app.ci'}]
     signature = [{repositories='app*', keys="-----BEGIN PUBLIC KEY-----\nMCowBQYDK2VwAyEA7Bcrk61eVjv0kyxw4SRQNMNUZ+8u/U1k6/gZaDRn4r8=\n-----END PUBLIC KEY-----"}]
+    block = [{digest='sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855', reason='leaked'}]
     upstream = [{name='hub', url='https://hub.invalid'}]
     sync = [{name='copy', to='https://far.invalid', repositories='app'}]
     imageset = [{name='app.live', images='app:v1', team='app*'}]

@@ -43,6 +43,7 @@ pub(super) fn record(scope: &mut Scope<'_, '_>, response: &Response) -> Result<(
             Vec::from_iter(of_content(command, response).or_else(|| of_cluster(command, response)))
         }
     };
+    events.append(&mut scope.warnings);
     let is_tick = matches!(command, Command::Tick(_));
     if events.is_empty() && !is_tick {
         return Ok(());

@@ -100,6 +100,7 @@ pub fn apply_outcome(
         totals: None,
         level: None,
         new_repositories: 0,
+        warnings: Vec::new(),
     };
     if let Some(request) = entry.request {
         match session::look_up(&scope, request)? {
@@ -243,6 +244,8 @@ struct Scope<'s, 'v> {
     level: Option<u32>,
     /// How many this entry has created.
     new_repositories: u64,
+    /// The events that follow the command's own events, such as the warning about a nearly full quota.
+    warnings: Vec<crate::event::Event>,
 }
 
 impl Scope<'_, '_> {
@@ -260,9 +263,11 @@ impl Scope<'_, '_> {
             totals: None,
             level: None,
             new_repositories: 0,
+            warnings: Vec::new(),
         };
         parts(&mut inner)?;
         inner.save_totals();
+        self.warnings.append(&mut inner.warnings);
         let changes = trial.into_changes();
         self.state.extend(changes);
         Ok(Response::Done)

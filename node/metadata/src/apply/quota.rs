@@ -11,6 +11,8 @@ use proto::resource::{Quota, QuotaBlob, QuotaUsage};
 
 use super::resource::save;
 use super::{ApplyError, Refusal, Scope};
+use crate::event::{self, Event};
+use crate::feature_level::QUOTA_WARNINGS_LEVEL;
 use crate::ids::RepositoryId;
 use crate::key::{self, Table};
 use crate::policy::{self, QuotaBlobs, QuotaUsages, Quotas};
@@ -163,7 +165,34 @@ pub(super) fn recount(
             let is_named = is_named_as_blob(scope, repository, digest)?;
             count(scope, (&id, &mut counted), &state.name, digest, is_named)?;
         }
+        warn_if_nearly_full(scope, &quota, &mut counted)?;
         save::<QuotaUsages>(scope, &id, &counted);
+    }
+    Ok(())
+}
+
+/// Adds a warning event to the entry if the quota has become nearly full. The next warning comes only after the usage has
+/// fallen below 80%, so that pushes and deletes around the threshold do not repeat it.
+fn warn_if_nearly_full(
+    scope: &mut Scope<'_, '_>,
+    quota: &Stored<Quota>,
+    counted: &mut QuotaUsage,
+) -> Result<(), ApplyError> {
+    let (used_bytes, limit_bytes) = (counted.used_bytes, quota.body.limit_bytes);
+    if used_bytes < limit_bytes - limit_bytes / 5 {
+        counted.is_warned = false;
+    } else if !counted.is_warned
+        && policy::is_nearly_full(used_bytes, limit_bytes)
+        && scope.level()? >= QUOTA_WARNINGS_LEVEL
+    {
+        counted.is_warned = true;
+        let percent = u128::from(used_bytes) * 100 / u128::from(limit_bytes);
+        scope.warnings.push(Event {
+            action: event::QUOTA_WARNING.to_owned(),
+            target: quota.name.clone(),
+            detail: format!("{percent}% used: {used_bytes} of {limit_bytes} bytes"),
+            ..Event::default()
+        });
     }
     Ok(())
 }
@@ -184,9 +213,8 @@ pub(super) fn step(scope: &mut Scope<'_, '_>, id: &str) -> Result<Response, Refu
     else {
         return Ok(Response::Done);
     };
-    if resource::get::<Quotas>(scope.state, &counted.repositories)?
-        .is_none_or(|quota| policy::quota_id(&quota) != id)
-    {
+    let quota = resource::get::<Quotas>(scope.state, &counted.repositories)?;
+    let Some(quota) = quota.filter(|quota| policy::quota_id(quota) == id) else {
         let markers = resource::list::<QuotaBlobs>(scope.state, &format!("{id} "), None, STEP)?;
         if markers.len() < STEP {
             scope.delete(key::resource(QuotaUsages::NAME, id));
@@ -194,8 +222,11 @@ pub(super) fn step(scope: &mut Scope<'_, '_>, id: &str) -> Result<Response, Refu
         markers
             .iter()
             .for_each(|marker| scope.delete(key::resource(QuotaBlobs::NAME, &marker.name)));
-    } else if !counted.is_counted {
+        return Ok(Response::Done);
+    };
+    if !counted.is_counted {
         count_some(scope, id, &mut counted)?;
+        warn_if_nearly_full(scope, &quota, &mut counted)?;
         save::<QuotaUsages>(scope, id, &counted);
     }
     Ok(Response::Done)

@@ -49,6 +49,8 @@ struct Caller {
     /// The repository patterns on which the caller has the `owner` role. Omitted for administrators.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     owns: Vec<String>,
+    /// True if the caller has the role `auditor`.
+    is_auditor: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -143,6 +145,7 @@ async fn get_caller(call: Extension<Call>) -> Json<Caller> {
         principal,
         is_admin: call.who.authorize().is_ok(),
         owns: call.who.teams(),
+        is_auditor: call.who.is_auditor(),
     })
 }
 

@@ -41,6 +41,7 @@ pub(super) fn routes() -> OpenApiRouter {
         .routes(routes!(list_audit_events))
         .routes(routes!(list_webhooks, add_webhook))
         .routes(routes!(remove_webhook))
+        .routes(routes!(test_webhook))
         .routes(routes!(list_snapshots))
 }
 
@@ -310,6 +311,13 @@ async fn remove_webhook(
     Path(name): Path<String>,
 ) -> Result<Json<AccessChange>> {
     changed(call.services.admin.remove_webhook(&call.who, &name).await)
+}
+
+/// Send one test message to a webhook. Fails unless the endpoint accepts it.
+#[utoipa::path(post, path = "/webhooks/{name}/test", tag = "events", responses((status = NO_CONTENT)))]
+async fn test_webhook(call: Extension<Call>, Path(name): Path<String>) -> Result<StatusCode> {
+    call.services.admin.test_webhook(&call.who, &name).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// List the air-gap snapshots that were exported and imported.

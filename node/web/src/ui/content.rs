@@ -4,7 +4,7 @@ use admin::AdminError;
 use admin::catalog::{self, DeletedPage, History, SORTED_MAX, TagOrder, TagView};
 use askama::Template;
 use axum::extract::{Path, Query};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Form, Router};
 use oci::RepositoryName;
@@ -108,6 +108,7 @@ struct TagsPage<'a> {
     list: TagPage,
     /// Who has access to the repository, or `None` if the user may not see that.
     access: Option<RepositoryAccess>,
+    quotas: Vec<admin::QuotaUse>,
     wanted: Wanted,
     can_sort: bool,
     draft: &'a Draft,
@@ -123,12 +124,29 @@ impl TagsPage<'_> {
     }
 }
 
+/// Returns true if the caller may list a repository whose name starts with `name` and a slash.
+async fn is_namespace(call: &Call, name: &str) -> bool {
+    let query = catalog::Query {
+        search: format!("{name}/*"),
+        after: None,
+        limit: 1,
+    };
+    let listed = call.services.catalog.repositories(&call.who, query, false);
+    RepositoryName::parse(name).is_ok()
+        && listed.await.is_ok_and(|page| !page.repositories.is_empty())
+}
+
 async fn tags(
     call: Extension<Call>,
     Path(name): Path<String>,
     Query(wanted): Query<Wanted>,
 ) -> Result<Response> {
-    let repository = call.services.catalog.repository(&call.who, &name).await?;
+    let repository = match call.services.catalog.repository(&call.who, &name).await {
+        Err(_) if is_namespace(&call, &name).await => {
+            return Ok(Redirect::to(&format!("/ui/?q={name}/*")).into_response());
+        }
+        repository => repository?,
+    };
     // Stay 20% below the limit for sorting, because the tag count may be a few seconds old.
     let can_sort = repository.tags <= (SORTED_MAX * 4 / 5) as u64;
     let order = wanted.sort.unwrap_or(if can_sort {
@@ -164,6 +182,7 @@ async fn tags(
             repository,
             list,
             access: access.ok(),
+            quotas: call.services.admin.quota_warnings(&call.who, &name)?,
             wanted,
             can_sort,
             sort,

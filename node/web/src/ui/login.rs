@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::StatusCode;
 use http::request::Parts;
-use responses::HttpError;
+use responses::{HttpError, Refusal};
 use serde::Deserialize;
 
 use super::page::{page, redirect, set_cookie};
@@ -19,6 +19,8 @@ use crate::error::Result;
 
 const SSO_COOKIE: &str = "argosy_sso";
 const SSO_SECONDS: u64 = 600;
+/// The principal of a failed login in the log. The request itself has an anonymous session.
+const UNKNOWN: &str = "unknown";
 const CALLBACK: &str = "/ui/login/callback";
 
 pub(super) fn routes() -> Router {
@@ -96,9 +98,19 @@ async fn login(call: Extension<Call>, Form(fields): Form<Fields>) -> Result<Resp
         password: fields.password,
     };
     let outcome = call.authenticate(&credentials).await;
-    conclude(&call, outcome, &fields.user, &fields.next, |_| {
-        "The user name or password is wrong.".to_owned()
-    })
+    let claimed = outcome
+        .is_err()
+        .then(|| call.services.access.claimed_account(&credentials))
+        .flatten();
+    let explain = |_: &str| "The user name or password is wrong.".to_owned();
+    let mut response = conclude(&call, outcome, &fields.user, &fields.next, explain)
+        .map_err(|error| error.claimed_by(claimed.clone()).caused_by(UNKNOWN))?;
+    if let Some(refusal) = response.extensions_mut().remove::<Refusal>() {
+        response
+            .extensions_mut()
+            .insert(refusal.claimed_by(claimed));
+    }
+    Ok(response)
 }
 
 /// Finishes a login by starting a session, or by showing the login page again. `explain` turns the reason for a
@@ -127,9 +139,12 @@ fn conclude(
         }
         Err(AccessError::BadCredentials(reason)) => {
             tracing::info!(target: "access_log", client = %call.client, reason, "login refused");
+            let page = login_page(call, user, next, &explain(&reason))?;
+            let principal = Some(UNKNOWN.to_owned());
             Ok((
                 StatusCode::UNAUTHORIZED,
-                login_page(call, user, next, &explain(&reason))?,
+                Extension(Refusal { reason, principal }),
+                page,
             )
                 .into_response())
         }

@@ -34,6 +34,7 @@ pub(super) fn routes() -> Router {
         .route("/ui/audit", get(audit))
         .route("/ui/webhooks", get(webhooks).post(add_webhook))
         .route("/ui/webhooks/remove", post(remove_webhook))
+        .route("/ui/webhooks/test", post(test_webhook))
         .route("/ui/snapshots", get(snapshots))
 }
 
@@ -319,6 +320,21 @@ async fn add_webhook(call: Extension<Call>, Form(fields): Form<WebhookFields>) -
         }
         Err(error) => redirect(&call, "/ui/webhooks", Err(error)),
     }
+}
+
+async fn test_webhook(
+    call: Extension<Call>,
+    Form(fields): Form<WebhookFields>,
+) -> Result<Response> {
+    call.review.proceed_without_plan()?;
+    let sent = call
+        .services
+        .admin
+        .test_webhook(&call.who, &fields.name)
+        .await;
+    let notice =
+        sent.map(|()| format!("The endpoint of {} accepted the test message.", fields.name));
+    redirect(&call, "/ui/webhooks", notice)
 }
 
 async fn remove_webhook(

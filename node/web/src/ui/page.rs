@@ -51,6 +51,10 @@ impl Layout<'_> {
         self.is(Principal::is_manager)
     }
 
+    fn is_auditor(&self) -> bool {
+        self.is(Principal::is_auditor)
+    }
+
     fn is_open(&self) -> bool {
         self.is(|who| who.session().is_none())
     }

@@ -190,6 +190,8 @@ struct RulesPage {
     draft: Draft,
     example: String,
     is_admin: bool,
+    /// False for an auditor, who only reads the rules.
+    is_manager: bool,
 }
 
 async fn show(
@@ -223,6 +225,7 @@ async fn show(
             draft,
             example: example_pattern(call),
             is_admin: call.who.authorize().is_ok(),
+            is_manager: call.who.is_manager(),
         },
     )
 }

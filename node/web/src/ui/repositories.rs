@@ -62,6 +62,7 @@ struct RepositoriesPage<'a> {
     list: RepositoryPage,
     /// The images whose tags or digests match the search.
     found: FoundImages,
+    quotas: Vec<admin::QuotaUse>,
     wanted: Wanted,
     host: &'a str,
     needs_login: bool,
@@ -130,6 +131,7 @@ async fn repositories(call: Extension<Call>, Query(wanted): Query<Wanted>) -> Re
     let content = RepositoriesPage {
         list,
         found,
+        quotas: call.services.admin.quota_warnings(&call.who, "*")?,
         wanted,
         host: call.host(),
         needs_login: call.who.session().is_some(),

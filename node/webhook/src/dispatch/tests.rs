@@ -4,6 +4,7 @@ use std::sync::Mutex;
 
 use fixture::{Fixture, START_UNIX_MS};
 use metadata::log::LogError;
+use prost::Message as _;
 use proto::admin::AddWebhookRequest;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
@@ -58,7 +59,7 @@ impl Hooked {
         let secret = crate::new_secret(&url, &[]).unwrap().encode_to_vec();
         let put = fixture
             .vault
-            .put_command(&kinds::secret_name("cd"), &secret, None);
+            .put_command(&crate::secret_name("cd"), &secret, None);
         fixture.images.apply(put.unwrap());
         let progress = resource::put::<Progress>("cd", WebhookProgress::default(), None);
         fixture.images.apply(progress.unwrap());

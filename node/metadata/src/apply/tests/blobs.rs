@@ -313,6 +313,7 @@ fn condemn(world: &mut World, content: &str) {
         entry: &entry,
         totals: None,
         level: None,
+        warnings: Vec::new(),
     };
     index::put_blob(&mut scope, &digest(content), Some(&before), &after).unwrap();
     scope.save_totals();
