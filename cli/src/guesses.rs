@@ -38,7 +38,21 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("tag", &["rollback", "undo"], "run `clusterctl tag restore REPOSITORY:TAG --revision REVISION`, with a revision from `tag history`"),
     ("manifest", &["show", "inspect"], INSPECT),
     ("release", &["promote"], PROMOTE),
+    ("signature", &["require", "enforce"], "run `clusterctl signature set PATTERN --key FILE --require`"),
     ("robot", &["rotate", "token"], "run `clusterctl token create robot:NAME`, and then `clusterctl token revoke` for the old token"),
+];
+
+/// Each entry has a command, the options that people guess for it, and the advice to print. An empty option stands for any
+/// unexpected argument that is no option.
+#[rustfmt::skip]
+const GUESSED_OPTIONS: &[(&str, &[&str], &str)] = &[
+    ("audit list", &["--digest", "--image", "--repo", "--repos", "--repository", "--tag"], "use --target, which takes a repository, an image or a digest"),
+    ("audit list", &["--user", "--by", "--actor", "--who"], "use --principal"),
+    ("diff", &[""], "`diff` compares the files of -f with the cluster's settings; to compare images, run `clusterctl explain IMAGE` for each, or open their pages in the web UI"),
+    ("find", &["--label", "--annotation", "--commit"], "labels cannot be searched; an image's page in the web UI shows them"),
+    ("manifest list", &["--blocked"], "run `clusterctl manifest list-blocked`"),
+    ("quota set", &["--warn", "--warn-at", "--threshold"], "a quota always warns at 90%; for another threshold, alert on the metric argosy_quota_used_bytes"),
+    ("tag delete", &["--older-than", "--keep", "--keep-last", "--before"], "to delete tags by age or count, an owner runs `clusterctl retention add`"),
 ];
 
 const ACCESS: &str = "to see who has access, run `clusterctl grant list REPOSITORY`";
@@ -83,6 +97,18 @@ pub(crate) fn advice(command: &Command, path: &str, word: &str, rest: &[String])
     Some(format!("you may mean `{}`", line.join(" ")))
 }
 
+/// Returns advice if `argument`, which the command with the words `path` does not take, is a likely guess.
+pub(crate) fn for_argument(path: &str, argument: &str) -> Option<&'static str> {
+    let option = if argument.starts_with('-') {
+        argument
+    } else {
+        ""
+    };
+    let mut guesses = GUESSED_OPTIONS.iter();
+    let found = guesses.find(|(command, options, _)| *command == path && options.contains(&option));
+    found.map(|(.., advice)| *advice)
+}
+
 /// Returns advice if the argument of `clusterctl import` looks like another registry instead of a file.
 pub(crate) fn for_import(path: &str) -> Option<String> {
     let image = oci::TypedImage::parse(&format!("{}/", path.trim_end_matches('/')));
@@ -121,6 +147,20 @@ mod tests {
                         .find_subcommand(words.next().unwrap())
                         .expect(advice);
                 }
+            }
+        }
+    }
+
+    #[test]
+    fn a_guessed_option_is_no_option_of_its_command() {
+        let program = crate::program();
+        for (path, options, _) in GUESSED_OPTIONS {
+            let words = path.split(' ');
+            let command = words.fold(&program, |command, word| {
+                command.find_subcommand(word).unwrap()
+            });
+            for long in command.get_arguments().filter_map(clap::Arg::get_long) {
+                assert!(!options.contains(&&*format!("--{long}")), "{path} --{long}");
             }
         }
     }

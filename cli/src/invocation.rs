@@ -69,6 +69,13 @@ fn explain(program: &Command, words: &[OsString], error: &clap::Error) -> String
     {
         return output::printable(&format!("there is no command `{path} {word}`; {advice}"));
     }
+    if error.kind() == ErrorKind::UnknownArgument
+        && let Some(argument) = error.get(ContextKind::InvalidArg).map(ToString::to_string)
+        && let Some(advice) = guesses::for_argument(parents, &argument)
+    {
+        let argument = input::without_password(&argument);
+        return output::printable(&format!("unexpected argument '{argument}'; {advice}"));
+    }
     let reason = match error.kind() {
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             let known: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();

@@ -353,7 +353,7 @@ groups:
         annotations:
           summary: A quota of cluster {{ $labels.job }} is at least 90% full.
           description: Run `clusterctl quota list` to see which one. Its owners can delete images, or you can raise the limit.
-          runbook: deploy/docs/policies.md
+          runbook: deploy/docs/policies.md#quota-warnings
 
   - name: argosy-webhooks
     rules:

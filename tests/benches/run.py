@@ -35,6 +35,7 @@ import mirrors
 import patches
 import policies
 import previous
+import searches
 import sites
 import space
 import table
@@ -49,7 +50,7 @@ PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
 OWN_PARTS = {**tending.PARTS, **backlog.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **distance.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS,
              **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS, **crowds.PARTS, **patches.PARTS, **sites.PARTS,
-             **space.PARTS, **previous.PARTS, **fleet.PARTS, **terabytes.PARTS}
+             **space.PARTS, **previous.PARTS, **fleet.PARTS, **terabytes.PARTS, **searches.PARTS}
 
 
 class Bench:

@@ -150,7 +150,9 @@ pub(crate) const ROOMS: &[Room] = &[
     room("tls", &["metadata", "runtime", "trust", "proto", "access"]),
     room(
         "webhook",
-        &["oci", "metadata", "runtime", "trust", "proto", "access"],
+        &[
+            "oci", "input", "metadata", "runtime", "trust", "proto", "access",
+        ],
     ),
     room(
         "mirror",

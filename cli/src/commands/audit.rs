@@ -41,7 +41,7 @@ pub(crate) struct Filter {
     /// Only these actions, such as manifest.push, 'tag.*' or delete.
     #[arg(long, value_name = "PATTERN")]
     action: Option<String>,
-    /// Only changes to this repository, REPOSITORY:TAG, resource or node.
+    /// Only changes to this repository, REPOSITORY:TAG, digest, resource or node.
     #[arg(long, value_name = "PATTERN")]
     target: Option<String>,
     /// Only changes within this time, such as 24h, or since this time in UTC, such as 2026-12-24 or '2026-12-24 18:00'.
@@ -129,6 +129,10 @@ async fn list(endpoints: &Endpoints, filter: Filter) -> Result<Vec<Event>, Comma
         target: filter.target.unwrap_or_default(),
         since_unix_ms: filter.since.unwrap_or(0),
     };
+    if wanted.action.contains("pull") {
+        let note = "the audit log records only changes; each node's access log records pulls";
+        output::remark("note", note);
+    }
     let (mut audit, mut events) = (client::audit(endpoints).await?, Vec::new());
     while wanted.limit > 0 {
         let page = audit.list(request(wanted.clone())).await?.into_inner();

@@ -9,8 +9,9 @@ use crate::output::{self, Format};
 
 /// The order of the tags of a repository.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum TagOrder {
+enum TagOrder {
     Name,
+    #[value(alias = "semver")]
     Version,
 }
 
@@ -57,6 +58,13 @@ pub(crate) async fn run(
         if wanted.after.is_none() || images.len() > arguments.limit as usize {
             break;
         }
+    }
+    if images.is_empty() {
+        output::remark(
+            "note",
+            "the search covers the names, tags and digests of the images that you may pull, but not \
+             their labels. A digest needs 12 digits, and * is the only wildcard",
+        );
     }
     output::cut(&mut images, arguments.limit as usize, "image");
     let columns = ["REPOSITORY", "TAG", "MATCHED BY", "PUSHED (UTC)", "DIGEST"];

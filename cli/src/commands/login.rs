@@ -224,7 +224,7 @@ pub(crate) async fn whoami(endpoints: &Endpoints, format: Format) -> Result<(), 
     if format == Format::Json {
         println!(
             "{:#}",
-            json!({ "server": server, "principal": who.principal, "is_admin": who.is_admin, "owns": who.owns, "is_auditor": who.is_auditor })
+            json!({ "server": server, "principal": who.principal, "is_admin": who.is_admin, "owns": who.owns, "is_auditor": who.is_auditor, "roles": who.roles })
         );
         return Ok(());
     }
@@ -246,6 +246,9 @@ pub(crate) async fn whoami(endpoints: &Endpoints, format: Format) -> Result<(), 
     }
     if who.is_auditor {
         println!("audits the registry");
+    }
+    for role in who.roles.iter().filter(|_| !who.is_admin) {
+        println!("has the role {role}");
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! `clusterctl tag`.
 
-use clap::Subcommand;
+use clap::{Subcommand, ValueEnum};
 use proto::admin::{
     CopyTagRequest, DeleteTagReply, DeleteTagRequest, ListTagsRequest, ListedTag, RestoreTagReply,
     RestoreTagRequest, TagEvent, TagHistoryRequest, TagState,
@@ -8,11 +8,20 @@ use proto::admin::{
 use proto::resource::ReleasedTag;
 use serde_json::{Value, json};
 
-use super::find::TagOrder;
 use crate::client::{self, CommandError, Endpoints};
 use crate::deletion::Deletion;
 use crate::output::{self, Format};
 use crate::{plan, reference};
+
+/// The order of a list of tags.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum TagOrder {
+    Name,
+    #[value(alias = "semver")]
+    Version,
+    #[value(aliases = ["time", "date", "newest", "created"])]
+    Pushed,
+}
 
 /// What to do with a tag.
 #[derive(Debug, Subcommand)]
@@ -23,7 +32,7 @@ pub(crate) enum Command {
         repository: String,
         /// Only tags that contain this text, or that match a pattern such as 'v1.*'.
         search: Option<String>,
-        /// The order of the tags. With version, the highest version comes first.
+        /// The order of the tags. With version, the highest version comes first. With pushed, the newest tag does.
         #[arg(long, value_enum, value_name = "ORDER", default_value_t = TagOrder::Name)]
         sort: TagOrder,
     },
@@ -202,6 +211,7 @@ async fn list(
         search,
         after: None,
         by_version: sort == TagOrder::Version,
+        by_time: sort == TagOrder::Pushed,
     };
     loop {
         let page = content

@@ -8,7 +8,7 @@ use oci::RepositoryName;
 
 use crate::error::AccessError;
 use crate::login::{Login, Proof};
-use crate::policy::{Permissions, Role};
+use crate::policy::{Permissions, Role, Rule};
 use crate::scope::Scope;
 use crate::subject::{Name, Subject};
 
@@ -181,15 +181,20 @@ impl Session {
         self.identity.scopes.is_none() && held.is_some_and(|held| held.is_auditor())
     }
 
-    /// Returns the repository patterns on which the caller has owner rights. The list is empty for a bearer token.
-    pub fn owned(&self) -> Vec<RepositoryPattern> {
+    /// Returns the grants that apply to the caller. There are none for a bearer token.
+    pub fn rules(&self) -> impl Iterator<Item = &Rule> {
         let held = self
             .permissions
             .iter()
-            .filter(|_| self.identity.scopes.is_none() && !self.is_anonymous());
-        let owning = held
-            .flat_map(|held| held.rules())
-            .filter(|rule| rule.owns());
+            .filter(|_| self.identity.scopes.is_none());
+        held.flat_map(|held| held.rules())
+    }
+
+    /// Returns the repository patterns on which the caller has owner rights. The list is empty for a bearer token.
+    pub fn owned(&self) -> Vec<RepositoryPattern> {
+        let owning = self
+            .rules()
+            .filter(|rule| rule.owns() && !self.is_anonymous());
         owning.map(|rule| rule.repositories.clone()).collect()
     }
 

@@ -1,6 +1,6 @@
 //! Blocks and unblocks images, and records the platforms of a blocked index.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::command::{ChangeResources, Command};
 use metadata::difference;
@@ -43,17 +43,14 @@ fn resolve(
     Ok((Some(name), digest))
 }
 
-/// Returns the patterns on which the caller's new block applies: `*` for an administrator, and for an owner the widest
-/// owned patterns that contain the repository.
-fn scopes(authority: &Authority, name: Option<&RepositoryName>) -> Vec<String> {
+/// Returns the patterns on which the caller's new block applies: `*` for an administrator, and every owned pattern
+/// for an owner, because the image may have been promoted from one of them to another.
+fn scopes(authority: &Authority) -> Vec<String> {
     if authority.is_admin() {
         return vec!["*".to_owned()];
     }
     let owned = authority.outermost();
-    let covering = owned.filter(|pattern| name.is_none_or(|name| pattern.matches(name)));
-    covering
-        .map(|pattern| pattern.as_str().to_owned())
-        .collect()
+    owned.map(|pattern| pattern.as_str().to_owned()).collect()
 }
 
 /// Returns the manifests below `digest` in the repositories that match `pattern`, or `None` if none of them has the
@@ -85,7 +82,9 @@ pub(crate) fn complete(
     view: &dyn MetadataView,
     change: &mut ChangeResources,
 ) -> Result<Vec<String>> {
-    let (after, mut notes) = (documents::state_after(view, change), Vec::new());
+    let after = documents::state_after(view, change);
+    // An owner's block is stored once for each of their patterns, so one pattern that has the manifest is enough.
+    let mut is_stored = BTreeMap::<String, bool>::new();
     for put in change
         .puts
         .iter_mut()
@@ -93,12 +92,7 @@ pub(crate) fn complete(
     {
         let (pattern, digest) = patterns(&put.name);
         let found = platforms(view, pattern, Digest::parse(digest)?)?;
-        if found.is_none() {
-            notes.push(format!(
-                "no repository of {pattern} has a manifest {digest}. If it is an index, block it again \
-                 once it is stored, so that its platforms are refused too. A layer cannot be blocked"
-            ));
-        }
+        *is_stored.entry(digest.to_owned()).or_default() |= found.is_some();
         let earlier = resource::get::<Blocks>(view, &put.name)?.map(|stored| stored.body.platforms);
         let mut all = found.unwrap_or_default();
         all.extend(earlier.unwrap_or_default());
@@ -110,7 +104,15 @@ pub(crate) fn complete(
         };
         *put = resource::put_command::<Blocks>(&put.name, block, put.expected)?;
     }
-    Ok(notes)
+    let absent = is_stored.iter().filter(|(_, is_stored)| !**is_stored);
+    let notes = absent.map(|(digest, _)| {
+        format!(
+            "no repository that the block covers has a manifest {digest}. If it is an index, block \
+             it again once it is stored, so that its platforms are refused too. A layer cannot be \
+             blocked"
+        )
+    });
+    Ok(notes.collect())
 }
 
 impl Governance {
@@ -120,9 +122,9 @@ impl Governance {
     pub async fn block(&self, principal: &Principal, image: &str, reason: &str) -> Result<Change> {
         let (authority, mut notes) = (principal.authority()?, Vec::new());
         let prepared = self.admin.prepare(principal, |view| {
-            let (repository, digest) = resolve(view, &authority, image)?;
+            let (_, digest) = resolve(view, &authority, image)?;
             let (mut change, mut added) = (ChangeResources::default(), 0);
-            for pattern in scopes(&authority, repository.as_ref()) {
+            for pattern in scopes(&authority) {
                 let name = format!("{pattern} {digest}");
                 let mut block = Block {
                     reason: reason.trim().to_owned(),
@@ -155,8 +157,8 @@ impl Governance {
         self.admin.commit(principal, prepared).await
     }
 
-    /// Lifts the blocks of an image's digest that the principal may lift. If `image` names a repository, only the blocks
-    /// that cover it are lifted.
+    /// Lifts the blocks of an image's digest that the principal may lift. If an administrator names a repository, the
+    /// blocks that owners have set for other repositories stay.
     #[crate::boxed]
     pub async fn unblock(&self, principal: &Principal, image: &str) -> Result<Change> {
         let (authority, mut remaining) = (principal.authority()?, None);
@@ -165,8 +167,8 @@ impl Governance {
             let mut blocks = authority.list::<Blocks>(view, None, usize::MAX)?;
             blocks.retain(|block| {
                 let (pattern, blocked) = patterns(&block.name);
-                blocked == digest.to_string()
-                    && repository.as_ref().is_none_or(|name| glob_matches(pattern, name.as_str()))
+                let is_covering = repository.as_ref().is_none_or(|name| glob_matches(pattern, name.as_str()));
+                blocked == digest.to_string() && (is_covering || !authority.is_admin())
             });
             let own = blocks.iter().filter(|block| authority.manages::<Blocks>(block));
             let deletes = own.map(|block| resource::delete_command::<Blocks>(&block.name, Some(block.revision)));

@@ -152,6 +152,10 @@ impl Governance {
         }
         if let Some(digest) = stored {
             self.note_reasons(view, question, digest, &mut reply)?;
+            let summary = crate::catalog::summarize(view, name, &digest)?.unwrap_or_default();
+            reply.kind = summary.kind;
+            reply.size_bytes = summary.size_bytes;
+            reply.platforms = summary.platforms;
             let closure = query::closure(view, name, [digest], Attachments::None, PLATFORMS_MAX)?;
             reply.storage = Some(ImageStorage {
                 absent_platforms: closure.absent.len() as u64,

@@ -1,5 +1,7 @@
 //! The server side of `clusterctl login`, which exchanges a password for a token.
 
+use std::collections::BTreeSet;
+
 use access::SESSION_PREFIX;
 use access::kinds::Tokens;
 use metadata::feature_level::{self, PLANS_LEVEL};
@@ -16,7 +18,10 @@ impl Principal {
         if self.session().is_some_and(access::Session::is_anonymous) {
             return Err(AdminError::LoginRequired);
         }
+        let rules = self.session().into_iter().flat_map(access::Session::rules);
+        let roles = rules.map(|rule| format!("{} on {}", rule.role, rule.repositories.as_str()));
         Ok(WhoAmIReply {
+            roles: Vec::from_iter(BTreeSet::from_iter(roles)),
             principal: self.name().to_owned(),
             is_admin: self.authorize().is_ok(),
             owns: self.teams(),

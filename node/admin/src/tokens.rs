@@ -266,7 +266,13 @@ impl Admin {
         self.change_unchecked(principal, |view| {
             let (manager, name) = (Manager::of(view, principal)?, owner.to_string());
             if !manager.manages(view, &name)? {
-                principal.authorize()?;
+                principal.authorize().map_err(|refusal| match (refusal, manager.own) {
+                    (AdminError::Denied(_), Some(own)) => AdminError::Forbidden(format!(
+                        "{own} may not create a token for {name}. The argument names the token's \
+                         owner, so for a token of your own, give {own}"
+                    )),
+                    (refusal, _) => refusal,
+                })?;
             }
             let is_limited = manager.own == Some(&name) || principal.authorize().is_err();
             let expired = if is_limited {

@@ -110,7 +110,9 @@ impl Content for ContentService {
             after: wanted.after,
             limit: PAGE,
         };
-        let order = if wanted.by_version {
+        let order = if wanted.by_time {
+            TagOrder::Pushed
+        } else if wanted.by_version {
             TagOrder::Version
         } else {
             TagOrder::Name

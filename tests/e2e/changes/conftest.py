@@ -16,7 +16,7 @@ def node(tmp_path_factory):
             patch.setenv(key, value)
         with Cluster(settings=scanner.settings(tmp_path_factory.mktemp("scanner"))) as cluster:
             patch.undo()
-            wait_for_level(cluster.nodes[0], 5)
+            wait_for_level(cluster.nodes[0], 7)
             node = next(one for one in cluster.nodes if one is not leader_of(cluster.nodes))
             add_user(node, "root", "admin", "*")
             admin(node, "auth", "enable")

@@ -60,6 +60,12 @@ CONTENT = [
         ("POST", f"{APP}/-/tags/live/rollback", {"revision": "$revision"}),
         (f"{APP}/-/tags/live/rollback", {"revision": "$revision"}),
     ),
+    Operation(
+        "tag copy $n/app:new $n/app:live",
+        (),
+        ("POST", f"{IMAGES}/new/copy", {"target": "$n/app:live"}),
+        (f"{IMAGES}/new/copy", {"target": "live"}),
+    ),
     Operation("manifest delete $n/app@$index", (), ("DELETE", f"{IMAGES}/$index"), (f"{IMAGES}/$index/delete", {})),
     Operation(
         "manifest delete $n/app --untagged",
@@ -72,6 +78,19 @@ CONTENT = [
         ("manifest delete $n/app@$live",),
         ("POST", f"{APP}/-/deleted/$live/restore"),
         (f"{APP}/-/deleted/$live/restore", {}),
+    ),
+    Operation(
+        "manifest block $n/app@$own --reason $n",
+        (),
+        ("POST", f"{IMAGES}/$own/block", {"reason": "$n"}),
+        (f"{IMAGES}/$own/block", {"reason": "$n"}),
+        {"block": [{"digest": "$own", "reason": "$n"}]},
+    ),
+    Operation(
+        "manifest unblock $n/app@$own",
+        ("manifest block $own --reason $n",),
+        ("DELETE", f"{IMAGES}/$own/block"),
+        (f"{IMAGES}/$own/unblock", {}),
     ),
     Operation("repo delete $n/app --yes", (), ("DELETE", APP), (f"{APP}/-/delete", {})),
     Operation(

@@ -11,6 +11,7 @@ import pytest
 from harness import artifacts
 from harness.logins import PASSWORD, add_user, basic, caller, remote
 from harness.probes import admin
+from harness.receiver import receiver
 from harness.registry import expect
 
 ROLES = ["anonymous", "stranger", "pull", "push", "maintain", "owner", "admin"]
@@ -22,6 +23,7 @@ OPEN = {
     "Access/AddRobot": ("owner", "robot add shop.new --dry-run"),
     "Access/CreateToken": ("owner", "token create robot:shop.ci"),
     "Access/List": ("admin", "user list"),
+    "Access/ListRepositoryAccess": ("owner", "grant list shop/app"),
     "Access/RemoveAccount": ("owner", "robot remove shop.ci --dry-run"),
     "Access/RemoveGrants": ("owner", "grant remove robot:shop.ci pull shop/* --dry-run"),
     "Access/RevokeToken": ("owner", "token revoke {token} --dry-run"),
@@ -33,10 +35,12 @@ OPEN = {
     "Content/GetRepository": ("pull", "repo show shop/app"),
     "Content/ListManifests": ("pull", "manifest list shop/app"),
     "Content/ListTags": ("pull", "tag list shop/app"),
+    "Content/ReadName": ("pull", "scan show shop/app@{live:.19}"),
     "Content/SetDescription": ("maintain", "repo describe shop/app text"),
     "Content/Usage": ("owner", "usage shop/*"),
     "Events/AddWebhook": ("owner", "webhook add shop.new http://127.0.0.1:9 --repos shop/* --dry-run"),
     "Events/RemoveWebhook": ("owner", "webhook remove shop.cd --dry-run"),
+    "Events/TestWebhook": ("owner", "webhook test shop.cd"),
     "Gc/DeletedManifests": ("maintain", "manifest list-deleted shop/app"),
     "Gc/RestoreManifest": ("maintain", "manifest restore shop/app@{gone} --dry-run"),
     "Gc/RestoreTag": ("maintain", "tag restore shop/app:gone --dry-run"),
@@ -45,6 +49,8 @@ OPEN = {
     "Health/ListRequests": ("admin", "requests"),
     "Policies/Apply": ("owner", "immutable add shop/app --dry-run"),
     "Policies/ApplyRelease": ("push", "release apply next.json --dry-run"),
+    "Policies/Block": ("owner", "manifest block shop/app:live --reason text --dry-run"),
+    "Policies/CopyTag": ("push", "tag copy shop/app:live next --dry-run"),
     "Policies/EnsureScan": ("push", "scan wait shop/app:live"),
     "Policies/Explain": ("pull", "explain shop/app:live"),
     "Policies/Inspect": ("pull", "scan show shop/app:live"),
@@ -53,11 +59,13 @@ OPEN = {
     "Policies/Retain": ("owner", "retention run shop/* --dry-run"),
     "Policies/Rewind": ("owner", "release rewind shop/* --to 1s --dry-run"),
     "Policies/RollBackRelease": ("maintain", "release rollback first --dry-run"),
+    "Policies/Unblock": ("owner", "manifest unblock shop/app@{gone} --dry-run"),
     "Sites/ApplyImageSet": ("owner", "imageset apply shop.new -f {images} --dry-run"),
 }
 # The least role that sees something of `shop` in each list.
 LISTS = {
     "Audit/List": ("owner", "audit list --limit 1000"),
+    "Content/FindImages": ("pull", "find live"),
     "Content/ListRepositories": ("pull", "repo list"),
     "Content/Usage": ("owner", "usage --limit 1000"),
     "Events/ListWebhooks": ("owner", "webhook list"),
@@ -91,7 +99,13 @@ def status(response):
 
 
 @pytest.fixture(scope="module")
-def shop(node, root, tmp_path_factory):
+def endpoint():
+    with receiver() as running:
+        yield running.url
+
+
+@pytest.fixture(scope="module")
+def shop(node, root, endpoint, tmp_path_factory):
     """A token for each role, and what the commands refer to."""
     tokens, registry = ({"anonymous": None, "admin": root}, caller(basic("root", root), node))
     for role in ROLES[1:-1]:
@@ -99,7 +113,8 @@ def shop(node, root, tmp_path_factory):
         tokens[role] = admin(node, "token", "create", role)["token"]
     words = {tag: artifacts.image(registry, "shop/app", tag, text="LOW=1")["digest"] for tag in ("live", "gone")}
     admin(node, "manifest", "delete", f"shop/app@{words['gone']}")
-    admin(node, "webhook", "allow", "127.0.0.1:9")
+    for host in ("127.0.0.1:9", endpoint.removeprefix("http://")):
+        admin(node, "webhook", "allow", host)
     admin(node, "scan", "run", "shop/app:live")
     release = tmp_path_factory.mktemp("release") / "first.json"
     release.write_text(json.dumps({"name": "first", "tag": [{"source": "shop/app:live", "target": "shop/app:first"}]}))
@@ -110,7 +125,8 @@ def shop(node, root, tmp_path_factory):
         "robot add shop.ci",
         "grant add robot:shop.ci pull shop/*",
         "immutable add shop/* v*",
-        "webhook add shop.cd http://127.0.0.1:9 --repos shop/none",
+        f"webhook add shop.cd {endpoint} --repos shop/none",
+        f"manifest block shop/app@{words['gone']} --reason text",
         f"release apply {release}",
     ]:
         done = remote(node.url, tokens["owner"], *command.split())
@@ -158,6 +174,18 @@ def test_a_list_has_only_what_the_caller_may_see(node, shop, call):
     least, command = LISTS[call]
     done = {role: remote(node.url, shop[0][role], *command.split()) for role in ROLES}
     assert [role for role, one in done.items() if "shop" in one.stdout + one.stderr] == ROLES[ROLES.index(least) :]
+
+
+def test_an_auditor_may_make_only_the_calls_that_read_settings(node, shop):
+    add_user(node, "auditor", "auditor")
+    token = admin(node, "token", "create", "auditor")["token"]
+    tags = [{"source": "shop/app:live", "target": "shop/app:next"}]
+    Path("next.json").write_text(json.dumps({"name": "next", "tag": tags}))
+    done = {call: remote(node.url, token, *line.format(**shop[1]).split()) for call, (_, line) in OPEN.items()}
+    served = {call for call, one in done.items() if one.returncode == 0 or one.stdout}
+    assert served == {"Access/List", "Access/ListRepositoryAccess", "Access/WhoAmI", "Health/Check"}
+    shown = {call for call, (_, line) in LISTS.items() if "shop" in remote(node.url, token, *line.split()).stdout}
+    assert shown == {"Audit/List", "Events/ListWebhooks", "Policies/Get"}
 
 
 def test_a_position_in_another_repository_reveals_nothing(node, shop):

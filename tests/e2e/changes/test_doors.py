@@ -23,7 +23,7 @@ from harness.shell import run
 from harness.signatures import public_key
 
 KINDS = "immutable quota retention scan signature grant membership robot user disabled token webhook allowed-host"
-KINDS += " upstream sync trusted-key imageset route"
+KINDS += " upstream sync trusted-key imageset route block"
 
 
 @pytest.fixture(scope="module")
@@ -40,6 +40,8 @@ class Stage:
         self.app, self.words = (f"{self.name}/app", {"n": self.name, "key": key})
         if any(operation.cli.startswith(word) for word in ("tag", "manifest", "repo", "re", "im", "sig", "apply")):
             self.push()
+        # A block covers its digest in every namespace, so each namespace needs its own.
+        self.words["own"] = sha256(self.name.encode())
         self.words["network"] = f"{ipaddress.ip_address(int(self.name[1:], 16))}/32"
         self.words.update(start=now(), file=json.dumps(self.fill(RELEASE)))
         for name, text in {
@@ -95,7 +97,7 @@ class Stage:
             sorted([*key, value] for key, value in state.items() if key[0] not in ("token", "trusted-key")),
             sort_keys=True,
         )
-        return text.replace(self.name, "$n").replace(self.words["network"], "$network")
+        return text.replace(self.name, "$n").replace(self.words["network"], "$network").replace(self.words["own"], "")
 
     # Each door returns the plan of a dry run, or else makes the change under that plan's ID.
 

@@ -47,13 +47,13 @@ def test_the_document_is_valid_and_no_operation_is_open_by_mistake(node, secured
             name="private", tag="v1", id="x", kind="quota", digest=digest, reference=digest
         )
         for method, operation in operations.items():
-            body = special.get(path, {**bodies, "repositories": "*", "revision": 1, "reason": "x"})
-            query = "?name=x&group=x&member=x&subject=anonymous&role=pull&repositories=*"
+            body = special.get(path, {**bodies, "repositories": "*", "revision": 1, "reason": "x", "target": "v2"})
+            query = "?name=x&group=x&member=x&subject=anonymous&role=pull&repositories=*&q=x"
             for position, (api, status) in enumerate(callers):
                 is_content = path.startswith("/repositories") and not path.endswith(
-                    ("deleted", "restore", "scan", "description")
+                    ("deleted", "restore", "scan", "description", "access", "block")
                 )
-                is_filtered = path in ("/repositories", "/events", "/vulnerabilities", "/vulnerabilities/x")
+                is_filtered = path in ("/repositories", "/images", "/events", "/vulnerabilities", "/vulnerabilities/x")
                 is_open = [
                     is_content
                     or is_filtered

@@ -77,7 +77,7 @@ def test_what_clients_write_stays_text(page, node):
     page.goto(f"{node.url}/ui/")
     page.get_by_role("searchbox").fill(MARKUP)
     page.keyboard.press("Enter")
-    expect(page.get_by_role("heading", name="No repository matches")).to_be_visible()
+    expect(page.get_by_role("heading", name="No repository or image matches")).to_be_visible()
     expect(page.get_by_role("searchbox")).to_have_value(MARKUP)
 
 

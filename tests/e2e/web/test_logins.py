@@ -255,7 +255,8 @@ def test_single_sign_on_through_a_balancer_and_the_map_without_a_quorum(page, tm
             "skopeo", "list-tags", "--tls-verify=false", f"--creds=sam:{token}", f"docker://{third.host}/team/app"
         )
         assert json.loads(inspected)["Tags"] == ["v1"]
-        assert Api(third, f"Bearer {token}").get("whoami") == {"principal": "user:sam", "is_admin": False}
+        described = Api(third, f"Bearer {token}").get("whoami")
+        assert described == {"principal": "user:sam", "is_admin": False, "is_auditor": False}
         admin(first, "user", "remove", "sam")
         assert ping(basic("sam", token), third) == 401
         assert page.goto(f"{url}/ui/login/callback?state=x&code=y").status == 401

@@ -17,14 +17,14 @@ from harness.shell import run
 pytestmark = pytest.mark.full
 
 # Never generated: the node would dial the URL of a webhook, or of an upstream, sync rule or issuer in a document.
-DIALLING = {"POST /webhooks", "POST /resources"}
+DIALLING = {"POST /webhooks", "POST /resources", "POST /webhooks/{name}/test"}
 # Read and found to take no address. A robot made here has no issuer, and the node has no scanner.
 HARMLESS = {
     *(f"POST /{path}" for path in ("users", "robots", "memberships", "grants", "tokens", "retention/run")),
     *(f"POST /{path}" for path in ("gc/run", "gc/pause", "gc/resume", "releases", "releases/{name}/rollback")),
     "POST /repositories/{name}/-/tags/{tag}/rollback",
     "POST /repositories/{name}/-/deleted/{digest}/restore",
-    "POST /repositories/{name}/-/images/{reference}/scan",
+    *(f"POST /repositories/{{name}}/-/images/{{reference}}/{verb}" for verb in ("scan", "copy", "block")),
     "POST /releases/rewind",
     "PUT /repositories/{name}/-/description",
     "PUT /users/{name}/password",

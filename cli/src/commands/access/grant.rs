@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use proto::admin::{GrantRequest, HeldRole, RepositoryAccessRequest};
-use proto::resource::Grant;
+use proto::resource::{Grant, Membership};
 use serde_json::json;
 
 use super::{all, change};
@@ -90,6 +90,9 @@ pub(crate) async fn run(
                     .as_ref()
                     .is_none_or(|subject| subject.to_lowercase() == grant.subject)
             });
+            if let Some(subject) = &subject {
+                note_groups(endpoints, &subject.to_lowercase()).await;
+            }
             output::list(
                 format,
                 &grants,
@@ -100,6 +103,18 @@ pub(crate) async fn run(
         }
     }
     Ok(())
+}
+
+/// Names the groups of an account, whose grants its own list leaves out. Prints nothing for a caller who may not list
+/// memberships.
+async fn note_groups(endpoints: &Endpoints, subject: &str) {
+    let memberships = all::<Membership>(endpoints, "membership").await;
+    for (_, membership) in memberships.unwrap_or_default() {
+        if membership.member == subject {
+            let group = format!("group:{}", membership.group);
+            output::remark("note", &format!("{subject} also has the grants of {group}"));
+        }
+    }
 }
 
 fn is_subject(text: &str) -> bool {

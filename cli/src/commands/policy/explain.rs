@@ -46,6 +46,11 @@ fn text(reply: &ImageExplanation) -> String {
         ("state:", reply.state.clone()),
         ("digest:", reply.digest.clone()),
     ];
+    if !reply.kind.is_empty() {
+        let size = output::size(reply.size_bytes);
+        facts.push(("kind:", format!("{}, {size}", reply.kind)));
+    }
+    facts.extend(reply.platforms.iter().map(|one| ("platform:", one.clone())));
     facts.extend(
         reply
             .last_change

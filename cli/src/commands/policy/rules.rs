@@ -166,7 +166,12 @@ pub(super) async fn signature(
                 .collect::<Result<Vec<_>, _>>()?
                 .join("\n");
             let entry = json!({ "repositories": repositories, "keys": keys, "required": require });
-            save(endpoints, format, "signature", with_exempt(entry, exempt)).await
+            save(endpoints, format, "signature", with_exempt(entry, exempt)).await?;
+            if !require {
+                let note = "the rule refuses no pull; to refuse unsigned images, add --require";
+                crate::output::remark("note", note);
+            }
+            Ok(())
         }
         Signature::List => {
             list(
@@ -204,7 +209,9 @@ pub(super) async fn signature(
             );
             if checks.is_empty() {
                 Err(CommandError::Refused(
-                    "no signature rule covers the repository".to_owned(),
+                    "no signature rule covers the repository, so there is no key to verify with; \
+                     `manifest list` shows which images have a signature"
+                        .to_owned(),
                 ))
             } else if checks.iter().any(|one| one.format.is_empty()) {
                 Err(CommandError::Refused(

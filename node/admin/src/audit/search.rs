@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use metadata::event::{self, Event, TAG_UPDATE};
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
-use oci::{RepositoryName, Tag};
+use oci::{RepositoryName, Tag, glob_matches};
 
 use super::{EventFilter, matches};
 
@@ -65,12 +65,38 @@ impl<'f> Search<'f> {
     /// Returns true if `action` matches the filter. One part of an action is enough: `delete` matches `tag.delete`.
     fn has_action(&self, action: &str) -> bool {
         let wanted = &self.filter.action;
-        matches(wanted, action) || action.split('.').any(|part| part == wanted)
+        // People search for the command that they ran.
+        let command = match action {
+            "block.put" => "manifest.block",
+            "block.delete" => "manifest.unblock",
+            _ => "",
+        };
+        let is_part = |name: &str| name.split('.').any(|part| part == wanted);
+        matches(wanted, action)
+            || is_part(action)
+            || wanted == command
+            || (wanted == "unblock" && is_part(command))
     }
 
     fn has_target(&self, event: &Event) -> bool {
         let (wanted, target) = (&self.filter.target, &event.target);
         if matches(wanted, target) {
+            return true;
+        }
+        let (name, digest) = wanted.split_once('@').unwrap_or(("", wanted));
+        let digest = Some(digest).filter(|text| text.starts_with("sha") && text.contains(':'));
+        if event.action.starts_with("block.") {
+            // The target of a block is a repository pattern and a digest.
+            let (repositories, blocked) = metadata::policy::patterns(target);
+            return match digest {
+                Some(digest) => {
+                    blocked.starts_with(digest)
+                        && (name.is_empty() || glob_matches(repositories, name))
+                }
+                None => RepositoryName::parse(wanted).is_ok() && glob_matches(repositories, wanted),
+            };
+        }
+        if name.is_empty() && digest.is_some_and(|digest| event.digest.starts_with(digest)) {
             return true;
         }
         if wanted.contains('@') {

@@ -31,7 +31,7 @@ pub use config::{Chart, ImageConfig};
 pub use image::{Attachment, Image, Layer, Platform};
 pub use repositories::Query;
 pub use restores::DeletedPage;
-pub(crate) use summary::is_runnable;
+pub(crate) use summary::{is_runnable, summarize};
 pub(crate) use tags::is_attached;
 pub use tags::{History, HistoryEntry, SORTED_MAX, TagOrder, TagView};
 

@@ -95,6 +95,15 @@ impl<'v> Manifests<'v> {
     }
 }
 
+/// Returns the kind, total size and platforms of one image.
+pub(crate) fn summarize(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> Result<Option<ImageSummary>> {
+    Manifests::new(view, name).summary(digest)
+}
+
 /// Returns true if the manifest is a container image, as opposed to an index, a chart or another artifact.
 pub(crate) fn is_runnable(
     view: &dyn MetadataView,

@@ -109,10 +109,12 @@ fn remaining_role([view, after]: [&dyn MetadataView; 2], grant: &str) -> Result<
         .find(|rule| rule.subject != removed.subject || rule.repositories != removed.repositories);
     Ok(remaining.map(|rule| {
         format!(
-            "{} can still use the role {} there, through the grant {}",
+            "{} can still use the role {} there, because {} has the role {} on {}",
             removed.subject,
             removed.role,
-            rule.name()
+            rule.subject,
+            rule.role,
+            rule.repositories.as_str()
         )
     }))
 }

@@ -8,7 +8,8 @@ use metadata::policy::patterns;
 use metadata::query;
 use metadata::resource::{self, Kind as _};
 use metadata::view::MetadataView;
-use oci::{Digest, RepositoryName, Tag};
+use mirror::sync::Rules as SyncRules;
+use oci::{Digest, RepositoryName, Tag, glob_matches};
 
 use super::{Action, Planner, counted};
 use crate::Result;
@@ -50,6 +51,18 @@ fn candidates(
     Ok(tags)
 }
 
+/// Returns true if a sync rule pushes any of the repositories to another registry.
+fn is_pushed_elsewhere(view: &dyn MetadataView, names: &BTreeSet<RepositoryName>) -> Result<bool> {
+    let rules = resource::list::<SyncRules>(view, "", None, usize::MAX)?;
+    let pushing = rules.iter().filter(|rule| rule.body.is_push);
+    let mut patterns = pushing.flat_map(|rule| &rule.body.repositories);
+    Ok(patterns.any(|pattern| {
+        names
+            .iter()
+            .any(|name| glob_matches(pattern, name.as_str()))
+    }))
+}
+
 /// Adds the effects of the changed blocks to the plan.
 pub(super) fn note_blocks(
     [view, after]: [&dyn MetadataView; 2],
@@ -65,7 +78,7 @@ pub(super) fn note_blocks(
     let mut tags = Vec::from_iter(candidates([view, after], change)?);
     // A plan lists a limited number of tags. Those of other images come first, because the caller may not expect them.
     tags.sort_by_key(|(_, digest)| roots.contains(digest));
-    let (mut others, mut example) = (0_u64, None);
+    let (mut others, mut example, mut refused_in) = (0_u64, None, BTreeSet::new());
     for ((name, tag), digest) in tags {
         let target = format!("{name}:{tag}");
         match (
@@ -78,6 +91,7 @@ pub(super) fn note_blocks(
                     example.get_or_insert_with(|| target.clone());
                 }
                 planner.effect(Action::Refuse, target, &reason);
+                refused_in.insert(name);
             }
             (Some(_), None) => planner.effect(Action::Allow, target, ""),
             _ => {}
@@ -92,6 +106,11 @@ pub(super) fn note_blocks(
     if change.puts.iter().any(|put| put.kind == Blocks::NAME) {
         let note = "a block refuses manifests, so the layers stay readable by their digests; to \
             remove a leaked secret, delete the image too";
+        planner.note([note.to_owned()]);
+    }
+    if is_pushed_elsewhere(view, &refused_in)? {
+        let note = "a sync rule pushes this image to another registry, and does not copy the \
+            block; block the image there too";
         planner.note([note.to_owned()]);
     }
     Ok(())

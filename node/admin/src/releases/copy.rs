@@ -4,6 +4,7 @@
 use access::Role;
 use metadata::query;
 use metadata::resource::Invalid;
+use metadata::view::MetadataView;
 use oci::{Reference, RepositoryName, Tag, TypedImage};
 use proto::admin::{CopyTagRequest, NameKind};
 use proto::resource::{Release, ReleasedTag};
@@ -27,6 +28,7 @@ impl Governance {
         principal.require(&source.0, Role::Pull)?;
         let target = self.target_of(principal, request, &source, &mut notes)?;
         self.may_release_to(principal, &target.0)?;
+        self.refuse_other_registry(&target.0)?;
         Box::pin(self.cache.fetch_attachments(&source.0, &source.1)).await?;
         let one = Move {
             place: "cannot copy the image".to_owned(),
@@ -44,6 +46,25 @@ impl Governance {
         });
         let mut release = copied.await?.release.unwrap_or_default();
         Ok(release.tags.pop().unwrap_or_default())
+    }
+
+    /// Fails if the name starts with a host that starts the name of no repository yet. The caller then most likely means
+    /// another registry, and would believe that the image has arrived there.
+    fn refuse_other_registry(&self, target: &RepositoryName) -> Result<()> {
+        let Some(host) = TypedImage::parse(target.as_str()).host else {
+            return Ok(());
+        };
+        let patterns = [format!("{host}/*").parse()?];
+        let first =
+            |view: &dyn MetadataView| Ok(query::matching_repositories(view, &patterns, None, 1)?);
+        if self.admin.look(first)?.is_empty() {
+            return Err(Invalid(format!(
+                "target: {host} is not this registry; to copy images to another registry, use a \
+                 sync rule, or a client such as skopeo"
+            ))
+            .into());
+        }
+        Ok(())
     }
 
     /// Completes a target that names only a repository or only a tag.

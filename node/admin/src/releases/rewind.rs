@@ -40,10 +40,14 @@ fn parse_time(text: &str, now_ms: u64) -> Result<u64> {
             "the time is in the future: it is now {}, and a time without an offset is in UTC",
             shown(now_ms)
         ),
-        None => {
-            "expected a time such as 2026-12-27 14:05 (UTC), 2026-12-27T15:05:00+01:00 or 2h ago"
-                .to_owned()
-        }
+        None => match input::period(text.trim_end_matches("ago")) {
+            // A valid duration that is no valid period has the ambiguous unit M.
+            Err(ambiguous) if input::duration(text.trim_end_matches("ago")).is_ok() => {
+                ambiguous.to_string()
+            }
+            _ => "expected a time such as 2026-12-27 14:05 (UTC), 2026-12-27T15:05:00+01:00 or 2h ago"
+                .to_owned(),
+        },
     };
     Err(Invalid(problem).into())
 }

@@ -73,10 +73,14 @@ impl Principal {
             .session()
             .map(access::Session::owned)
             .unwrap_or_default();
-        if patterns.is_empty() {
-            return Err(refusal);
+        match refusal {
+            _ if !patterns.is_empty() => Ok(Authority::owner(self.name(), patterns)),
+            AdminError::Denied(name) => Err(AdminError::Forbidden(format!(
+                "{name} needs the role owner on the repositories, or admin on *; `clusterctl \
+                 whoami` lists your roles"
+            ))),
+            refusal => Err(refusal),
         }
-        Ok(Authority::owner(self.name(), patterns))
     }
 
     /// Returns whose settings and events the principal may read. An auditor reads as much as an administrator, so the result

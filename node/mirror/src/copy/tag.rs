@@ -10,10 +10,13 @@ impl Copier<'_> {
     /// Copies a tag and its image. The tag is written last, so that a client never sees the image without its
     /// signatures.
     pub(crate) async fn tag(&self, pair: &Pair, tag: &Tag) -> Result<Copied> {
-        let digest = self
-            .source_of(pair)
-            .resolve(&pair.from, &Reference::Tag(tag.clone()))
-            .await?;
+        let (source, reference) = (self.source_of(pair), Reference::Tag(tag.clone()));
+        let digest = match source.resolve(&pair.from, &reference).await {
+            // If a rule refuses an image, Argosy answers HEAD with 404 for an account that may push. Only GET gives the
+            // reason.
+            Err(MirrorError::NotFound(_)) => source.manifest(&pair.from, &reference).await?.digest,
+            resolved => resolved?,
+        };
         if let Some(referrers) = self.fallback_list(pair, tag, digest).await? {
             return self
                 .closure(pair, referrers)

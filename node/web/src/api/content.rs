@@ -1,5 +1,6 @@
 //! REST handlers for repositories, tags and images.
 
+use admin::AdminError;
 use admin::catalog::{self, DeletedPage, History, Image, TagOrder};
 use axum::extract::{Path, Query};
 use axum::{Extension, Json};
@@ -144,9 +145,22 @@ async fn get_repository(
     call: Extension<Call>,
     Path(name): Path<String>,
 ) -> Result<Json<Repository>> {
-    Ok(Json(
-        call.services.catalog.repository(&call.who, &name).await?,
-    ))
+    let repository = call.services.catalog.repository(&call.who, &name).await;
+    // Other registries have no `/-/` between a repository's name and the rest of the path.
+    let guessed = ["/tags", "/images", "/manifests"]
+        .iter()
+        .find_map(|part| name.rfind(part));
+    Ok(Json(repository.map_err(|error| {
+        match (error, guessed) {
+            (AdminError::NotFound(_), Some(end)) => {
+                let (start, rest) = name.split_at(end);
+                AdminError::NotFound(format!(
+                    "the repository {name} (you may mean the path {start}/-{rest})"
+                ))
+            }
+            (error, _) => error,
+        }
+    })?))
 }
 
 /// Delete the images that no tag, index or image set needs. Safe to retry.
