@@ -11,9 +11,9 @@ use crate::plan::{self, Wire};
 pub(crate) struct Deletion<'a> {
     pub(crate) call: &'a str,
     pub(crate) repository: &'a str,
-    /// True if the user has given `--yes`.
+    /// True if no confirmation is needed, for example because the user passed `--yes`.
     pub(crate) is_confirmed: bool,
-    /// True if the question is preceded by the tags that the plan lists.
+    /// True if the affected tags are printed before the confirmation prompt.
     pub(crate) lists_effects: bool,
 }
 
@@ -44,7 +44,8 @@ impl Deletion<'_> {
                 works_without_plan: false,
             };
             let (deleted, planned, refusal) = match change.send(endpoints, request()).await {
-                Err(CommandError::NoPlans) if !review.strict => {
+                // A node without plans can delete a repository, but cannot delete tags by a pattern.
+                Err(CommandError::NoPlans) if !review.strict && !self.lists_effects => {
                     confirm(
                         &format!("delete all of {}?", self.repository),
                         "nothing was deleted",

@@ -1,9 +1,9 @@
-//! Names the right command for a command that people are likely to guess. The guessed command is never run.
+//! Suggests the right command when the user types a plausible one that does not exist. Suggestions are never run.
 
 use clap::Command;
 
-/// Each entry has the guessed words that follow a command, and the advice to print. An empty command stands for
-/// `clusterctl` itself.
+/// Each entry has a parent command, the nonexistent subcommands that people try under it, and the advice to print. An
+/// empty parent stands for `clusterctl` itself.
 #[rustfmt::skip]
 const GUESSES: &[(&str, &[&str], &str)] = &[
     ("", &["team", "teams", "project", "namespace"],
@@ -19,7 +19,7 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("", &["history", "rollback", "undo"],
      "`clusterctl tag history REPOSITORY:TAG` lists a tag's changes, and `clusterctl tag restore` moves it back"),
     ("", &["delete", "remove", "rm"], "use `clusterctl tag delete`, `manifest delete` or `repo delete`"),
-    ("", &["push", "pull", "build"], "clusterctl transfers no single images; use a client such as docker, podman or oras"),
+    ("", &["push", "pull", "build"], "clusterctl does not push, pull or build images; use a client such as docker, podman or oras"),
     ("", &["log", "logs"], "`clusterctl audit list` shows changes, and `clusterctl requests` shows refused and failed requests"),
     ("", &["passwd", "password"], "change your own password on the page /ui/account; an operator runs `clusterctl user passwd NAME`"),
     ("", &["access", "permissions", "who"], ACCESS),
@@ -42,13 +42,13 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("robot", &["rotate", "token"], "run `clusterctl token create robot:NAME`, and then `clusterctl token revoke` for the old token"),
 ];
 
-/// Each entry has a command, the options that people guess for it, and the advice to print. An empty option stands for any
-/// unexpected argument that is no option.
+/// Each entry has a command, the nonexistent options that people try with it, and the advice to print. An empty option
+/// stands for any unexpected positional argument.
 #[rustfmt::skip]
 const GUESSED_OPTIONS: &[(&str, &[&str], &str)] = &[
     ("audit list", &["--digest", "--image", "--repo", "--repos", "--repository", "--tag"], "use --target, which takes a repository, an image or a digest"),
     ("audit list", &["--user", "--by", "--actor", "--who"], "use --principal"),
-    ("diff", &[""], "`diff` compares the files of -f with the cluster's settings; to compare images, run `clusterctl explain IMAGE` for each, or open their pages in the web UI"),
+    ("diff", &[""], "`diff` compares the files given with -f to the cluster's settings; to compare images, run `clusterctl explain IMAGE` for each, or open their pages in the web UI"),
     ("find", &["--label", "--annotation", "--commit"], "labels cannot be searched; an image's page in the web UI shows them"),
     ("manifest list", &["--blocked"], "run `clusterctl manifest list-blocked`"),
     ("quota set", &["--warn", "--warn-at", "--threshold"], "a quota always warns at 90%; for another threshold, alert on the metric argosy_quota_used_bytes"),
@@ -67,15 +67,15 @@ const RENAME: &str = "a repository cannot be renamed in place: copy its tags wit
     `clusterctl release apply`, and then run `clusterctl repo delete`";
 const SEARCH: &str = "to search for images, run `clusterctl find TEXT`";
 
-/// Verbs that people use for each other. A command usually has only one verb of each set.
+/// Sets of verbs that people use interchangeably. A command usually has only one verb of each set.
 const SYNONYMS: [&[&str]; 3] = [
     &["add", "set", "create", "new", "apply"],
     &["remove", "delete", "revoke", "unset"],
     &["list", "show", "status", "get"],
 ];
 
-/// Returns advice if `word`, which is no subcommand of `command`, is a likely guess. `path` has the words of `command`
-/// without the program's name, and `rest` has the words that were typed after `word`.
+/// Returns advice for the unknown subcommand `word` of `command`, if it is a common mistake. `path` is the name of
+/// `command` without the program's name, and `rest` has the words that were typed after `word`.
 pub(crate) fn advice(command: &Command, path: &str, word: &str, rest: &[String]) -> Option<String> {
     let word = word.to_lowercase();
     let is_guess =
@@ -97,7 +97,7 @@ pub(crate) fn advice(command: &Command, path: &str, word: &str, rest: &[String])
     Some(format!("you may mean `{}`", line.join(" ")))
 }
 
-/// Returns advice if `argument`, which the command with the words `path` does not take, is a likely guess.
+/// Returns advice for an unexpected `argument` of the command `path`, such as `audit list`, if it is a common mistake.
 pub(crate) fn for_argument(path: &str, argument: &str) -> Option<&'static str> {
     let option = if argument.starts_with('-') {
         argument

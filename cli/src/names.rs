@@ -23,7 +23,7 @@ pub(crate) struct Names {
     arguments: Vec<Argument>,
 }
 
-/// Returns true if a node could read `text` as something else. Names in the usual form need no request.
+/// Returns true if `text` must be sent to a node to be normalized. A name in canonical form needs no request.
 fn needs_node(kind: NameKind, text: &str) -> bool {
     let image = TypedImage::parse(text);
     let (has_tag, has_digest) = (image.tag.is_some(), image.digest.is_some());
@@ -61,8 +61,8 @@ impl Names {
         Names { path, arguments }
     }
 
-    /// Converts the names, and says how they were read. Returns the command line with the converted values, or `None` if
-    /// no value has changed.
+    /// Normalizes the names, and prints notes on how they were interpreted. Returns the command line with the
+    /// normalized values, or `None` if no value has changed.
     pub(crate) async fn convert(
         &mut self,
         (program, words): (Command, &[OsString]),
@@ -134,7 +134,7 @@ impl Names {
     }
 }
 
-/// Prints how a node has read an argument, and returns the value to use.
+/// Prints the node's notes on how it interpreted an argument, and returns the value to use.
 fn report(argument: &mut Argument, reading: NameReading) -> String {
     for note in &reading.notes {
         output::remark("note", note);
@@ -142,7 +142,7 @@ fn report(argument: &mut Argument, reading: NameReading) -> String {
     if !reading.suggestion.is_empty() {
         argument.has_suggestion = true;
         let note = format!(
-            "a command that deletes takes a name exactly as it is typed; you may mean {}",
+            "this command can delete data, so it uses the name exactly as typed; you may mean {}",
             reading.suggestion
         );
         output::remark("note", &note);

@@ -105,8 +105,8 @@ pub(crate) fn found_nothing() -> bool {
     *LISTED.lock() == Some(0)
 }
 
-/// Shortens `items` to `limit`, and says so on standard error. To learn whether a list is cut, a command requests one
-/// item more than it prints. `noun` names one item, such as `event`.
+/// Truncates `items` to `limit`, and prints a note on standard error if any were dropped. To detect that, a command
+/// requests one more item than it prints. `noun` names one item, such as `event`.
 pub(crate) fn cut<T>(items: &mut Vec<T>, limit: usize, noun: &str) {
     if items.len() > limit {
         items.truncate(limit);

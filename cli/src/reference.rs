@@ -10,8 +10,8 @@ pub(crate) fn with_tag(first: &str, tag: Option<&str>) -> Result<(String, String
     split(first, tag, ':', "TAG")
 }
 
-/// Returns the repositories and the tags of a rule or search. If `tags` has its default value, the tags may also follow
-/// the repositories after a colon.
+/// Returns the repository pattern and the tag pattern of a rule or search. If `tags` equals `default`, `repositories`
+/// may have the form `REPOSITORIES:TAGS`, and is then split at the colon.
 pub(crate) fn with_tag_pattern(
     repositories: String,
     tags: String,

@@ -130,6 +130,8 @@ class Tour:
         # No event matches, so nothing is sent.
         self.call("webhook add", "hook", self.node.url, "--action", "none")
         self.call("webhook list")
+        # Some metrics exist only for a quota.
+        admin(self.node, "quota", "set", "quota/*", "1GiB")
         # The upstream does not have the digest. Its name is a label in the recorded metrics, so it must not change.
         with Cluster(1) as origin:
             self.call("upstream add", "own", origin.nodes[0].url)

@@ -147,7 +147,8 @@ impl Endpoints {
         }
     }
 
-    /// Returns the host of the server that the user is logged in to, or an empty string for an operator.
+    /// Returns the host of the server that the user is logged in to. Returns an empty string if the command uses an
+    /// operator's credentials instead of a login.
     pub(crate) fn registry_host(&self) -> &str {
         let origin = self
             .server()

@@ -17,8 +17,8 @@ enum TagOrder {
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// A part of a repository's name or of a tag, REPOSITORY:TAG, or a digest or its first 12 digits. Names and tags may be
-    /// patterns. The digest of a platform or a layer finds the images that use it.
+    /// The text to search for: part of a repository name or tag, REPOSITORY:TAG, or at least the first 12 digits of a
+    /// digest. Names and tags may contain *. The digest of a platform manifest or layer finds the images that use it.
     text: String,
     /// The order of each repository's tags. With version, the highest version comes first.
     #[arg(long, value_enum, value_name = "ORDER", default_value_t = TagOrder::Name)]
@@ -63,7 +63,7 @@ pub(crate) async fn run(
         output::remark(
             "note",
             "the search covers the names, tags and digests of the images that you may pull, but not \
-             their labels. A digest needs 12 digits, and * is the only wildcard",
+             their labels. Give at least 12 digits of a digest, and * is the only wildcard",
         );
     }
     output::cut(&mut images, arguments.limit as usize, "image");

@@ -245,7 +245,7 @@ pub(crate) async fn whoami(endpoints: &Endpoints, format: Format) -> Result<(), 
         println!("owns {}", who.owns.join(", "));
     }
     if who.is_auditor {
-        println!("audits the registry");
+        println!("has the role auditor on *");
     }
     for role in who.roles.iter().filter(|_| !who.is_admin) {
         println!("has the role {role}");

@@ -53,7 +53,7 @@ pub(crate) enum Command {
         /// Manifest digest, unless given as REPOSITORY@DIGEST.
         digest: Option<String>,
     },
-    /// Refuse all pulls of an image's digest and of its platforms. Its layers stay readable.
+    /// Refuse all pulls of an image and, for an index, of its platform manifests. Its layers stay readable.
     ///
     /// An administrator's block covers every repository, and an owner's block covers the repositories that they own.
     Block {

@@ -32,24 +32,27 @@ pub(crate) enum Command {
         repository: String,
         /// Only tags that contain this text, or that match a pattern such as 'v1.*'.
         search: Option<String>,
-        /// The order of the tags. With version, the highest version comes first. With pushed, the newest tag does.
+        /// The sort order: `version` lists the highest version first, and `pushed` lists the newest tag first.
         #[arg(long, value_enum, value_name = "ORDER", default_value_t = TagOrder::Name)]
         sort: TagOrder,
     },
     /// Promote an image: point a tag to it, in the same or another repository. No blob is copied.
     ///
-    /// Signatures and other attachments come along, and the checks of a release apply. `tag history` records the change.
+    /// Signatures and other attachments are copied too. The same checks apply as for `release apply`, such as scan and
+    /// signature rules. `tag history` shows the change.
     Copy {
         /// REPOSITORY:TAG or REPOSITORY@DIGEST.
         source: String,
-        /// REPOSITORY:TAG. A repository alone keeps the source's tag, and a tag alone stays in the source's repository.
+        /// REPOSITORY:TAG. If you omit the tag, the source's tag is used. If you give only a tag, the source's
+        /// repository is used.
         target: String,
     },
-    /// Delete a tag, or all tags that match a pattern. Their manifests stay, and `tag restore` undoes it.
+    /// Delete a tag, or all tags that match a pattern. The manifests are kept, and `tag restore` restores a tag.
     Delete {
         /// Repository name, or REPOSITORY:TAG.
         repository: String,
-        /// Tag or pattern, such as 'pr-17-*', unless given as REPOSITORY:TAG. If any match cannot be deleted, none is.
+        /// Tag or pattern, such as 'pr-17-*', unless given as REPOSITORY:TAG. If one matching tag cannot be deleted, no
+        /// tag is deleted.
         tag: Option<String>,
         /// Do not ask for confirmation on a terminal before deleting by a pattern.
         #[arg(long, short)]

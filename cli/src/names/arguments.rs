@@ -13,9 +13,10 @@ use self::Grammar::{Account, Deleted, Name};
 pub(super) enum Grammar {
     /// A node converts the value.
     Name(NameKind),
-    /// The value selects what the command deletes, so a node only suggests the converted name.
+    /// The value selects what the command deletes, so it is used as typed. The converted name is only suggested.
     Deleted(NameKind),
-    /// The name of an account of this kind, such as `user`. The value may start with that kind.
+    /// The name of an account of the given kind, such as `user`. The value may have that kind as a prefix, as in
+    /// `user:ann`.
     Account(&'static str),
     /// A tag or a search for tags, in the repository that another argument names.
     Tag,
@@ -117,7 +118,7 @@ impl Argument {
 fn grammar_of(path: &[String], argument: &Arg) -> Grammar {
     let value_names = argument.get_value_names().unwrap_or_default();
     let is_duration = |name: &str| ["DURATION", "SECONDS", "TIME"].contains(&name);
-    // The commands that take a period refuse the unit M, so they need no note about it.
+    // These commands reject the ambiguous unit M (minutes or months), so they need no note on how it is interpreted.
     let is_period = matches!(path[0].as_str(), "retention" | "release");
     if !is_period && value_names.iter().any(|name| is_duration(name)) {
         return Grammar::Duration;
@@ -160,7 +161,7 @@ pub(super) fn typed(program: &Command, matches: &ArgMatches) -> (Vec<String>, Ve
 /// Removes a prefix such as `user:` from the name of an account of that kind.
 pub(super) fn without_kind(kind: &str, text: &str) -> String {
     match text.split_once(':') {
-        // A group's name may itself contain a colon, so its prefix must stay in that case.
+        // Keep the prefix if the rest has another colon, because a group's name may itself contain one.
         Some((prefix, name)) if prefix.eq_ignore_ascii_case(kind) && !name.contains(':') => {
             name.to_owned()
         }

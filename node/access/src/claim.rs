@@ -1,4 +1,4 @@
-//! Names the account that refused credentials claimed, for the log.
+//! Determines which account a failed login was for, so that the access log can name it.
 
 use metadata::log;
 

@@ -10,7 +10,7 @@ use metadata::query::{self, Attachments};
 use metadata::resource::{self, ABSENT, Invalid, Kind as _};
 use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName, TypedImage, glob_matches};
-use policy::block::{Blocks, PLATFORMS_MAX};
+use policy::block::{Blocked, Blocks, PLATFORMS_MAX};
 use proto::resource::Block;
 
 use crate::change::Proposal;
@@ -53,25 +53,56 @@ fn scopes(authority: &Authority) -> Vec<String> {
     owned.map(|pattern| pattern.as_str().to_owned()).collect()
 }
 
-/// Returns the manifests below `digest` in the repositories that match `pattern`, or `None` if none of them has the
-/// manifest.
+/// Returns the repositories that match one of the patterns and contain the manifest.
+fn holding(
+    view: &dyn MetadataView,
+    patterns: &[String],
+    digest: Digest,
+) -> Result<Vec<RepositoryName>> {
+    let patterns = Vec::from_iter(
+        patterns
+            .iter()
+            .flat_map(|text| RepositoryPattern::parse(text)),
+    );
+    let mut names = Vec::new();
+    for name in query::matching_repositories(view, &patterns, None, usize::MAX)? {
+        if query::manifest(view, &name, &digest)?.is_some() {
+            names.push(name);
+        }
+    }
+    Ok(names)
+}
+
+/// Returns the reason why a block refuses the manifest in any of the repositories, or `None` if no block does.
+fn first_refusal(
+    view: &dyn MetadataView,
+    names: &[RepositoryName],
+    digest: Digest,
+) -> Result<Option<String>> {
+    let blocked = Blocked::load(view)?;
+    let mut refusals = names
+        .iter()
+        .map(|name| blocked.refusal(view, name, name, digest));
+    Ok(refusals
+        .find_map(std::result::Result::transpose)
+        .transpose()?)
+}
+
+/// Returns the direct and nested child manifests of `digest` in the repositories that match `pattern`. Returns `None`
+/// if none of those repositories contains `digest`.
 fn platforms(
     view: &dyn MetadataView,
     pattern: &str,
     digest: Digest,
 ) -> Result<Option<BTreeSet<String>>> {
-    let pattern: RepositoryPattern = pattern.parse()?;
     let mut found = None::<BTreeSet<String>>;
-    for name in query::matching_repositories(view, &[pattern], None, usize::MAX)? {
-        if query::manifest(view, &name, &digest)?.is_some() {
-            let closure =
-                query::closure(view, &name, [digest], Attachments::None, PLATFORMS_MAX + 2)?;
-            let stored = closure.manifests.iter().map(|(digest, ..)| digest);
-            let below = stored.chain(&closure.absent).filter(|one| **one != digest);
-            found
-                .get_or_insert_default()
-                .extend(below.map(Digest::to_string));
-        }
+    for name in holding(view, &[pattern.to_owned()], digest)? {
+        let closure = query::closure(view, &name, [digest], Attachments::None, PLATFORMS_MAX + 2)?;
+        let stored = closure.manifests.iter().map(|(digest, ..)| digest);
+        let below = stored.chain(&closure.absent).filter(|one| **one != digest);
+        found
+            .get_or_insert_default()
+            .extend(below.map(Digest::to_string));
     }
     Ok(found)
 }
@@ -83,7 +114,8 @@ pub(crate) fn complete(
     change: &mut ChangeResources,
 ) -> Result<Vec<String>> {
     let after = documents::state_after(view, change);
-    // An owner's block is stored once for each of their patterns, so one pattern that has the manifest is enough.
+    // An owner's block is stored once for each of their patterns. The digest counts as stored if a repository of any of
+    // these patterns contains it.
     let mut is_stored = BTreeMap::<String, bool>::new();
     for put in change
         .puts
@@ -176,14 +208,15 @@ impl Governance {
                 deletes: deletes.collect(),
                 ..ChangeResources::default()
             };
-            if let Some(name) = &repository {
-                let after = documents::state_after(view, &change);
-                remaining = policy::block::Blocked::load(&after)?.refusal(&after, name, name, digest)?;
-            }
+            let names = match repository {
+                Some(name) => vec![name],
+                None => holding(view, &scopes(&authority), digest)?,
+            };
+            remaining = first_refusal(&documents::state_after(view, &change), &names, digest)?;
             match (change.deletes.is_empty(), blocks.is_empty(), &remaining) {
                 (false, ..) => Ok(Proposal::from(vec![Command::ChangeResources(change)])),
                 (true, false, _) => Err(AdminError::Forbidden(format!(
-                    "only an administrator or an owner of the wider team can lift the block of {digest}"
+                    "only an administrator or an owner of a wider repository pattern can lift the block of {digest}"
                 ))),
                 (true, true, Some(refusal)) => Err(AdminError::Precondition(format!(
                     "this digest has no block of its own; it is refused because {refusal}"

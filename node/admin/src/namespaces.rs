@@ -51,7 +51,12 @@ impl QuotaUse {
             .collect()
     }
 
-    /// Returns true if so much is used that the quota's owners are warned.
+    /// Returns the quotas that are nearly full.
+    pub fn nearly_full(quotas: &[QuotaUse]) -> impl Iterator<Item = &QuotaUse> {
+        quotas.iter().filter(|quota| quota.is_nearly_full())
+    }
+
+    /// Returns true if at least 90% of the quota is used.
     pub fn is_nearly_full(&self) -> bool {
         is_nearly_full(self.used_bytes, self.limit_bytes)
     }

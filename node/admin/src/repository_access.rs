@@ -44,7 +44,7 @@ impl Admin {
             access.roles.truncate(ROLES_MAX);
             access
                 .notes
-                .push(format!("the list is cut after {ROLES_MAX} entries"));
+                .push(format!("the list is truncated to {ROLES_MAX} entries"));
         }
         if !resource::is_login_required(view)? {
             let note = "authentication is off, so anybody may pull, push and delete";

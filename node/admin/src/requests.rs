@@ -17,7 +17,7 @@ use crate::{Principal, Result, names};
 const KEPT: usize = 1000;
 const LISTED: usize = 50;
 const TEXT_MAX_BYTES: usize = 500;
-/// The maximum length of a filter. It allows for the members of a group.
+/// The maximum length of a filter. It is large because a group is expanded to a list of its members.
 const FILTER_MAX_BYTES: usize = 16 << 10;
 
 /// The reason why a request was recorded.
@@ -75,7 +75,7 @@ fn newest(mut requests: Vec<RecentRequest>, wanted: &ListRequestsRequest) -> Vec
     requests.sort_by_key(|one| Reverse(one.unix_ms));
     requests.truncate(match wanted.limit as usize {
         0 => LISTED,
-        // A client requests one more than it shows, to learn whether the list is cut.
+        // A client asks for one more entry than it shows, to detect whether the list is truncated.
         limit => limit.min(KEPT + 1),
     });
     requests

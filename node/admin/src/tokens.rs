@@ -100,7 +100,12 @@ impl<'p> Manager<'p> {
         } else {
             Ok(Manager {
                 own: None,
-                authority: Some(principal.authority()?),
+                authority: Some(principal.authority().map_err(|refusal| match refusal {
+                    AdminError::Forbidden(_) if principal.name().starts_with("user:") => AdminError::Forbidden(
+                        "a token cannot manage tokens; run `clusterctl login` with your password, or open the page /ui/account".to_owned(),
+                    ),
+                    refusal => refusal,
+                })?),
             })
         }
     }

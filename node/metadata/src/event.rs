@@ -44,7 +44,8 @@ pub const BY_RETENTION: &str = "by retention";
 /// The action of the event that warns of a nearly full quota. Its target is the quota's repository pattern.
 pub const QUOTA_WARNING: &str = "quota.warning";
 
-/// The name by which filters select the events for which [`updated_tags`] returns a tag. No event has this action.
+/// A pseudo-action for filters: it matches every event for which [`updated_tags`] returns a tag. No stored event has
+/// this action.
 pub const TAG_UPDATE: &str = "tag.update";
 
 impl Kind for EventRetention {

@@ -48,7 +48,7 @@ fn validate(name: &str, block: &Block) -> std::result::Result<(), Invalid> {
         "repositories: an administrator's block covers every repository, so this must be *"
             .to_owned()
     } else if block.platforms.len() > PLATFORMS_MAX {
-        format!("the index has more than {PLATFORMS_MAX} manifests below it; block them one by one")
+        format!("the index has more than {PLATFORMS_MAX} child manifests; block them one by one")
     } else {
         return Ok(());
     };
@@ -57,7 +57,7 @@ fn validate(name: &str, block: &Block) -> std::result::Result<(), Invalid> {
 
 /// Returns true if any block covers the repository.
 pub(crate) fn covers(view: &dyn MetadataView, name: &RepositoryName) -> Read<bool> {
-    // Most clusters have no blocks, which one seek shows.
+    // Most clusters have no blocks, so check for that first with a single key lookup.
     Ok(!resource::list::<Blocks>(view, "", None, 1)?.is_empty()
         && policy::find_overlapping::<Blocks>(view, name.as_str(), |_| true)?.is_some())
 }
@@ -104,8 +104,8 @@ impl Blocked {
         })
     }
 
-    /// Returns the reason for refusing a pull of `pulled`, if a block in the repository covers `part`. That is `pulled`
-    /// itself, or a manifest below it.
+    /// Returns the reason for refusing a pull of `pulled`, if a block in the repository covers `part`. `part` is either
+    /// `pulled` itself or one of its child manifests.
     fn reason(&self, name: &RepositoryName, pulled: Digest, part: Digest) -> Option<String> {
         let entries = self.by_digest.get(&part)?.iter();
         let covering = entries.filter(|entry| glob_matches(&entry.repositories, name.as_str()));
@@ -145,10 +145,17 @@ impl Blocked {
         let (mut pending, mut seen) = (vec![digest], HashSet::new());
         let mut reason = self.reason(covered, digest, digest);
         while reason.is_none()
-            && seen.len() <= LISTED_MAX
             && !self.by_digest.is_empty()
             && let Some(index) = pending.pop()
         {
+            if seen.len() > LISTED_MAX {
+                let mut entries = self.by_digest.values().flatten();
+                let is_covered =
+                    entries.any(|one| glob_matches(&one.repositories, covered.as_str()));
+                return Ok(is_covered.then(|| {
+                    format!("the index has more than {LISTED_MAX} manifests, which is too many to check for blocked ones")
+                }));
+            }
             let children = query::references(view, stored_in, &index)?
                 .unwrap_or_default()
                 .manifests;

@@ -31,7 +31,7 @@ pub fn request_id() -> String {
 pub struct Refusal {
     /// The reason, which may say more than the client is told.
     pub reason: String,
-    /// The account that the caller proved to be, if the request was refused before it had a session.
+    /// The authenticated account, if the request was refused before it had a session. A failed UI login sets `unknown`.
     pub principal: Option<String>,
 }
 
@@ -116,7 +116,7 @@ impl HttpError {
         self
     }
 
-    /// Records in the refusal which account the caller claimed to be. Does nothing if this error is no refusal.
+    /// Adds the account that a failed login was for to the logged reason. Does nothing unless access was refused.
     #[must_use]
     pub fn claimed_by(mut self, account: Option<String>) -> HttpError {
         self.refusal = self
@@ -125,7 +125,7 @@ impl HttpError {
         self
     }
 
-    /// Records in the refusal which account the caller proved to be. Does nothing if this error is no refusal.
+    /// Sets the principal that the access log shows for this request. Does nothing unless access was refused.
     #[must_use]
     pub fn caused_by(mut self, principal: &str) -> HttpError {
         if let Some(refusal) = &mut self.refusal {

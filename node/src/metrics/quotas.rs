@@ -31,7 +31,7 @@ pub(super) fn add(page: &mut Page, raft: &RaftNode) -> Result<(), String> {
     };
     gauges(
         "argosy_quota_used_bytes",
-        "Bytes that a quota counts.",
+        "Bytes in use that count towards a quota.",
         |one| one.used_bytes,
     );
     gauges("argosy_quota_limit_bytes", "The limit of a quota.", |one| {

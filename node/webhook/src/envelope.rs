@@ -91,7 +91,8 @@ impl Format {
                 let target = target(view, source, event, &repository)?;
                 (DOCKER_TYPE, docker(source, event, &id, &time, &target))
             }
-            // Only a test delivery has no repository. An empty list cannot make the receiver deploy anything.
+            // Only a test delivery has no repository. Send an empty event list, so that the test cannot trigger a
+            // deployment.
             (Format::Docker, None) => (DOCKER_TYPE, json!({ "events": [] })),
             (Format::CloudEvents, _) => (
                 "application/cloudevents+json",

@@ -139,7 +139,7 @@ pub fn unknown_action(webhook: &Webhook) -> Option<&str> {
             let mut audited = KINDS.iter().filter(|kind| !kind.is_bookkeeping());
             any(OBJECTS, object) || audited.any(|kind| glob_matches(object, kind.name))
         });
-        // Docker's format cannot express a quota's warning.
+        // The Docker notification format cannot represent a `quota.warning` event.
         let is_of_quota =
             glob_matches(pattern, QUOTA_WARNING) && webhook.format != Format::Docker.name();
         !(*pattern == TAG_UPDATE

@@ -173,7 +173,7 @@ def test_a_developers_guess_leads_to_the_answer(node, root, name):
         (f"explain {name}/web:new", "platform: linux/"),
         (f"signature verify {name}/web:new", "`manifest list`"),
         (f"tag copy {name}/web:new b", f"{name}/web:b"),
-        ("token create ci", f"give user:{name}"),
+        ("token create ci", "run `clusterctl login`"),
         ("quota list", "role owner"),
         ("find abc1234", "not their labels"),
         ("manifest list --blocked", "list-blocked"),
@@ -183,6 +183,8 @@ def test_a_developers_guess_leads_to_the_answer(node, root, name):
     ]:
         done = remote(node.url, token, *line.split())
         assert said in done.stdout + done.stderr, (line, done.stdout, done.stderr)
+    person = Api(node, add_user(node, f"{name}-ann"))
+    assert f"give user:{name}-ann" in json.dumps(person.call("POST", "tokens", {"owner": "ci", "lifetime_ms": 1}, 403))
     listed = admin(node, "tag", "list", f"{name}/web", "--sort", "time")
     assert [one["name"] for one in listed] == ["b", "new", "a-old"]
     guessed = expect(client.request("GET", f"/api/v1/repositories/{name}/web/tags"), 404)

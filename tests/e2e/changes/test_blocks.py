@@ -7,7 +7,7 @@ from harness import artifacts
 from harness.cluster import Cluster, binary
 from harness.logins import add_user, basic, bearer, caller, remote
 from harness.probes import admin, attempt, wait_for_level
-from harness.registry import OCI_INDEX, encode, expect, sha256
+from harness.registry import OCI_INDEX, OCI_MANIFEST, descriptor, encode, expect, sha256
 from harness.shell import run
 
 
@@ -55,7 +55,7 @@ def test_nothing_gets_past_an_administrators_block(node, root, name):
 
 def test_an_owner_blocks_only_within_their_pattern(node, root, name):
     registry = caller(basic("root", root), node)
-    artifacts.image(registry, f"{name}/app", "v1")
+    digest = artifacts.image(registry, f"{name}/app", "v1")["digest"]
     for target in (f"{name}/prod", f"{name}-other/app"):
         admin(node, "tag", "copy", f"{name}/app:v1", target)
     add_user(node, name, "owner", f"{name}/*")
@@ -74,7 +74,7 @@ def test_an_owner_blocks_only_within_their_pattern(node, root, name):
     assert "blocked" in attempt(node, "tag", "copy", f"{name}-other/app:v1", f"{name}/new").stderr
     admin(node, "manifest", "block", f"{name}/app:v1", "--reason", "leak")
     assert {"old", "leak"} <= {one["reason"] for one in json.loads(owner("list-blocked").stdout)}
-    assert "pulls stay refused" in owner("unblock", f"{name}/app:v1").stderr
+    assert "pulls stay refused" in owner("unblock", digest).stderr
     assert "only an administrator" in owner("unblock", f"{name}/app:v1").stderr
     assert statuses() == [403] * 3
     admin(node, "manifest", "unblock", f"{name}/app:v1")
@@ -98,6 +98,21 @@ def test_a_block_covers_all_of_an_owners_patterns_and_the_audit_log_finds_it(nod
             # The blocks that administrators set in other tests cover these repositories too.
             assert [one["action"] for one in events if not one["target"].startswith("*")] == [found] * count, target
     assert admin(node, "audit", "list", "--action", "push", "--target", digest)[0]["target"] == images[0]
+
+
+def test_an_index_that_is_too_large_to_check_is_refused(node, root, name):
+    registry = caller(basic("root", root), node)
+    bad = artifacts.image(registry, name, "bad")
+    inner = index_of(registry, name, "inner", bad)
+    manifest = registry.manifest(name, "bad").json()
+    others = []
+    for number in range(1030):
+        body = encode({**manifest, "annotations": {"number": str(number)}})
+        registry.push_manifest(name, sha256(body), body)
+        others.append(descriptor(OCI_MANIFEST, body))
+    index_of(registry, name, "outer", descriptor(OCI_INDEX, registry.manifest(name, inner).body), *others)
+    admin(node, "manifest", "block", bad["digest"], "--reason", "bad")
+    assert "too many to check" in expect(registry.manifest(name, "outer"), 403).body.decode()
 
 
 def test_sync_rules_mention_a_block_on_both_sides(node, root, name):

@@ -40,7 +40,7 @@ class Stage:
         self.app, self.words = (f"{self.name}/app", {"n": self.name, "key": key})
         if any(operation.cli.startswith(word) for word in ("tag", "manifest", "repo", "re", "im", "sig", "apply")):
             self.push()
-        # A block covers its digest in every namespace, so each namespace needs its own.
+        # A block covers its digest in every namespace, so each namespace needs its own digest.
         self.words["own"] = sha256(self.name.encode())
         self.words["network"] = f"{ipaddress.ip_address(int(self.name[1:], 16))}/32"
         self.words.update(start=now(), file=json.dumps(self.fill(RELEASE)))

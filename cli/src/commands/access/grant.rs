@@ -17,8 +17,8 @@ pub(crate) enum Command {
     Remove(Grants),
     /// List grants, or show who has access to a repository.
     List {
-        /// A subject, to list only its own grants. A repository or a pattern, to list everybody who has a role there,
-        /// including through groups and wider patterns.
+        /// Give a user, robot or group to list its direct grants. Give a repository or a pattern to list everybody who
+        /// has a role on it, including through groups and wider patterns.
         #[arg(value_name = "SUBJECT|REPOSITORY")]
         subject: Option<String>,
     },
@@ -105,8 +105,8 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Names the groups of an account, whose grants its own list leaves out. Prints nothing for a caller who may not list
-/// memberships.
+/// Prints a note for each group of an account, because the account's list of grants omits those of its groups. Prints
+/// nothing if the caller may not list memberships.
 async fn note_groups(endpoints: &Endpoints, subject: &str) {
     let memberships = all::<Membership>(endpoints, "membership").await;
     for (_, membership) in memberships.unwrap_or_default() {

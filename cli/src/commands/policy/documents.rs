@@ -186,7 +186,7 @@ pub(super) async fn diff(endpoints: &Endpoints, format: Format, files: Files) ->
     if !wanted.get_ref().prune && format == Format::Table {
         output::remark(
             "note",
-            "only the resources in the files are compared; add --prune to see those that the files lack",
+            "only the resources in the files are compared; add --prune to also see resources that exist only in the cluster",
         );
     }
     let outcome = change.make(endpoints, format, wanted).await;

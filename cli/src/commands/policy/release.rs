@@ -14,7 +14,7 @@ use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format};
 use crate::plan;
 
-/// The number of releases after which a node cuts the list.
+/// The maximum number of releases that a node returns.
 const LISTED_MAX: usize = 100;
 
 #[derive(Debug, Subcommand)]

@@ -168,7 +168,8 @@ pub(super) async fn signature(
             let entry = json!({ "repositories": repositories, "keys": keys, "required": require });
             save(endpoints, format, "signature", with_exempt(entry, exempt)).await?;
             if !require {
-                let note = "the rule refuses no pull; to refuse unsigned images, add --require";
+                let note =
+                    "this rule does not refuse any pulls; to refuse unsigned images, add --require";
                 crate::output::remark("note", note);
             }
             Ok(())

@@ -65,7 +65,7 @@ impl<'f> Search<'f> {
     /// Returns true if `action` matches the filter. One part of an action is enough: `delete` matches `tag.delete`.
     fn has_action(&self, action: &str) -> bool {
         let wanted = &self.filter.action;
-        // People search for the command that they ran.
+        // Also match the name of the CLI command, such as `manifest.block`, because people search for that name.
         let command = match action {
             "block.put" => "manifest.block",
             "block.delete" => "manifest.unblock",

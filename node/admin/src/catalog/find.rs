@@ -143,7 +143,7 @@ impl Search {
         } else if let Some(word) = &self.word {
             let matches = matcher(word);
             let is_named = !self.omits_names && matches(name.as_str());
-            // A tag cannot contain a slash, so such a word needs no look at the tags of other repositories.
+            // A tag cannot contain a slash, so a word with a slash can only match the repository's name.
             if is_named || !word.contains('/') {
                 plan::each_tag(view, name, |tag, digest| {
                     let is_tagged = matches(tag.as_str());

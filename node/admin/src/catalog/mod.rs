@@ -90,7 +90,8 @@ impl Catalog {
         }
     }
 
-    /// Makes typed names recognize the registry's own host names, which `cache` knows.
+    /// Sets the pull-through cache, which knows the registry's own host names. `read_name` strips these from image
+    /// names.
     #[must_use]
     pub fn with_cache(self, cache: Arc<mirror::cache::Cache>) -> Catalog {
         Catalog {

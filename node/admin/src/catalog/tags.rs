@@ -30,7 +30,7 @@ pub enum TagOrder {
     Name,
     /// Sorted by when the tag was last set, newest first.
     Pushed,
-    /// Sorted as versions, highest first. Tags that are no versions come last.
+    /// Sorted as versions, highest first. Tags that are not versions come last.
     Version,
 }
 

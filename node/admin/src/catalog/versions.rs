@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// A sort key that puts the highest version first, and tags that are no versions last, by name.
+/// A sort key that puts the highest version first. Tags that are not versions come last, sorted by name.
 pub(super) type VersionKey = (Reverse<Option<Version>>, String);
 
 /// A tag of the form `[v]NUMBER[.NUMBER]...[SUFFIX]`. A higher version compares as greater.
@@ -38,7 +38,7 @@ impl Version {
             rest = after;
         }
         let is_marked = numbers.len() > 1 || bare != tag;
-        // A commit such as `1a2b3c4` also starts with a digit.
+        // A commit hash such as `1a2b3c4` also starts with a digit, but is not a version.
         if !is_marked && rest.starts_with(char::is_alphabetic) {
             return None;
         }

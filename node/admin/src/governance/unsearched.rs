@@ -1,4 +1,5 @@
-//! Counts the images that a search for a vulnerability could not cover, so that an empty result is not taken for proof.
+//! Counts the images that a vulnerability search could not cover, so that an empty result is not mistaken for proof
+//! that no image is affected.
 
 use input::plural;
 use metadata::query::{self, browse};
@@ -72,13 +73,17 @@ pub(super) fn notes(
         notes.push(format!(
             "{least}{images} no scan result, and may be affected too"
         ));
+    } else if counts.parsed == PARSED_MAX {
+        notes.push(format!(
+            "at least {PARSED_MAX} manifests have no scan result; the images among them may be affected too"
+        ));
     }
     // A search for a vulnerability's ID does not depend on source packages.
     if counts.outdated > 0 && !id.to_uppercase().starts_with("CVE-") {
         let images = plural(counts.outdated, "image has", "images have");
         notes.push(format!(
             "{images} a scan result without source packages, and may be affected through a package \
-             with another name; a new scan records them"
+             with another name; run `clusterctl scan run IMAGE` to record the source packages"
         ));
     }
     Ok(notes)

@@ -32,8 +32,8 @@ impl Reader<'_> {
         Ok(reading(name, notes))
     }
 
-    /// Removes this registry's host from `image`, unless a repository has the name with the host. Returns a note if it
-    /// removed the host. `reached_as` is the host that the caller connected to.
+    /// Removes this registry's host from `image`, unless a repository exists whose name includes that host. Returns a
+    /// note if it removed the host. `reached_as` is the host that the caller connected to.
     pub(crate) fn drop_own_host(
         &self,
         image: &mut TypedImage,
@@ -54,7 +54,7 @@ impl Reader<'_> {
         )))
     }
 
-    /// Returns the digest of the image, if its first digits identify one manifest of the repository.
+    /// Expands a shortened digest to the full digest, if it identifies exactly one manifest of the repository.
     fn whole_digest(&self, image: &TypedImage) -> Result<Option<Digest>> {
         let Some(prefix) = image.digest.as_deref().and_then(DigestPrefix::parse) else {
             return Ok(None);

@@ -58,7 +58,7 @@ impl Reader<'_> {
     }
 
     /// Returns up to `limit` repositories that start with `prefix`, are listed for the caller, and pass `is_wanted`.
-    /// That function is called only for the repositories that the caller may see.
+    /// `is_wanted` is called only for the repositories that the caller may see.
     pub(crate) fn repositories(
         &self,
         prefix: &str,

@@ -22,8 +22,8 @@ impl<'t> Nearest<'t> {
         }
     }
 
-    /// Compares the typed name with `compared`. If that is the most similar text so far, `suggestion` is remembered. One
-    /// typo is allowed for every four characters, and at least one.
+    /// Remembers `suggestion` if `compared` is the closest match to the typed name so far. The edit distance may be one
+    /// for every four characters, with a minimum of 1 and a maximum of 3.
     pub(super) fn offer(&self, compared: &str, suggestion: impl FnOnce() -> String) {
         let allowed = (self.typed.len() / 4).clamp(1, 3);
         if self.typed.len().abs_diff(compared.len()) > allowed {

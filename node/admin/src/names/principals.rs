@@ -13,7 +13,7 @@ use super::nearest::Nearest;
 use super::{Reader, reading};
 use crate::Result;
 
-/// The maximum number of group members that a filter names.
+/// The maximum number of members to which a group in a filter is expanded.
 const MEMBERS_MAX: usize = 100;
 
 /// Returns true if `principal` matches `filter`, which is a comma-separated list of patterns. Letter case is ignored, and
@@ -71,7 +71,7 @@ impl Reader<'_> {
         })
     }
 
-    /// Reads a name without a kind as a user, unless only a robot or a group has that name.
+    /// Interprets a name without a prefix such as `user:` as a user, unless only a robot or a group has that name.
     pub(super) fn subject(&self, text: &str) -> Result<NameReading> {
         let text = text.trim();
         if let Ok(subject) = Subject::parse(text) {
@@ -106,7 +106,9 @@ impl Reader<'_> {
         })?;
         let listed = &members[..members.len().min(MEMBERS_MAX)];
         let note = match members.len() {
-            0 => format!("{subject} has no local members, and only accounts are recorded"),
+            0 => format!(
+                "{subject} has no local members, and the logs record only accounts; filter by a user or robot instead"
+            ),
             all if all > MEMBERS_MAX => {
                 format!("{subject} is read as only the first {MEMBERS_MAX} of its {all} members")
             }

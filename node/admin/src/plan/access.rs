@@ -86,7 +86,8 @@ pub(crate) fn note_access(
             }
         }
     }
-    // The removal of an account also deletes its grants, and leaves it no role at all.
+    // Only check changes that do nothing but remove grants. Removing an account also deletes its grants, but then no
+    // role can remain.
     if change.puts.is_empty() && change.deletes.iter().all(|one| one.kind == Grants::NAME) {
         for delete in &change.deletes {
             planner.note(remaining_role([view, after], &delete.name)?);
@@ -109,7 +110,7 @@ fn remaining_role([view, after]: [&dyn MetadataView; 2], grant: &str) -> Result<
         .find(|rule| rule.subject != removed.subject || rule.repositories != removed.repositories);
     Ok(remaining.map(|rule| {
         format!(
-            "{} can still use the role {} there, because {} has the role {} on {}",
+            "{} still has the role {} on these repositories, because {} has the role {} on {}",
             removed.subject,
             removed.role,
             rule.subject,
@@ -153,7 +154,8 @@ fn beyond_team(
     Ok(Some((team, beyond)))
 }
 
-/// Returns true if the robot belongs to a team, and has the role `auditor` through a grant that not every account has.
+/// Returns true if the robot belongs to a team and has the role `auditor`. Returns false if all authenticated accounts
+/// have that role anyway.
 fn is_team_auditor(view: &dyn MetadataView, robot: &str) -> Result<bool> {
     let is_auditor = |subject: Subject| {
         Ok::<_, AdminError>(Permissions::load(view, &subject, &[])?.is_auditor())
@@ -180,7 +182,7 @@ fn note_robots(
     for robot in &gains.robots {
         if is_team_auditor(after, robot)? && !is_team_auditor(view, robot)? {
             planner.warn([format!(
-                "robot:{robot} becomes an {AUDITOR}, and the owners of its team make its tokens"
+                "robot:{robot} becomes an {AUDITOR}, so the owners of its team can create tokens that read the audit log and all settings"
             )]);
         }
         let Some((team, beyond)) =

@@ -100,7 +100,7 @@ pub(super) fn note_blocks(
     planner.warn(example.map(|example| {
         let tags = counted(others, "tag");
         format!(
-            "this also refuses {tags} of other images through a shared platform, such as {example}"
+            "this also refuses pulls of {tags} of other images, such as {example}, because of a shared platform manifest"
         )
     }));
     if change.puts.iter().any(|put| put.kind == Blocks::NAME) {

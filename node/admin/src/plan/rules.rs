@@ -228,7 +228,7 @@ fn unmatched(
 /// expression, and omitting `/*` after a namespace.
 pub(crate) fn hint(pattern: &str) -> String {
     let meant = pattern.replace(".*", "*");
-    // A pattern such as `*.*.*` is no regular expression, and would turn into a row of stars.
+    // Do not suggest this for a pattern such as `*.*.*`, which is not a regular expression and would become `***`.
     if meant != pattern && !meant.contains("**") {
         format!("; patterns are not regular expressions, so you may mean {meant}")
     } else if pattern.contains('*') {

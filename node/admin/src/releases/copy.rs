@@ -1,5 +1,5 @@
-//! Promotes one image. This is a release of one tag that has no record, so it cannot displace a named release from the
-//! history. The tag's own history records the change.
+//! Promotes one image. This works like a release of one tag, but stores no release record, so it does not push named
+//! releases out of the limited release history. The tag's own history records the change.
 
 use access::Role;
 use metadata::query;
@@ -48,8 +48,8 @@ impl Governance {
         Ok(release.tags.pop().unwrap_or_default())
     }
 
-    /// Fails if the name starts with a host that starts the name of no repository yet. The caller then most likely means
-    /// another registry, and would believe that the image has arrived there.
+    /// Fails if `target` starts with a host name, unless an existing repository starts with the same host. The caller
+    /// most likely means another registry, and would wrongly believe that the image was copied there.
     fn refuse_other_registry(&self, target: &RepositoryName) -> Result<()> {
         let Some(host) = TypedImage::parse(target.as_str()).host else {
             return Ok(());

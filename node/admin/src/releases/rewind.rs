@@ -41,7 +41,7 @@ fn parse_time(text: &str, now_ms: u64) -> Result<u64> {
             shown(now_ms)
         ),
         None => match input::period(text.trim_end_matches("ago")) {
-            // A valid duration that is no valid period has the ambiguous unit M.
+            // `period` rejects the ambiguous unit M (minutes or months), which `duration` accepts. Report that error.
             Err(ambiguous) if input::duration(text.trim_end_matches("ago")).is_ok() => {
                 ambiguous.to_string()
             }

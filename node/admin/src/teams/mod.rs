@@ -83,8 +83,8 @@ impl Principal {
         }
     }
 
-    /// Returns whose settings and events the principal may read. An auditor reads as much as an administrator, so the result
-    /// must never authorize a change.
+    /// Returns the authority with which the principal may read settings and events. An auditor gets `Authority::Admin`,
+    /// so never use the result to authorize a change.
     pub(crate) fn visibility(&self) -> Result<Authority> {
         if self.is_auditor() {
             Ok(Authority::Admin)

@@ -12,8 +12,8 @@ impl Copier<'_> {
     pub(crate) async fn tag(&self, pair: &Pair, tag: &Tag) -> Result<Copied> {
         let (source, reference) = (self.source_of(pair), Reference::Tag(tag.clone()));
         let digest = match source.resolve(&pair.from, &reference).await {
-            // If a rule refuses an image, Argosy answers HEAD with 404 for an account that may push. Only GET gives the
-            // reason.
+            // If the source is an Argosy registry and a rule refuses the image, HEAD returns 404 to an account that may
+            // push. Retry with GET, whose error gives the real reason.
             Err(MirrorError::NotFound(_)) => source.manifest(&pair.from, &reference).await?.digest,
             resolved => resolved?,
         };

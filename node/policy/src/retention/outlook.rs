@@ -34,7 +34,7 @@ pub fn outlook(
     digest: Digest,
     now_ms: u64,
 ) -> Read<Outlook> {
-    // The image's fate depends only on its own tags, and on the indexes above it and their tags.
+    // Whether the image is deleted depends only on its own tags, and on the indexes that reference it and their tags.
     let (mut pending, mut above) = (vec![digest], HashSet::from([digest]));
     while let Some(child) = pending.pop() {
         let indexes = query::referencing(view, name, &child, usize::MAX)?;

@@ -258,7 +258,7 @@ impl Judge<'_> {
         Ok((kept, deleted))
     }
 
-    /// Counts a tag towards the ranks of the older tags, without deciding about it.
+    /// Counts a tag in each rule's ranking, so that older tags get the right rank. Does not decide whether to keep it.
     fn pass_over(&mut self, aged: &Aged) {
         let deleter = deleter_of(self.rules, &aged.tag);
         for (rule, ranking) in self.rules.iter().zip(&mut self.ranks) {

@@ -24,9 +24,9 @@ const STEP: usize = 64;
 /// How long a pass may run before it pauses for a batch of scans. Most passes end within this time. A shorter time would
 /// make a long pass wait for many batches, during which the backlog is unknown.
 const PASS_SLICE: Duration = Duration::from_secs(20);
-/// The maximum number of due images that one pass queues, which take about 15 MiB. If more images are due, the next pass
-/// begins as soon as the queue is empty. Each pass reads every due image again, so a small limit would repeat that work
-/// many times during the first scan of a large registry.
+/// The maximum number of due images that one pass queues. A full queue takes about 15 MiB of memory. If more images are
+/// due, the next pass begins as soon as the queue is empty. Each pass reads every due image again, so a small limit
+/// would repeat that work many times during the first scan of a large registry.
 pub(super) const QUEUED_MAX: usize = if cfg!(test) { 64 } else { 65_536 };
 
 pub(super) type Image = (RepositoryName, Digest);

@@ -146,7 +146,7 @@ async fn get_repository(
     Path(name): Path<String>,
 ) -> Result<Json<Repository>> {
     let repository = call.services.catalog.repository(&call.who, &name).await;
-    // Other registries have no `/-/` between a repository's name and the rest of the path.
+    // Users of other registries tend to omit the `/-/` after the repository's name, so suggest the correct path.
     let guessed = ["/tags", "/images", "/manifests"]
         .iter()
         .find_map(|part| name.rfind(part));

@@ -315,7 +315,8 @@ async fn rewind(
 
 #[derive(Deserialize, ToSchema)]
 struct CopyTarget {
-    /// `REPOSITORY:TAG`, or a repository to keep the source's tag, or a tag in the source's repository.
+    /// `REPOSITORY:TAG`. If the tag is omitted, the source's tag is used. If only a tag is given, the source's
+    /// repository is used.
     target: String,
 }
 

@@ -115,8 +115,8 @@ impl ImagePage<'_> {
             .any(|scan| !scan.summary.is_empty())
     }
 
-    /// Returns true if the section on protection and access is shown at once. A refused push does not count, because most
-    /// readers may only pull.
+    /// Returns true if the section "Protection and access" starts expanded. A refused pull expands it. A refused push
+    /// does not, because most readers have only pull access.
     fn is_unfolded(&self) -> bool {
         let is_asked = !self.wanted.principal.trim().is_empty();
         is_asked || self.refusal().is_some() || self.explanation.is_err()

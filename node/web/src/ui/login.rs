@@ -19,7 +19,7 @@ use crate::error::Result;
 
 const SSO_COOKIE: &str = "argosy_sso";
 const SSO_SECONDS: u64 = 600;
-/// The principal of a failed login in the log. The request itself has an anonymous session.
+/// The principal that the access log shows for a failed login, which would otherwise be logged as anonymous.
 const UNKNOWN: &str = "unknown";
 const CALLBACK: &str = "/ui/login/callback";
 

@@ -90,7 +90,7 @@ const TABS: [Tab; 7] = [
         name: "block",
         title: "Blocked images",
         about: "Nobody can pull a blocked digest or its platforms. You can also block an image on its \
-             page. For an administrator, Repositories must be *.",
+             page. If you are an administrator, enter * under Repositories.",
         fields: &[
             (
                 "digest",
