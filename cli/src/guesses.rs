@@ -50,6 +50,7 @@ const GUESSED_OPTIONS: &[(&str, &[&str], &str)] = &[
     ("audit list", &["--user", "--by", "--actor", "--who"], "use --principal"),
     ("diff", &[""], "`diff` compares the files given with -f to the cluster's settings; to compare images, run `clusterctl explain IMAGE` for each, or open their pages in the web UI"),
     ("find", &["--label", "--annotation", "--commit"], "labels cannot be searched; an image's page in the web UI shows them"),
+    ("gc run", &["--dry-run"], "run `clusterctl gc dry-run`"),
     ("manifest list", &["--blocked"], "run `clusterctl manifest list-blocked`"),
     ("quota set", &["--warn", "--warn-at", "--threshold"], "a quota always warns at 90%; for another threshold, alert on the metric argosy_quota_used_bytes"),
     ("tag delete", &["--older-than", "--keep", "--keep-last", "--before"], "to delete tags by age or count, an owner runs `clusterctl retention add`"),

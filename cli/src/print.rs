@@ -14,10 +14,19 @@ pub(crate) fn write(text: Arguments<'_>) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(ENDED_BY_READER),
         Err(error) => {
-            std::eprintln!("clusterctl: cannot write to standard output: {error}");
+            write_error(format_args!(
+                "clusterctl: cannot write to standard output: {error}"
+            ));
             std::process::exit(1);
         }
     }
+}
+
+/// Writes a line to standard error. If nobody reads it any more, the command continues, because its result may still be
+/// wanted on standard output.
+pub(crate) fn write_error(text: Arguments<'_>) {
+    let line = input::printable_lines(&format!("{text}\n")).to_string();
+    std::io::stderr().write_all(line.as_bytes()).ok();
 }
 
 macro_rules! print {
@@ -30,5 +39,5 @@ macro_rules! println {
 }
 
 macro_rules! eprintln {
-    ($($text:tt)*) => { std::eprintln!("{}", input::printable_lines(&format!($($text)*))) };
+    ($($text:tt)*) => { $crate::print::write_error(format_args!($($text)*)) };
 }

@@ -59,13 +59,6 @@ pub(crate) async fn run(
             break;
         }
     }
-    if images.is_empty() {
-        output::remark(
-            "note",
-            "the search covers the names, tags and digests of the images that you may pull, but not \
-             their labels. Give at least 12 digits of a digest, and * is the only wildcard",
-        );
-    }
     output::cut(&mut images, arguments.limit as usize, "image");
     let columns = ["REPOSITORY", "TAG", "MATCHED BY", "PUSHED (UTC)", "DIGEST"];
     output::list(format, &images, columns, row, |one| json!(one));

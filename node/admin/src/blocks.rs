@@ -6,10 +6,10 @@ use metadata::command::{ChangeResources, Command};
 use metadata::difference;
 use metadata::pattern::RepositoryPattern;
 use metadata::policy::patterns;
-use metadata::query::{self, Attachments};
+use metadata::query::{self, Attachments, search};
 use metadata::resource::{self, ABSENT, Invalid, Kind as _};
 use metadata::view::MetadataView;
-use oci::{Digest, RepositoryName, TypedImage, glob_matches};
+use oci::{Digest, DigestPrefix, RepositoryName, TypedImage, glob_matches};
 use policy::block::{Blocked, Blocks, PLATFORMS_MAX};
 use proto::resource::Block;
 
@@ -17,12 +17,47 @@ use crate::change::Proposal;
 use crate::teams::Authority;
 use crate::{AdminError, Change, Governance, Principal, Result, documents};
 
+/// Returns the only digest with this prefix among the caller's manifests and blocks.
+fn expand(view: &dyn MetadataView, authority: &Authority, prefix: &DigestPrefix) -> Result<Digest> {
+    if let Some(digest) = prefix.whole() {
+        return Ok(digest);
+    }
+    let blocks = authority.list::<Blocks>(view, None, usize::MAX)?;
+    let blocked = blocks
+        .iter()
+        .flat_map(|block| Digest::parse(patterns(&block.name).1));
+    let mut found = BTreeSet::from_iter(blocked.filter(|digest| prefix.matches(digest)));
+    for name in repositories(view, &scopes(authority))? {
+        found.extend(search::manifests_with_prefix(view, &name, prefix)?);
+    }
+    let problem = "these digits do not identify exactly one manifest; give the whole digest";
+    let only = found.first().copied().filter(|_| found.len() == 1);
+    Ok(only.ok_or_else(|| Invalid(problem.to_owned()))?)
+}
+
+fn repositories(view: &dyn MetadataView, patterns: &[String]) -> Result<Vec<RepositoryName>> {
+    let patterns = Vec::from_iter(
+        patterns
+            .iter()
+            .flat_map(|text| RepositoryPattern::parse(text)),
+    );
+    Ok(query::matching_repositories(
+        view,
+        &patterns,
+        None,
+        usize::MAX,
+    )?)
+}
+
 /// Returns the repository that `image` names, if any, and the image's digest.
 fn resolve(
     view: &dyn MetadataView,
     authority: &Authority,
     image: &str,
 ) -> Result<(Option<RepositoryName>, Digest)> {
+    if let Some(prefix) = DigestPrefix::parse(image.trim()) {
+        return Ok((None, expand(view, authority, &prefix)?));
+    }
     let typed = TypedImage::parse(image);
     if typed.name().is_empty() {
         return Ok((None, Digest::parse(&typed.digest.unwrap_or_default())?));
@@ -59,13 +94,8 @@ fn holding(
     patterns: &[String],
     digest: Digest,
 ) -> Result<Vec<RepositoryName>> {
-    let patterns = Vec::from_iter(
-        patterns
-            .iter()
-            .flat_map(|text| RepositoryPattern::parse(text)),
-    );
     let mut names = Vec::new();
-    for name in query::matching_repositories(view, &patterns, None, usize::MAX)? {
+    for name in repositories(view, patterns)? {
         if query::manifest(view, &name, &digest)?.is_some() {
             names.push(name);
         }

@@ -346,13 +346,18 @@ impl Admin {
         .await
     }
 
-    /// Returns one page of the tokens that the principal manages, starting after the ID `after`.
+    /// Returns one page of the tokens that the principal manages, starting after the ID `after`. An auditor gets all
+    /// tokens.
     #[crate::boxed]
     pub async fn tokens(
         &self,
         principal: &Principal,
         after: Option<&str>,
     ) -> Result<Vec<ListedToken>> {
+        if principal.is_auditor() {
+            let all = |view: &dyn MetadataView| list(view, after, self.now_ms(), |_| Ok(true));
+            return self.read_unchecked(all).await;
+        }
         require_any(principal)?;
         self.read_unchecked(|view| {
             let manager = Manager::of(view, principal)?;

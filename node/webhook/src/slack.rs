@@ -42,7 +42,7 @@ fn text(event: &Event) -> String {
         TEST_ACTION => format!("{who} sent this test of the Argosy webhook {what}"),
         event::QUOTA_WARNING => format!("The quota of {what} is nearly full"),
         "manifest.push" => format!("{who} pushed {what}"),
-        "tag.set" => format!("{who} released {what}"),
+        "tag.set" => format!("{who} promoted an image to {what}"),
         "tag.restore" | "manifest.restore" => format!("{who} restored {what}"),
         "tag.delete" => format!("{who} deleted the tag {what}"),
         "manifest.delete" => format!("{who} deleted an image: {what}"),
@@ -75,7 +75,7 @@ mod tests {
         };
         assert_eq!(
             text(&event),
-            "`user:ann` released `prod/api:v2` (`sha256:aaaaaaaaaaaa`)"
+            "`user:ann` promoted an image to `prod/api:v2` (`sha256:aaaaaaaaaaaa`)"
         );
     }
 

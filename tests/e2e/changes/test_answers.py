@@ -2,11 +2,13 @@
 
 import base64
 import json
+import os
+import subprocess
 from pathlib import Path
 from urllib.parse import quote, urlencode
 
 from harness import artifacts
-from harness.cluster import Cluster, wait_for
+from harness.cluster import Cluster, binary, wait_for
 from harness.logins import add_user, basic, caller, remote
 from harness.probes import admin, attempt
 from harness.registry import OCI_CONFIG, OCI_INDEX, OCI_LAYER, encode, expect
@@ -82,7 +84,7 @@ def test_an_index_shows_its_commit_first_and_folds_its_protection(node, root, na
     body = encode({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [child]})
     registry.push_manifest(name, "multi", body, OCI_INDEX)
     top, _, rest = page(registry, f"/ui/repositories/{name}/-/images/multi").partition('id="explanation"')
-    assert all(words in top for words in ("docker pull", "&#60;c0ffee&#62;", "linux/arm64"))
+    assert all(words in top for words in ("docker pull", "&#60;c0ffee&#62;", "(of linux/arm64)"))
     assert not rest.lstrip().startswith("open")
     assert f"{name}/-/images/multi" in page(registry, f"/ui/repositories/{name}/-/images/{platform['digest']}")
     admin(node, "manifest", "block", f"{name}:multi", "--reason", "broken")
@@ -156,7 +158,7 @@ def test_a_refusal_or_a_change_without_effect_says_what_to_do(node, root, name):
     assert f"because group:{name} has the role push on {name}-web" in removed.stderr
     assert "/ui/account" in remote(node.url, token, "user", "passwd", name).stderr
     Path("quota.toml").write_text(f"[[quota]]\nrepositories = '{name}/*'\nlimit = '1GiB'\n")
-    assert "kind quota" in remote(node.url, token, "apply", "-f", "quota.toml").stderr
+    assert "kind quota; `clusterctl get --mine`" in remote(node.url, token, "apply", "-f", "quota.toml").stderr
     assert "add --prune" in attempt(node, "diff", "-f", "quota.toml").stderr
     assert expect(client.request("GET", f"/ui/repositories/{name}"), 303).header("location") == f"/ui/?q={name}/*"
     assert "has no copy" not in attempt(node, "gc", "explain", image["digest"]).stdout
@@ -180,6 +182,7 @@ def test_a_developers_guess_leads_to_the_answer(node, root, name):
         (f"tag delete {name}/web:* --older-than 30d", "retention add"),
         (f"diff {name}/web:a-old {name}/web:new", "to compare images"),
         ("signature require x", "--require"),
+        ("gc run --dry-run", "`clusterctl gc dry-run`"),
     ]:
         done = remote(node.url, token, *line.split())
         assert said in done.stdout + done.stderr, (line, done.stdout, done.stderr)
@@ -189,6 +192,30 @@ def test_a_developers_guess_leads_to_the_answer(node, root, name):
     assert [one["name"] for one in listed] == ["b", "new", "a-old"]
     guessed = expect(client.request("GET", f"/api/v1/repositories/{name}/web/tags"), 404)
     assert f"{name}/web/-/tags" in guessed.body.decode()
+    assert "12 digits" in Api(node, f"Bearer {token}").get("images?q=abc1234")["notes"][0]
     assert f"grants of group:{name}" in attempt(node, "grant", "list", name).stderr
     assert "access log" in attempt(node, "audit", "list", "--action", "pull").stderr
     assert "not this registry" in attempt(node, "tag", "copy", f"{name}/web:new", f"{name}.test/web:1").stderr
+
+
+def test_a_note_that_nobody_reads_does_not_end_the_command(node):
+    reader, writer = os.pipe()
+    os.close(reader)
+    command = [binary("clusterctl"), "--endpoints", node.grpc, "-o", "json", "find", "no-such-image"]
+    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=writer, timeout=60, check=False)
+    os.close(writer)
+    assert (done.returncode, json.loads(done.stdout)) == (0, [])
+
+
+def test_an_auditor_sees_access_and_tokens_in_the_ui_without_forms(node, root, name):
+    artifacts.image(caller(basic("root", root), node), name, "secret-tag")
+    token, auditor = member(node, name, "auditor", "*")
+    repository = page(auditor, f"/ui/repositories/{name}")
+    assert ("user:root" in repository, "secret-tag" in repository) == (True, False)
+    for path in ("/ui/access/users", "/ui/access/tokens", "/ui/webhooks"):
+        assert 'class="read-only"' in page(auditor, path)
+        assert 'class="read-only"' not in page(caller(basic("root", root), node), path)
+    assert all(f'href="{path}"' in repository for path in ("/ui/access/users", "/ui/webhooks"))
+    listed = remote(node.url, token, "-o", "json", "token", "list").stdout
+    assert [one["id"] for one in json.loads(listed)] == [one["id"] for one in admin(node, "token", "list")]
+    assert root not in listed

@@ -88,7 +88,7 @@ def test_a_block_covers_all_of_an_owners_patterns_and_the_audit_log_finds_it(nod
     add_user(node, name, "owner", f"{name}/*")
     admin(node, "grant", "add", name, "owner", f"{name}-prod/*", f"{name}-empty/*")
     token = admin(node, "token", "create", name)["token"]
-    for line, status in ((f"block {images[0]}:v1 --reason bad", 403), (f"unblock {images[0]}:v1", 200)):
+    for line, status in ((f"block {images[0]}:v1 --reason bad", 403), (f"unblock {digest[7:19]}", 200)):
         done = remote(node.url, token, "manifest", *line.split())
         assert (done.returncode, "no repository" in done.stderr) == (0, False), done.stderr
         assert [registry.manifest(one, "v1").status for one in images] == [status] * 2

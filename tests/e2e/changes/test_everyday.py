@@ -33,6 +33,10 @@ def test_a_copy_has_the_checks_of_a_release_and_leaves_no_record(node, root, nam
     cosign(registry, f"{name}/rc", artifacts.image(registry, f"{name}/rc", "v2"), key)
     assert "signature rule" in attempt(node, "tag", "copy", f"{name}/rc:unsigned", f"{name}/prod").stderr
     assert "immutable" in attempt(node, "tag", "copy", f"{name}/rc:v2", f"{name}/prod:v1").stderr
+    form = {"Content-Type": "application/x-www-form-urlencoded", "Origin": node.url}
+    path = f"/ui/repositories/{name}/rc/-/images/unsigned"
+    refused = expect(registry.request("POST", f"{path}/copy", form, f"target={name}/prod".encode()), 303)
+    assert refused.header("location") == path
     pusher = token_of(node, name, "push", f"{name}/prod")
     assert "role pull" in remote(node.url, pusher, "tag", "copy", f"{name}/rc:v2", f"{name}/prod").stderr
     assert registry.tag_names(f"{name}/prod")[-1:] == ["v1"]
@@ -124,7 +128,7 @@ def test_a_chat_gets_one_message_for_each_new_image_of_a_tag(node, root, name, t
         artifacts.image(registry, f"{name}/rc", None, size=90_000)
         wait_for(lambda: len(chat.posts) >= 5, "the messages", 20)
         texts = [json.loads(post.body)["text"] for post in chat.posts]
-        expected = ["test", f"pushed `{name}/rc:v1`", f"released `{name}/prod:v1`", "restored", "nearly full"]
+        expected = ["test", f"pushed `{name}/rc:v1`", f"to `{name}/prod:v1`", "restored", "nearly full"]
         assert all(words in text for words, text in zip(expected, texts, strict=True)), texts
         assert len(admin(node, "audit", "list", "--action", "tag.update", "--target", f"{name}/*")) == 3
 

@@ -15,6 +15,9 @@ use crate::users_of::each_user;
 use crate::{Principal, Result, plan};
 
 const PAGE_MAX: usize = 1000;
+const COVERAGE: &str = "the search covers the names, tags and digests of the images that you may pull, but not \
+    their labels. Give at least 12 digits of a digest; * is the only wildcard. To find what is built on an \
+    image, search for the digest of its last layer";
 const REPOSITORIES_AT_ONCE: usize = 1000;
 
 /// The sort key of an image within its repository. The flag puts untagged images last.
@@ -241,6 +244,9 @@ fn find(reader: &Reader<'_>, request: &FindImagesRequest) -> Result<FoundImages>
         });
     } else if page.images.is_empty() && request.after.is_none() {
         page.suggestion = reader.nearest_image(&reading.name)?.unwrap_or_default();
+        // The web UI lists matching names separately, and has its own text for an empty result.
+        page.notes
+            .extend((!request.omits_names).then(|| COVERAGE.to_owned()));
     }
     Ok(page)
 }

@@ -47,6 +47,9 @@ pub struct Image {
     pub source_commit: String,
     /// The source repository, from the annotation or label `org.opencontainers.image.source`.
     pub source_url: String,
+    /// The platform whose labels gave the commit and the URL, if the image is an index without such annotations. Other
+    /// platforms may have other values.
+    pub source_platform: String,
     /// The digest in the manifest's `subject` field, if it has one.
     pub subject: Option<String>,
     /// The annotations of the manifest.
@@ -122,6 +125,7 @@ impl Catalog {
         if let Some(first) = first.filter(|_| image.source_commit.is_empty())
             && let Ok(platform) = self.one_manifest(principal, name, &first.digest).await
         {
+            image.source_platform = first.name.clone();
             (image.source_commit, image.source_url) = (platform.source_commit, platform.source_url);
         }
         Ok(image)

@@ -188,7 +188,7 @@ fn plan<K: Described>(
     } = target;
     authority.require_delegated(
         K::OWNER_MAX > 0,
-        format_args!("apply resources of kind {}", K::NAME),
+        format_args!("apply resources of kind {}; `clusterctl get --mine` prints only what an owner may apply", K::NAME),
     )?;
     authority.check_entries::<K>(view, entries.len())?;
     check_count::<K>(entries.len())?;
@@ -203,7 +203,14 @@ fn plan<K: Described>(
         if !named.insert(name.clone()) {
             return Err(Invalid(format!("{place}: the {} {name} is listed twice", K::NAME)).into());
         }
-        authority.admit::<K>(view, &name, &mut body)?;
+        authority
+            .admit::<K>(view, &name, &mut body)
+            .map_err(|error| match error {
+                AdminError::Forbidden(reason) => {
+                    AdminError::Forbidden(format!("{place}: {reason}"))
+                }
+                error => error,
+            })?;
         let is_by_owner = K::is_by_owner(&body);
         let (stored, wanted) = (
             resource::get::<K>(view, &name)?,

@@ -250,7 +250,7 @@ struct TokensPage<'a> {
 const DAYS: [u64; 6] = [30, 1, 7, 90, 365, 0];
 
 async fn tokens(call: Extension<Call>, Query(after): Query<After>) -> Result<Response> {
-    call.who.authorize()?;
+    call.who.authorize_reading()?;
     let items = call
         .services
         .admin

@@ -124,6 +124,31 @@ impl TagsPage<'_> {
     }
 }
 
+#[derive(Template)]
+#[template(path = "audited_repository.html")]
+struct AuditedRepositoryPage {
+    scope: Scope,
+    access: RepositoryAccess,
+}
+
+/// Returns true if the caller is an auditor who may not pull from the repository.
+fn is_only_audited(call: &Call, name: &str) -> bool {
+    let may_pull = |name| call.who.require(&name, access::Role::Pull).is_ok();
+    call.who.is_auditor() && !RepositoryName::parse(name).is_ok_and(may_pull)
+}
+
+async fn audited_repository(call: &Call, name: &str) -> Result<Response> {
+    let content = AuditedRepositoryPage {
+        scope: Scope::of(call, name)?,
+        access: call
+            .services
+            .admin
+            .repository_access(&call.who, name)
+            .await?,
+    };
+    page(name, SECTION, &content)
+}
+
 /// Returns true if the caller may list a repository whose name starts with `name` and a slash.
 async fn is_namespace(call: &Call, name: &str) -> bool {
     let query = catalog::Query {
@@ -145,6 +170,7 @@ async fn tags(
         Err(_) if is_namespace(&call, &name).await => {
             return Ok(Redirect::to(&format!("/ui/?q={name}/*")).into_response());
         }
+        Err(_) if is_only_audited(&call, &name) => return audited_repository(&call, &name).await,
         repository => repository?,
     };
     // Stay 20% below the limit for sorting, because the tag count may be a few seconds old.

@@ -1,10 +1,13 @@
 //! UI handlers for the forms on an image's page that promote, block and unblock the image.
 
+use admin::AdminError;
 use axum::extract::Path;
 use axum::response::Response;
 use axum::routing::post;
 use axum::{Extension, Form, Router};
+use http::StatusCode;
 use proto::admin::CopyTagRequest;
+use responses::HttpError;
 use serde::Deserialize;
 
 use super::page::{described, redirect};
@@ -47,6 +50,13 @@ async fn copy(
         Err(_) => page_of(&name, &reference),
     };
     let notice = copied.map(|one| format!("Copied the image to {}:{}.", one.repository, one.tag));
+    // A rule's refusal is shown on the image's page, where the user can try another target.
+    let notice = notice
+        .map_err(HttpError::from)
+        .map_err(|error| match error.status() {
+            StatusCode::FORBIDDEN => AdminError::Precondition(error.message().to_owned()).into(),
+            _ => error,
+        });
     redirect(&call, &path, notice)
 }
 

@@ -55,6 +55,16 @@ impl Layout<'_> {
         self.is(Principal::is_auditor)
     }
 
+    /// Returns true if the caller may open this page only as an auditor. The page then hides its forms.
+    fn is_read_only(&self) -> bool {
+        self.is_auditor()
+            && match self.page.section {
+                "access" => !self.is_admin(),
+                "webhooks" => !self.is_manager(),
+                _ => false,
+            }
+    }
+
     fn is_open(&self) -> bool {
         self.is(|who| who.session().is_none())
     }
