@@ -4,11 +4,19 @@ import pytest
 
 from compat.content import admin, stopped_cluster
 from faults import whole
+from harness import artifacts
 from harness.cluster import Cluster, wait_for
 from harness.probes import attempt
 from harness.releases import binaries
 from harness.shell import run
 from versions import LEVEL, LEVELS
+
+NEEDS_LEVEL_7 = (
+    "manifest block app:v0 --reason old",
+    "grant add user:eve auditor *",
+    "webhook add chat http://127.0.0.1:9 --format slack",
+    "webhook add deploy http://127.0.0.1:9 --action tag.update",
+)
 
 
 @pytest.mark.full
@@ -44,6 +52,13 @@ def test_a_held_cluster_and_its_backup_go_back_to_the_release(version, tmp_path)
         admin(first, "retention", "run")
         backup = admin(first, "backup", "create", "--to", tmp_path)["id"]
         assert f"held at feature level {level}" in attempt(first, "health").stdout
+
+        for line in NEEDS_LEVEL_7:
+            assert "feature level 7" in attempt(first, *line.split()).stderr, line
+        # A quota's warning is an event, which an older node would not write.
+        admin(first, "quota", "set", "full", "100kB")
+        artifacts.image(first.registry(), "full", "v1", size=95_000)
+        assert admin(first, "audit", "list", "--action", "quota.warning") == []
 
         (drill,) = empty.nodes
         drill.program = old / "argosy"

@@ -110,6 +110,27 @@ impl<'p> Manager<'p> {
         }
     }
 
+    /// Fails unless the principal may create a token for `owner`.
+    fn check_issue(
+        &self,
+        view: &dyn MetadataView,
+        principal: &Principal,
+        owner: &str,
+    ) -> Result<()> {
+        if self.manages(view, owner)? {
+            return Ok(());
+        }
+        principal
+            .authorize()
+            .map_err(|refusal| match (refusal, self.own) {
+                (AdminError::Denied(_), Some(own)) => AdminError::Forbidden(format!(
+                    "{own} may not create a token for {owner}. The argument names the token's \
+                 owner, so for a token of your own, give {own}"
+                )),
+                (refusal, _) => refusal,
+            })
+    }
+
     pub(crate) fn manages(&self, view: &dyn MetadataView, owner: &str) -> Result<bool> {
         let team = team_of(view, owner)?;
         Ok(self.own == Some(owner)
@@ -270,15 +291,7 @@ impl Admin {
         };
         self.change_unchecked(principal, |view| {
             let (manager, name) = (Manager::of(view, principal)?, owner.to_string());
-            if !manager.manages(view, &name)? {
-                principal.authorize().map_err(|refusal| match (refusal, manager.own) {
-                    (AdminError::Denied(_), Some(own)) => AdminError::Forbidden(format!(
-                        "{own} may not create a token for {name}. The argument names the token's \
-                         owner, so for a token of your own, give {own}"
-                    )),
-                    (refusal, _) => refusal,
-                })?;
-            }
+            manager.check_issue(view, principal, &name)?;
             let is_limited = manager.own == Some(&name) || principal.authorize().is_err();
             let expired = if is_limited {
                 make_room(view, &name, is_login, self.now_ms())?

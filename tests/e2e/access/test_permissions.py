@@ -162,7 +162,7 @@ def test_commands_explain_and_list(cluster):
     assert admin(node, "grant", "list", "group:release team") == []
 
     for words, message in [
-        (["grant", "add", "gina", "pull", "*"], "use user:NAME"),
+        (["grant", "add", "team:gina", "pull", "*"], "use user:NAME"),
         (["grant", "add", "user:gina", "boss", "*"], "unknown role"),
         (["grant", "add", "user:gina", "pull", "Team/*"], "invalid repository pattern"),
         (["grant", "add", "robot:typo", "pull", "*"], "robot:typo does not exist"),

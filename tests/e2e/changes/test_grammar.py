@@ -237,7 +237,7 @@ def filled(text, words):
 
 def without_times(text):
     """Removes the values that change between two requests, and the notes about how a name was read."""
-    text = re.sub(r'"notes": \[[^]]*]', "", text)
+    text = re.sub(r'"notes": \[[^]]*]|existed at \S+', "", text)
     return re.sub(r'"(\w+_ms|latest|next|revision|id|snapshot_id|\w*room_bytes|free_bytes)": ?[^,\n]+', "", text)
 
 
@@ -268,7 +268,8 @@ def test_a_command_takes_every_spelling(node, words, argument):
                 continue
             assert is_same, (spelling, done.stdout, done.stderr)
             if usual.returncode != 0:
-                assert done.stderr.splitlines()[-1:] == usual.stderr.splitlines()[-1:], spelling
+                errors = [without_times(one.stderr).splitlines()[-1:] for one in (done, usual)]
+                assert errors[0] == errors[1], spelling
             if "HOST" in spelling and argument != "tag list SEARCH":
                 assert words["HOST"] in done.stderr, (spelling, done.stderr)
             if spelling == "1M":

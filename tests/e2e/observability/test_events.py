@@ -123,7 +123,7 @@ def test_cloud_events_over_tls_with_a_bounded_backlog(node, tmp_path):
         assert Webhook(secret).verify(endpoint.posts[0].body, endpoint.posts[0].headers)
         assert endpoint.posts[0].headers["authorization"] == "Bearer abc"
     admin(node, "webhook", "remove", "bus")
-    for bad in (["ftp://127.0.0.1"], [endpoint.url, "--header", "Host: x"], [endpoint.url, "--repos", "UPPER"]):
+    for bad in (["ftp://127.0.0.1"], [endpoint.url, "--header", "Host: x"], [endpoint.url, "--repos", "a b"]):
         assert attempt(node, "webhook", "add", "bad", *bad).returncode == 1
     assert admin(node, "webhook", "list") == []
 

@@ -138,6 +138,8 @@ def test_an_administrator_runs_the_registry(page, secured):
     page.get_by_role("link", name="Audit log").click()
     submit(page, "Filter", Action="gc.run")
     expect(page.locator("tbody tr")).to_have_text([re.compile(r"user:root\s+gc.run")])
+    page.set_viewport_size({"width": 360, "height": 700})
+    expect(page.locator("tbody time:visible")).to_have_count(1)
 
 
 def test_an_administrator_sets_rules_and_rolls_a_release_back(page, secured):

@@ -186,42 +186,44 @@ pub(super) async fn signature(
         Signature::Remove { repositories } => {
             remove(endpoints, format, "signature", repositories).await
         }
-        Signature::Verify { image: text } => {
-            let checks = connect(endpoints)
-                .await?
-                .inspect(request(image(&text)?))
-                .await?
-                .into_inner()
-                .signatures;
-            let row = |one: &proto::admin::SignatureCheck| {
-                let state = if one.format.is_empty() {
-                    "not verified".to_owned()
-                } else {
-                    format!("verified ({})", one.format)
-                };
-                [one.rule.clone(), state, one.signature.clone()]
-            };
-            crate::output::list(
-                format,
-                &checks,
-                ["RULE", "STATE", "SIGNATURE"],
-                row,
-                |one| json!(one),
-            );
-            if checks.is_empty() {
-                Err(CommandError::Refused(
-                    "no signature rule covers the repository, so there is no key to verify with; \
+        Signature::Verify { image } => verify_signatures(endpoints, format, &image).await,
+    }
+}
+
+async fn verify_signatures(endpoints: &Endpoints, format: Format, text: &str) -> Outcome {
+    let checks = connect(endpoints)
+        .await?
+        .inspect(request(image(text)?))
+        .await?
+        .into_inner()
+        .signatures;
+    let row = |one: &proto::admin::SignatureCheck| {
+        let state = if one.format.is_empty() {
+            "not verified".to_owned()
+        } else {
+            format!("verified ({})", one.format)
+        };
+        [one.rule.clone(), state, one.signature.clone()]
+    };
+    crate::output::list(
+        format,
+        &checks,
+        ["RULE", "STATE", "SIGNATURE"],
+        row,
+        |one| json!(one),
+    );
+    if checks.is_empty() {
+        Err(CommandError::Refused(
+            "no signature rule covers the repository, so there is no key to verify with; \
                      `manifest list` shows which images have a signature"
-                        .to_owned(),
-                ))
-            } else if checks.iter().any(|one| one.format.is_empty()) {
-                Err(CommandError::Refused(
-                    "no trusted key has signed the image; COSE and keyless signatures do not count"
-                        .to_owned(),
-                ))
-            } else {
-                Ok(())
-            }
-        }
+                .to_owned(),
+        ))
+    } else if checks.iter().any(|one| one.format.is_empty()) {
+        Err(CommandError::Refused(
+            "no trusted key has signed the image; COSE and keyless signatures do not count"
+                .to_owned(),
+        ))
+    } else {
+        Ok(())
     }
 }
