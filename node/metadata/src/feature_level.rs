@@ -90,6 +90,9 @@ pub(crate) const QUOTA_WARNINGS_LEVEL: u32 = 7;
 /// From this level on, every leader can deliver webhooks in Slack's format, and knows the filter for updated tags.
 pub const WEBHOOK_FORMATS_LEVEL: u32 = 7;
 
+/// From this level on, every node reads a scan result together with its status, and purges both with the manifest.
+pub const SCAN_STATUS_LEVEL: u32 = 7;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",

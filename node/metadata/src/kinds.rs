@@ -153,6 +153,7 @@ pub const KINDS: &[Declaration] = &[
     kind("clock-offset", Backup::Records, Restore::Kept, Readers::Cluster, "pull times"),
     kind("token-use", Backup::Records, Restore::Kept, Readers::Cluster, "when tokens were last used"),
     kind("scan-result", Backup::Records, Restore::Kept, Readers::Cluster, "scan results and queued scans"),
+    kind("scan-status", Backup::Records, Restore::Kept, Readers::Cluster, "scan results and queued scans"),
     kind("scan-database", Backup::Records, Restore::Kept, Readers::Cluster, "scan results and queued scans"),
     kind("scan-request", Backup::Records, Restore::Kept, Readers::Cluster, "scan results and queued scans"),
     kind("release", Backup::Records, Restore::Kept, Readers::AuditLog, "releases"),

@@ -5,6 +5,7 @@ mod copies;
 use oci::{Digest, RepositoryName, Tag, glob_matches};
 use proto::resource::{
     Description, ImmutableRule, LastPull, Quota, QuotaBlob, QuotaUsage, Release, ScanResult,
+    ScanStatus,
 };
 
 pub use self::copies::repositories_with;
@@ -62,6 +63,12 @@ plain_kind! {
 plain_kind! {
     /// Results of vulnerability scans, by [`image_name`].
     pub ScanResults(ScanResult) = "scan-result", const IS_BOOKKEEPING: bool = true;
+}
+plain_kind! {
+    /// The times and errors of rescans that left the findings unchanged, by [`image_name`].
+    pub ScanStatuses(ScanStatus) = "scan-status",
+    const IS_BOOKKEEPING: bool = true;
+    const FEATURE_LEVEL: u32 = crate::feature_level::SCAN_STATUS_LEVEL;
 }
 plain_kind! {
     /// Repository descriptions, keyed by repository name. Garbage collection removes a description together with its

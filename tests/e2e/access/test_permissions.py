@@ -164,7 +164,7 @@ def test_commands_explain_and_list(cluster):
     for words, message in [
         (["grant", "add", "team:gina", "pull", "*"], "use user:NAME"),
         (["grant", "add", "user:gina", "boss", "*"], "unknown role"),
-        (["grant", "add", "user:gina", "pull", "Team/*"], "invalid repository pattern"),
+        (["grant", "add", "user:gina", "pull", "team app/*"], "invalid repository pattern"),
         (["grant", "add", "robot:typo", "pull", "*"], "robot:typo does not exist"),
         (["grant", "remove", "user:gina", "pull", "*"], "does not exist"),
         (["user", "remove", "a\nb"], "invalid name"),

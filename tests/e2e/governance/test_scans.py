@@ -12,7 +12,7 @@ from harness.cluster import Cluster, wait_for
 from harness.governance import denied, digest_of, docker_pull, docker_push, refused
 from harness.images import tar_of
 from harness.logins import AuthorizedClient, add_user, basic, remote
-from harness.probes import admin, attempt, leader_of
+from harness.probes import admin, attempt, leader_of, wait_for_level
 from harness.registry import OCI_CONFIG, OCI_EMPTY, OCI_LAYER, Registry, descriptor, encode, sha256
 from harness.rest import Api
 from harness.shell import run
@@ -190,3 +190,54 @@ def test_a_scan_that_hangs_is_stopped_and_is_not_clean(tmp_path):
         assert "the scan failed" in refused(node, "scan", "run", "app:v1")
         assert "scan.timeout_ms" in admin(node, "scan", "show", "app:v1")["scans"][0]["error"]
         denied(node.registry().manifest("app", "v1"))
+
+
+@pytest.mark.parametrize("scanner", SCANNERS)
+def test_an_unchanged_rescan_records_its_database_and_attaches_only_a_missing_report(scanner):
+    with Cluster(1, settings(scanner)) as cluster:
+        node, registry = cluster.nodes[0], cluster.registry()
+        wait_for_level(node, 7)
+        digest = push_debian(registry, "app", "v1", debian_with("openssl"))["digest"]
+
+        def scan(package, built):
+            """Returns the events that the scan caused, and its result."""
+            push_database(registry, scanner, package, built)
+            before = admin(node, "audit", "list", "--target", "app")
+            admin(node, "scan", "run", "app:v1")
+            (result,) = admin(node, "scan", "show", "app:v1")["scans"]
+            return admin(node, "audit", "list", "--target", "app")[: -len(before)], result
+
+        def reports():
+            return registry.request("GET", f"/v2/app/referrers/{digest}").json()["manifests"]
+
+        _, first = scan("openssl", "2098-01-01")
+        events, second = scan("openssl", "2099-01-01")
+        assert (events, second["findings"]) == ([], first["findings"])
+        assert [second[key] > first[key] for key in ("scanned_unix_ms", "database_unix_ms")] == [True, True]
+        admin(node, "manifest", "delete", f"app@{reports()[0]['digest']}")
+        scan("openssl", "2099-01-01")
+        assert len(reports()) == 2
+        events, third = scan("curl", "2099-02-01")
+        assert (bool(events), third["findings"], third["scanned_unix_ms"] > second["scanned_unix_ms"]) == (
+            True,
+            [],
+            True,
+        )
+
+
+def test_only_an_administrators_rule_without_a_scanner_fails_the_scan_job():
+    with Cluster(1) as cluster:
+        (node,) = cluster.nodes
+        add_user(node, "root", "admin")
+        add_user(node, "ann", "owner", "shop/*")
+        admin(node, "auth", "enable")
+        token = admin(node, "token", "create", "ann")["token"]
+        assert "no scanner is configured" in remote(node.url, token, "scan", "set", "shop/*").stderr
+
+        def job():
+            return next(one for one in admin(node, "job", "list") if one["name"] == "scans")
+
+        before = job()["last_success_unix_ms"]
+        wait_for(lambda: job()["last_success_unix_ms"] != before, "a round with the owner's rule", 20)
+        admin(node, "scan", "set", "prod/*")
+        wait_for(lambda: "no scanner" in job()["last_error"], "a round with the administrator's rule", 20)

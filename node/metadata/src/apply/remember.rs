@@ -7,7 +7,7 @@ use super::{ApplyError, Scope};
 use crate::codec::CodecError;
 use crate::ids::{LogTime, RepositoryId};
 use crate::key::{self, Reader, Table};
-use crate::policy::{self, Pulls, ScanResults};
+use crate::policy::{self, Pulls, ScanResults, ScanStatuses};
 use crate::record::{
     DeletedBlobRecord, DeletedManifestRecord, PurgedManifestRecord, RepositoryStateRecord,
 };
@@ -59,7 +59,7 @@ pub(super) fn purged_manifest(
         &key::repository_state(repository),
         "a repository has content but no state record",
     )?;
-    for kind in [Pulls::NAME, ScanResults::NAME] {
+    for kind in [Pulls::NAME, ScanResults::NAME, ScanStatuses::NAME] {
         let about = key::resource(kind, &policy::image_name(&state.name, digest));
         if scope.exists(&about)? {
             scope.delete(about);

@@ -1,10 +1,10 @@
-//! Finds the images that are due for a scan, in a periodic pass over all images. Of the images found so far, the
-//! longest overdue are scanned first. The size of the backlog is known once the pass has ended.
+//! Finds the images that are due for a scan, in a periodic pass over all images. Images that have never been scanned
+//! and images that are due for a rescan have separate queues, so that a long backlog of one kind cannot displace the
+//! other. The size of the backlog is known once the pass has ended.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use metadata::policy::{ScanResults, image_name};
 use metadata::query::{self, browse};
 use metadata::resource::{self, Stored};
 use mirror::{Result, optional};
@@ -14,32 +14,38 @@ use runtime::{Age as _, JobProgress};
 
 use super::Scans;
 use super::pending::{next_scan_ms, shortest_interval_ms};
+use super::results::own_result;
 use crate::class::Class;
 use crate::{Policies, Pull};
 
 /// The interval between passes. If a rule has a shorter interval, that one is used.
 const PASS_INTERVAL_MS: u64 = 300_000;
+/// While first scans are queued, the next pass waits at least this many times as long as the last pass took.
+const PASS_REST: u32 = 10;
 /// The number of manifests that one step of a pass examines.
 const STEP: usize = 64;
 /// How long a pass may run before it pauses for a batch of scans. Most passes end within this time. A shorter time would
 /// make a long pass wait for many batches, during which the backlog is unknown.
 const PASS_SLICE: Duration = Duration::from_secs(20);
-/// The maximum number of due images that one pass queues. A full queue takes about 15 MiB of memory. If more images are
+/// The maximum number of due images in each queue. A full queue takes about 15 MiB of memory. If more images are
 /// due, the next pass begins as soon as the queue is empty. Each pass reads every due image again, so a small limit
 /// would repeat that work many times during the first scan of a large registry.
 pub(super) const QUEUED_MAX: usize = if cfg!(test) { 64 } else { 65_536 };
 
 pub(super) type Image = (RepositoryName, Digest);
 
+/// Due images and their sizes in bytes, sorted by the Unix time at which each image became due.
+type DueQueue = BTreeMap<(u64, Image), u64>;
+
 /// The images that one pass has found to be due.
 #[derive(Default)]
 struct Found {
-    /// The due images and their sizes in bytes, sorted by the Unix time at which each image became due. That time is 0 if
-    /// the image has never been scanned.
-    queue: BTreeMap<(u64, Image), u64>,
-    /// The total size of the images in `queue`.
+    /// The images that have never been scanned.
+    unscanned: DueQueue,
+    rescans: DueQueue,
+    /// The total size of the images in both queues.
     queued_bytes: u64,
-    /// The total size of the due images that the queue has no room for.
+    /// The total size of the due images that the queues have no room for.
     unqueued_bytes: u64,
     /// The Unix time by which the scans should end, which is one scan interval after the pass found the images.
     deadline_ms: Option<u64>,
@@ -52,13 +58,17 @@ pub(super) struct DueImages {
     began: Option<(Vec<Stored<ScanRule>>, Instant)>,
     /// The position of the current pass, or `None` if no pass is running.
     position: Option<(RepositoryName, Option<Digest>)>,
+    /// The time that the last pass has spent examining images.
+    pass_time: Duration,
     found: Found,
 }
 
 impl DueImages {
     /// Returns true if the scan job should continue without a pause.
     pub(super) fn has_work(&self) -> bool {
-        self.position.is_some() || !self.found.queue.is_empty()
+        self.position.is_some()
+            || !self.found.unscanned.is_empty()
+            || !self.found.rescans.is_empty()
     }
 
     /// Reports the backlog. Does nothing during a pass, because the total is not known until the pass ends.
@@ -71,12 +81,8 @@ impl DueImages {
 }
 
 impl Policies {
-    /// Advances the pass, and returns at most `limit` images to scan. The scans do not wait for the end of a long pass.
-    pub(super) async fn next_due(
-        &self,
-        due: &mut DueImages,
-        limit: usize,
-    ) -> Result<BTreeSet<Image>> {
+    /// Advances the pass over all images. It pauses after a while, so that scans do not wait for the end of a long pass.
+    pub(super) async fn advance_pass(&self, due: &mut DueImages) -> Result<()> {
         if due.position.is_none() {
             self.begin_pass_if_needed(due).await?;
         }
@@ -84,22 +90,41 @@ impl Policies {
         while slice_began.age() < PASS_SLICE
             && let Some((name, after)) = due.position.take()
         {
+            let step_began = runtime::now();
             self.continue_pass(due, name, after).await?;
+            due.pass_time += step_began.age();
         }
-        let mut images = BTreeSet::new();
-        while images.len() < limit
-            && let Some(((_, (name, digest)), size_bytes)) = due.found.queue.pop_first()
-        {
-            due.found.queued_bytes -= size_bytes;
-            // The image may have been scanned on request since the pass found it.
-            if self.due_since_ms(&name, digest).await?.is_some() {
-                images.insert((name, digest));
-            }
-        }
-        Ok(images)
+        Ok(())
     }
 
-    /// Begins a pass if the scan rules have changed, or if the queue is empty and the next pass is due.
+    /// Returns an image that the pass has found, and that has never been scanned.
+    pub(super) async fn next_unscanned(&self, due: &mut DueImages) -> Result<Option<Image>> {
+        self.take_due(&mut due.found.unscanned, &mut due.found.queued_bytes)
+            .await
+    }
+
+    /// Returns the image whose rescan is most overdue, among those that the pass has found.
+    pub(super) async fn next_rescan(&self, due: &mut DueImages) -> Result<Option<Image>> {
+        self.take_due(&mut due.found.rescans, &mut due.found.queued_bytes)
+            .await
+    }
+
+    async fn take_due(
+        &self,
+        queue: &mut DueQueue,
+        queued_bytes: &mut u64,
+    ) -> Result<Option<Image>> {
+        while let Some(((_, (name, digest)), size_bytes)) = queue.pop_first() {
+            *queued_bytes -= size_bytes;
+            // The image may have been scanned on request since the pass found it.
+            if self.due_since_ms(&name, digest).await?.is_some() {
+                return Ok(Some((name, digest)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Begins a pass if the scan rules have changed, or if no rescan is queued and the next pass is due.
     async fn begin_pass_if_needed(&self, due: &mut DueImages) -> Result<()> {
         let rules = self
             .local
@@ -108,11 +133,22 @@ impl Policies {
         let interval_ms = shortest_interval_ms(&rules).unwrap_or(u64::MAX);
         let interval = Duration::from_millis(interval_ms.min(PASS_INTERVAL_MS));
         let is_needed = due.began.as_ref().is_none_or(|(known, began)| {
-            let is_time = due.found.unqueued_bytes > 0 || began.age() > interval;
-            *known != rules || (due.found.queue.is_empty() && is_time)
+            let is_time = if due.found.unscanned.is_empty() {
+                due.found.unqueued_bytes > 0 || began.age() > interval
+            } else {
+                began.age() > interval.max(due.pass_time * PASS_REST)
+            };
+            *known != rules || (due.found.rescans.is_empty() && is_time)
         });
         if is_needed {
-            due.found = Found::default();
+            // The first scans that are still queued keep their deadline, so that a late backlog stays visible.
+            let is_same = due.began.as_ref().is_some_and(|(known, _)| *known == rules);
+            let is_unfinished = is_same && !due.found.unscanned.is_empty();
+            due.found = Found {
+                deadline_ms: due.found.deadline_ms.filter(|_| is_unfinished),
+                ..Found::default()
+            };
+            due.pass_time = Duration::ZERO;
             if !rules.is_empty() {
                 due.position = self.repository_after(None)?;
             }
@@ -149,10 +185,15 @@ impl Policies {
             };
             let size_bytes = self.image_size_bytes(&name, *digest).await;
             let image = (name.clone(), *digest);
-            found.queue.insert((since_ms, image), size_bytes);
+            let queue = if since_ms == 0 {
+                &mut found.unscanned
+            } else {
+                &mut found.rescans
+            };
+            queue.insert((since_ms, image), size_bytes);
             found.queued_bytes += size_bytes;
-            if found.queue.len() > QUEUED_MAX
-                && let Some((_, size_bytes)) = found.queue.pop_last()
+            if queue.len() > QUEUED_MAX
+                && let Some((_, size_bytes)) = queue.pop_last()
             {
                 found.queued_bytes -= size_bytes;
                 found.unqueued_bytes += size_bytes;
@@ -194,8 +235,8 @@ impl Policies {
     ) -> Result<Option<u64>> {
         let result = self
             .local
-            .look(|view| resource::get::<ScanResults>(view, &image_name(repository, &digest)))?;
-        let Some(result) = result.map(|stored| stored.body) else {
+            .look(|view| own_result(view, repository, &digest))?;
+        let Some(result) = result else {
             let pull = Pull {
                 repository,
                 digest,

@@ -4,6 +4,7 @@
 mod due;
 mod overview;
 mod pending;
+mod queue;
 mod report;
 mod results;
 #[cfg(test)]

@@ -1,19 +1,21 @@
 //! Queues scans, and determines whether an image is waiting for a scan that will replace its current result.
 
 use metadata::command::{ChangeResources, Command};
-use metadata::policy::{ScanResults, image_name};
+use metadata::policy::image_name;
 use metadata::resource::{self, Stored};
 use mirror::{MirrorError, Result, Source as _};
 use oci::{Digest, Reference, RepositoryName};
 use proto::admin::ImageVerdict;
 use proto::resource::{ScanRequest, ScanResult, ScanRule};
 
-use super::results::lender;
-use super::{Requests, result, show};
+use super::results::{lender, own_result};
+use super::{DAY_MS, Requests, result, show};
 use crate::Policies;
 
-/// A failed scan is tried again after this long.
+/// The time after which a failed scan is tried again. It doubles with each failure that the image itself caused.
 const RETRY_MS: u64 = 300_000;
+/// The longest time between retries under a rule that has no interval.
+const RETRY_MAX_MS: u64 = DAY_MS;
 
 /// The reason why an image is waiting for a scan. A scan counts as pending until it has finished.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,11 +35,17 @@ pub(super) fn is_outdated(own: &ScanResult, rules: &[Stored<ScanRule>], now_ms: 
 
 /// Returns the Unix time at which an image is due for its next scan, or `None` if no rule will scan it again.
 pub(super) fn next_scan_ms(own: &ScanResult, rules: &[Stored<ScanRule>]) -> Option<u64> {
-    let retry_ms = (!own.error.is_empty() && !rules.is_empty()).then_some(RETRY_MS);
-    let wait_ms = shortest_interval_ms(rules)
-        .into_iter()
-        .chain(retry_ms)
-        .min();
+    let interval_ms = shortest_interval_ms(rules);
+    let wait_ms = if own.error.is_empty() || rules.is_empty() {
+        interval_ms
+    } else {
+        let factor = 2_u64.saturating_pow(own.failures.saturating_sub(1));
+        Some(
+            RETRY_MS
+                .saturating_mul(factor)
+                .min(interval_ms.unwrap_or(RETRY_MAX_MS)),
+        )
+    };
     Some(own.attempted_unix_ms.saturating_add(wait_ms?))
 }
 
@@ -67,9 +75,9 @@ impl Policies {
             } else if rules.scans.is_empty() {
                 return Ok(None);
             }
-            Ok(match resource::get::<ScanResults>(view, &key)? {
+            Ok(match own_result(view, repository, image)? {
                 None => Some(Pending::First),
-                Some(own) if is_outdated(&own.body, &rules.scans, self.clock.unix_ms()) => {
+                Some(own) if is_outdated(&own, &rules.scans, self.clock.unix_ms()) => {
                     Some(Pending::Rescan)
                 }
                 Some(_) => None,
@@ -161,45 +169,50 @@ impl Policies {
                  image first"
             )));
         }
-        self.enqueue(repository, &images).await
+        let requests = images
+            .into_iter()
+            .map(|image| (image, ScanRequest::default()));
+        self.enqueue(repository, requests.collect()).await
     }
 
-    /// Queues a scan for each platform of the image that has no current result, unless its scan is about to start
-    /// anyway.
+    /// Queues a scan for each platform of the image that has no current, successful result. The image then goes ahead of
+    /// those that nobody waits for.
     pub async fn ensure_scan(&self, repository: &RepositoryName, digest: Digest) -> Result<()> {
         let mut wanted = Vec::new();
         for image in self.images(repository, digest).await? {
-            let is_wanted = match self.pending(repository, &image)? {
+            let pending = self.pending(repository, &image)?;
+            let is_wanted = match pending {
                 Some(Pending::Requested) => false,
-                // Without a scanner, `enqueue` fails immediately, which saves the client from waiting for a timeout.
-                Some(Pending::First) => !self.has_scanner(),
-                // Queue the rescan, because the leader's periodic pass over all images may take minutes to reach this
-                // one.
-                Some(Pending::Rescan) => true,
-                // Queue any image without a successful scan. If an earlier scan failed, the cause may have been fixed.
+                Some(Pending::First | Pending::Rescan) => true,
+                // Ignore the back-off after a failed scan, because the cause may have been fixed.
                 None => {
                     let result = self.local.look(|view| result(view, repository, &image))?;
-                    result.scanned_unix_ms == 0
+                    result.scanned_unix_ms == 0 || (!result.error.is_empty() && self.has_scanner())
                 }
             };
             if is_wanted {
-                wanted.push(image);
+                let wants_first_scan = pending == Some(Pending::First);
+                wanted.push((image, ScanRequest { wants_first_scan }));
             }
         }
         if wanted.is_empty() {
             return Ok(());
         }
-        self.enqueue(repository, &wanted).await
+        self.enqueue(repository, wanted).await
     }
 
-    async fn enqueue(&self, repository: &RepositoryName, images: &[Digest]) -> Result<()> {
+    async fn enqueue(
+        &self,
+        repository: &RepositoryName,
+        requests: Vec<(Digest, ScanRequest)>,
+    ) -> Result<()> {
         if !self.has_scanner() {
             return Err(MirrorError::Invalid(
                 "no scanner is configured; set scan.trivy on every node".to_owned(),
             ));
         }
-        let puts = images.iter().map(|digest| {
-            resource::put_command::<Requests>(&image_name(repository, digest), ScanRequest {}, None)
+        let puts = requests.into_iter().map(|(digest, request)| {
+            resource::put_command::<Requests>(&image_name(repository, &digest), request, None)
         });
         let command = ChangeResources {
             puts: puts.collect::<std::result::Result<_, _>>()?,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use input::{InputError, Limits};
+use oci::{Algorithm, Digest};
 use proto::resource::{Finding, ScanResult};
 use serde::Deserialize;
 use serde_json::value::to_raw_value;
@@ -151,6 +152,15 @@ pub(super) fn read(report: &[u8], subject: &str) -> Result<(ScanResult, Bytes), 
     Ok((result, renamed().map_err(|error| error.to_string())?))
 }
 
+fn digest_of(findings: &[Finding]) -> String {
+    // Sort the findings completely, so that the digest does not depend on the order of the report.
+    let encoded = findings
+        .iter()
+        .map(prost::Message::encode_length_delimited_to_vec);
+    let bytes = Vec::from_iter(BTreeSet::from_iter(encoded).into_iter().flatten());
+    Digest::of(Algorithm::Sha256, &bytes).to_string()
+}
+
 fn findings(report: &[u8]) -> Result<ScanResult, String> {
     let report = match REPORT.json::<Report>(report) {
         Ok(report) if report.schema_version == 2 => report,
@@ -178,6 +188,7 @@ fn findings(report: &[u8]) -> Result<ScanResult, String> {
     let mut result = ScanResult {
         counts: vec![0; SEVERITIES.len()],
         has_source_packages: true,
+        findings_digest: digest_of(&all),
         unsupported_os: os
             .map(|os| format!("{:.64} {:.64}", os.family, os.name))
             .unwrap_or_default(),

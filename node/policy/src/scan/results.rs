@@ -1,16 +1,20 @@
-//! Looks up the scan result that applies to an image. All code that shows or enforces findings reads them through this
-//! module.
+//! Stores scan results, and looks up the one that applies to an image. All code that shows or enforces findings reads
+//! them through this module.
 //!
 //! Until an image has been scanned in its own repository, it borrows the result for the same digest from another
 //! repository, so that a promoted image can be pulled immediately.
 
 use std::ops::ControlFlow;
 
-use metadata::policy::{ScanResults, image_name, parse_image_name, repositories_with};
-use metadata::resource::{self, Kind, Stored};
+use metadata::command::{ChangeResources, Command};
+use metadata::feature_level::{self, SCAN_STATUS_LEVEL};
+use metadata::policy::{
+    ScanResults, ScanStatuses, image_name, parse_image_name, repositories_with,
+};
+use metadata::resource::{self, Invalid, Kind, Stored};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName};
-use proto::resource::{ScanCounts, ScanResult};
+use proto::resource::{ScanCounts, ScanResult, ScanStatus};
 
 use super::Read;
 
@@ -23,20 +27,110 @@ metadata::plain_kind! {
     Counts(ScanCounts) = "scan-result"
 }
 
-fn own_or_borrowed<K: Kind>(
+/// A decoded scan result, with or without its findings.
+trait Decoded {
+    fn scanned_unix_ms(&self) -> u64;
+    fn update(&mut self, status: ScanStatus);
+}
+
+impl Decoded for ScanResult {
+    fn scanned_unix_ms(&self) -> u64 {
+        self.scanned_unix_ms
+    }
+
+    fn update(&mut self, status: ScanStatus) {
+        self.scanned_unix_ms = status.scanned_unix_ms;
+        self.attempted_unix_ms = status.attempted_unix_ms;
+        self.database_unix_ms = status.database_unix_ms;
+        self.error = status.error;
+        self.is_unscannable = status.is_unscannable;
+        self.failures = status.failures;
+    }
+}
+
+impl Decoded for ScanCounts {
+    fn scanned_unix_ms(&self) -> u64 {
+        self.scanned_unix_ms
+    }
+
+    fn update(&mut self, status: ScanStatus) {
+        self.scanned_unix_ms = status.scanned_unix_ms;
+        self.error = status.error;
+    }
+}
+
+fn with_status<B: Decoded>(view: &dyn MetadataView, mut result: Stored<B>) -> Read<Stored<B>> {
+    if let Some(status) = resource::get::<ScanStatuses>(view, &result.name)? {
+        result.body.update(status.body);
+    }
+    Ok(result)
+}
+
+fn own_or_borrowed<K: Kind<Body: Decoded>>(
     view: &dyn MetadataView,
     name: &RepositoryName,
     digest: &Digest,
-    scanned_unix_ms: fn(&K::Body) -> u64,
 ) -> Read<Option<Stored<K::Body>>> {
     if let Some(own) = resource::get::<K>(view, &image_name(name, digest))? {
-        return Ok(Some(own));
+        return with_status(view, own).map(Some);
     }
     let others = resource::list::<K>(view, &format!("{digest} "), None, LENDERS_MAX)?;
+    let others = others.into_iter().map(|other| with_status(view, other));
     Ok(others
+        .collect::<Read<Vec<_>>>()?
         .into_iter()
-        .filter(|other| scanned_unix_ms(&other.body) > 0)
-        .max_by_key(|other| scanned_unix_ms(&other.body)))
+        .filter(|other| other.body.scanned_unix_ms() > 0)
+        .max_by_key(|other| other.body.scanned_unix_ms()))
+}
+
+/// Returns the result of the image's scans in this repository, or `None` if none has been attempted.
+pub(super) fn own_result(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> Read<Option<ScanResult>> {
+    let own = resource::get::<ScanResults>(view, &image_name(name, digest))?;
+    own.map(|own| Ok(with_status(view, own)?.body)).transpose()
+}
+
+/// Returns true if the findings of `result` are stored already, and the cluster can store its status separately.
+pub(super) fn is_unchanged(view: &dyn MetadataView, key: &str, result: &ScanResult) -> Read<bool> {
+    let stored = resource::get::<ScanResults>(view, key)?.map(|stored| stored.body);
+    let is_same = stored.is_some_and(|stored| {
+        stored.findings_digest == result.findings_digest
+            && stored.unsupported_os == result.unsupported_os
+    });
+    Ok(is_same && feature_level::is_active(view, SCAN_STATUS_LEVEL)?)
+}
+
+/// Returns the command that stores a result under `key`. Unchanged findings are not written again, because every node and
+/// every edge receives each log entry.
+pub(super) fn store_command(
+    view: &dyn MetadataView,
+    key: &str,
+    result: ScanResult,
+) -> Read<Result<Command, Invalid>> {
+    if is_unchanged(view, key, &result)? {
+        let status = ScanStatus {
+            scanned_unix_ms: result.scanned_unix_ms,
+            attempted_unix_ms: result.attempted_unix_ms,
+            database_unix_ms: result.database_unix_ms,
+            error: result.error,
+            is_unscannable: result.is_unscannable,
+            failures: result.failures,
+        };
+        return Ok(resource::put::<ScanStatuses>(key, status, None));
+    }
+    if resource::get::<ScanStatuses>(view, key)?.is_none() {
+        return Ok(resource::put::<ScanResults>(key, result, None));
+    }
+    let put = resource::put_command::<ScanResults>(key, result, None);
+    Ok(put.map(|put| {
+        Command::ChangeResources(ChangeResources {
+            puts: vec![put],
+            deletes: vec![resource::delete_command::<ScanStatuses>(key, None)],
+        })
+    }))
 }
 
 /// Returns the other repository whose scan result the image uses. Returns `None` if the image has its own result, or no
@@ -58,7 +152,7 @@ pub(super) fn result(
     name: &RepositoryName,
     digest: &Digest,
 ) -> Read<ScanResult> {
-    let stored = own_or_borrowed::<ScanResults>(view, name, digest, |body| body.scanned_unix_ms)?;
+    let stored = own_or_borrowed::<ScanResults>(view, name, digest)?;
     Ok(stored.map(|stored| stored.body).unwrap_or_default())
 }
 
@@ -69,7 +163,7 @@ pub fn counts_of(
     name: &RepositoryName,
     digest: &Digest,
 ) -> Result<Option<Stored<ScanCounts>>, ViewError> {
-    own_or_borrowed::<Counts>(view, name, digest, |body| body.scanned_unix_ms)
+    own_or_borrowed::<Counts>(view, name, digest)
 }
 
 /// Calls `visit` for each stored image whose digest was scanned in any repository. The images are ordered by

@@ -10,9 +10,12 @@ use oci::{Algorithm, Descriptor, MediaType, media_type};
 use proto::admin::ImageVerdict;
 use serde_json::{Value, json};
 
-use super::due::{DueImages, QUEUED_MAX};
+use super::due::QUEUED_MAX;
+use super::queue::Queue;
 use super::*;
 use crate::{Options, Policies};
+
+mod order;
 
 const CVE: &str = "CVE-2026-1";
 
@@ -126,6 +129,14 @@ impl Site {
         {
             images.apply(resource::delete::<Requests>(&key, None));
         }
+    }
+
+    /// Takes the next image from the queue, and records a scan of it.
+    async fn scan_next(&self, queue: &mut Queue) -> Option<Digest> {
+        let next = self.policies.next_image(queue, &Default::default()).await;
+        let (repository, digest) = next.unwrap()?;
+        self.record(repository.as_str(), digest, false);
+        Some(digest)
     }
 
     async fn awaits(&self, repository: &str, digest: Digest) -> bool {
@@ -291,15 +302,17 @@ async fn the_longest_overdue_images_are_scanned_first_and_the_backlog_counts_the
     }
     site.push("uncovered", 0).await;
     site.fixture.jump(2 * DAY);
-    let (mut due, progress) = (DueImages::default(), runtime::JobProgress::default());
+    let (mut queue, progress) = (Queue::default(), runtime::JobProgress::default());
     let backlog = || progress.backlog("scan of images");
     for (number, expected) in digests.iter().enumerate() {
-        let images = site.policies.next_due(&mut due, 1).await.unwrap();
-        assert_eq!(images, [(name("prod"), *expected)].into(), "{number}");
-        site.record("prod", *expected, false);
-        due.report(&progress);
+        assert_eq!(
+            site.scan_next(&mut queue).await,
+            Some(*expected),
+            "{number}"
+        );
+        queue.due.report(&progress);
         let left_bytes = backlog().map_or(0, |backlog| backlog.left_bytes);
         assert_eq!(left_bytes, 2 * (digests.len() - number - 1) as u64);
     }
-    assert!(!due.has_work());
+    assert!(!queue.has_work());
 }

@@ -9,25 +9,31 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::apply::SCANNER;
 use metadata::command::{Command, DeleteManifest};
-use metadata::event;
 use metadata::keep::Deleter;
-use metadata::policy::{ScanResults, image_name, parse_image_name};
+use metadata::policy::{image_name, parse_image_name};
 use metadata::query;
+use metadata::view::MetadataView;
 use metadata::{log, resource};
 use mirror::{Destination as _, Document, MirrorError, Result, Source as _, optional};
 use oci::{Algorithm, Descriptor, Digest, MediaType, Reference, RepositoryName, media_type};
 use proto::resource::{ScanDatabase, ScanResult};
-use runtime::{Job, Shutdown};
+use runtime::{Job, JobProgress, Shutdown};
 use serde_json::json;
 
-use super::due::{DueImages, Image};
+use super::due::Image;
+use super::queue::{BATCH, Queue};
+use super::results::{is_unchanged, own_result, store_command};
 use super::trivy::{Reports, ScanError, Trivy};
 use super::{Database, Requests, STALE_DATABASE_MS, Scans};
 use crate::Policies;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ROUND_RETRY: Duration = Duration::from_secs(5);
-const BATCH: usize = 64;
+/// The maximum number of scans in one round, for each scan that may run at once. Failures are reported after each round.
+const ROUND_SCANS: usize = 4;
+const REFERRERS_MAX: usize = 1000;
+/// The number of reports that a scan attaches: the findings and the SBOM.
+const REPORTS: usize = 2;
 const REPORT_TYPE: &str = "application/vnd.aquasec.trivy.report+json";
 const SBOM_TYPE: &str = "application/vnd.cyclonedx+json";
 const OURS: &str = "dev.argosy.scanner";
@@ -44,14 +50,6 @@ enum RoundError {
     NoScanner,
 }
 
-#[derive(Default)]
-struct Queue {
-    /// The cursor of the last event that was handled. If `None`, only future events are handled.
-    events: Option<u64>,
-    failed: BTreeSet<Image>,
-    due: DueImages,
-}
-
 impl Policies {
     pub(crate) async fn scan_forever(self: Arc<Self>, work: Shutdown) {
         let mut job = Job::new(&work, "scans", "scan images", POLL_INTERVAL)
@@ -63,55 +61,75 @@ impl Policies {
                 job.run_next_in(ROUND_RETRY);
             }
         };
-        let (trivy, mut queue) = (
-            Trivy::new(options.clone(), self.local.clone()),
-            Queue::default(),
-        );
+        let trivy = Trivy::new(options.clone(), self.local.clone());
+        let (mut queue, mut failed, progress) = (Queue::default(), BTreeSet::new(), job.progress());
         loop {
-            let round = self.scan_round(&trivy, &mut queue, options.parallel);
-            let outcome = job.run(round).await;
-            // The outcome is `None` if this node has lost leadership. Only the leader reports a backlog.
-            if outcome.is_some() {
-                queue.due.report(&job.progress());
-            }
-            match outcome {
-                // Resetting the queue starts a new pass over all images, which finds the scans that the interrupted
-                // round dropped.
-                None | Some(Err(RoundError::Cluster(_))) => queue = Queue::default(),
-                _ if queue.due.has_work() => job.run_next_in(Duration::ZERO),
+            let round = async {
+                let images = self
+                    .scan_round(&trivy, &mut queue, options.parallel, &progress)
+                    .await?;
+                let is_busy = !images.is_empty();
+                self.check_failures(&mut failed, images)?;
+                Ok(is_busy)
+            };
+            match job.run(round).await {
+                // The outcome is `None` if this node has lost leadership. Resetting the queue starts a new pass over all
+                // images, which finds the scans that the interrupted round dropped.
+                None | Some(Err(RoundError::Cluster(_))) => (queue, failed) = Default::default(),
+                Some(Ok(true)) => job.run_next_in(Duration::ZERO),
+                _ if queue.has_work() => job.run_next_in(Duration::ZERO),
                 _ => job.run_next_in(POLL_INTERVAL),
             }
         }
     }
 
-    /// Scans the next batch of images. After a scan fails for an image that a rule covers, every round returns an error
-    /// until a new scan of that image succeeds or is no longer needed. Failures that the image itself caused are
-    /// ignored.
+    /// Scans a few images, and returns them. Each image is chosen only when a scan can start, so that a new request waits
+    /// for no more than the running scans and one rescan.
     async fn scan_round(
         &self,
         trivy: &Trivy,
         queue: &mut Queue,
         parallel: usize,
-    ) -> std::result::Result<(), RoundError> {
-        let images = self.next_images(queue, parallel).await?;
-        stream::iter(images.clone())
-            .map(Ok)
+        progress: &JobProgress,
+    ) -> Result<BTreeSet<Image>> {
+        let mut taken = BTreeSet::new();
+        let images = stream::try_unfold((queue, &mut taken), async |(queue, taken)| {
+            if taken.len() >= parallel * ROUND_SCANS {
+                return Ok(None);
+            }
+            let image = self.next_image(queue, taken).await?;
+            queue.due.report(progress);
+            taken.extend(image.clone());
+            Ok(image.map(|image| (image, (queue, taken))))
+        });
+        images
             .try_for_each_concurrent(parallel, |image| self.scan(Some(trivy), image))
             .await?;
+        Ok(taken)
+    }
+
+    /// Returns an error if the last scan of an image that a rule covers has failed, unless the image itself was the cause.
+    /// Such images stay in `failed` until a new scan succeeds or is no longer needed.
+    fn check_failures(
+        &self,
+        failed: &mut BTreeSet<Image>,
+        scanned: BTreeSet<Image>,
+    ) -> std::result::Result<(), RoundError> {
         let mut outcome = Ok(());
-        for (name, digest) in std::mem::take(&mut queue.failed).into_iter().chain(images) {
-            let key = image_name(&name, &digest);
+        for (name, digest) in std::mem::take(failed).into_iter().chain(scanned) {
             let result = self.local.look(|view| {
-                Ok(query::manifest(view, &name, &digest)?
-                    .and(resource::get::<ScanResults>(view, &key)?))
+                Ok(query::manifest(view, &name, &digest)?.and(own_result(view, &name, &digest)?))
             })?;
             if let Some(result) =
-                result.filter(|result| !result.body.error.is_empty() && !result.body.is_unscannable)
+                result.filter(|result| !result.error.is_empty() && !result.is_unscannable)
                 && !self.rules(&name)?.scans.is_empty()
-                && queue.failed.len() < BATCH
+                && failed.len() < BATCH
             {
-                outcome = outcome.and(Err(RoundError::Image(key, result.body.error)));
-                queue.failed.insert((name, digest));
+                outcome = outcome.and(Err(RoundError::Image(
+                    image_name(&name, &digest),
+                    result.error,
+                )));
+                failed.insert((name, digest));
             }
         }
         outcome
@@ -129,55 +147,12 @@ impl Policies {
         {
             self.scan(None, image).await?;
         }
-        let rules = self
-            .local
-            .look(|view| resource::list::<Scans>(view, "", None, 1))?;
-        rules.is_empty().then_some(()).ok_or(RoundError::NoScanner)
-    }
-
-    /// Returns the next images to scan. Requested and newly pushed images come first. The periodic pass returns at most
-    /// `few` images at a time, so that it does not delay them.
-    async fn next_images(&self, queue: &mut Queue, few: usize) -> Result<BTreeSet<Image>> {
-        let is_new = |event: &event::Event| {
-            matches!(
-                event.action.as_str(),
-                "manifest.push" | "manifest.restore" | "tag.set" | "tag.restore"
-            )
+        // A team's rule must not fail the health check of the whole cluster. Its owner is warned when they save it.
+        let first_of_admin = |view: &dyn MetadataView| {
+            resource::select::<Scans, _>(view, None, 1, |rule| (!rule.body.by_owner).then_some(()))
         };
-        let (requests, pushed) = self.local.look(|view| {
-            Ok((
-                resource::list::<Requests>(view, "", None, BATCH)?,
-                event::after(
-                    view,
-                    queue.events.unwrap_or(event::chain(view)?.last),
-                    BATCH,
-                    is_new,
-                )?,
-            ))
-        })?;
-        let mut images: BTreeSet<Image> = requests
-            .iter()
-            .filter_map(|request| parse_image_name(&request.name))
-            .collect();
-        queue.events = Some(pushed.cursor);
-        for (name, digest) in pushed.events.iter().filter_map(|event| {
-            Some((
-                event::repository(event)?,
-                Digest::parse(&event.digest).ok()?,
-            ))
-        }) {
-            if !self.rules(&name)?.scans.is_empty() {
-                for digest in self.images(&name, digest).await? {
-                    if self.due_since_ms(&name, digest).await?.is_some() {
-                        images.insert((name.clone(), digest));
-                    }
-                }
-            }
-        }
-        if images.is_empty() {
-            images = self.next_due(&mut queue.due, few).await?;
-        }
-        Ok(images)
+        let rules = self.local.scan(first_of_admin).await?;
+        rules.is_empty().then_some(()).ok_or(RoundError::NoScanner)
     }
 
     /// Scans one image and stores the result. If the scan fails, its error is stored alongside the findings of the last
@@ -188,16 +163,22 @@ impl Policies {
             self.local.acting_as(SCANNER.to_owned()),
         );
         let request = local.look(|view| resource::get::<Requests>(view, &key))?;
-        if let Some(image) = optional(local.manifest(&name, &Reference::Digest(digest)).await)? {
+        let before = local.look(|view| own_result(view, &name, &digest))?;
+        let is_satisfied = before.is_some()
+            && request
+                .as_ref()
+                .is_some_and(|one| one.body.wants_first_scan);
+        if !is_satisfied
+            && let Some(image) = optional(local.manifest(&name, &Reference::Digest(digest)).await)?
+        {
             let scanned = match trivy {
                 Some(trivy) => trivy.scan(&name, &image).await,
                 None => Err(ScanError::Failed("the leader has no scan.trivy".to_owned())),
             };
             let now_ms = self.clock.unix_ms();
-            let result = match scanned {
+            let mut result = match scanned {
                 Ok((result, reports)) => {
-                    // Do not attach reports in a pull-through cache, which must contain only content from its upstream.
-                    if self.cache.cached_target(&name)?.is_none()
+                    if self.needs_reports(&name, &digest, &result)?
                         && let Err(error) = attach(&local, &name, &image, reports).await
                     {
                         tracing::warn!(repository = %name, %digest, %error, "failed to store the reports of a scan");
@@ -210,26 +191,12 @@ impl Policies {
                 }
                 Err(error) => {
                     tracing::warn!(repository = %name, %digest, %error, "failed to scan an image");
-                    let before = local.look(|view| resource::get::<ScanResults>(view, &key))?;
-                    ScanResult {
-                        is_unscannable: matches!(error, ScanError::Unscannable(_)),
-                        error: format!("{:.1000}", error.to_string()),
-                        ..before.map(|stored| stored.body).unwrap_or_default()
-                    }
+                    with_failure(before.unwrap_or_default(), &error)
                 }
             };
-            drop(
-                local
-                    .propose(resource::put::<ScanResults>(
-                        &key,
-                        ScanResult {
-                            attempted_unix_ms: now_ms,
-                            ..result
-                        },
-                        None,
-                    )?)
-                    .await?,
-            );
+            result.attempted_unix_ms = now_ms;
+            let command = local.look(|view| store_command(view, &key, result))??;
+            drop(local.propose(command).await?);
         }
         if let Some(request) = request {
             // Delete the request only if its revision is unchanged, so that a new request made during the scan stays
@@ -241,6 +208,43 @@ impl Policies {
             );
         }
         Ok(())
+    }
+
+    /// Returns true if the reports of a successful scan should be attached to the image, because its findings have changed
+    /// or a report is missing.
+    fn needs_reports(
+        &self,
+        name: &RepositoryName,
+        digest: &Digest,
+        result: &ScanResult,
+    ) -> Result<bool> {
+        // A pull-through cache must contain only content from its upstream.
+        if self.cache.cached_target(name)?.is_some() {
+            return Ok(false);
+        }
+        self.local.look(|view| {
+            let referrers = query::referrers(view, name, digest, None, None, REFERRERS_MAX)?;
+            let ours = referrers
+                .iter()
+                .filter(|one| one.annotations.contains_key(OURS));
+            Ok(ours.count() != REPORTS || !is_unchanged(view, &image_name(name, digest), result)?)
+        })
+    }
+}
+
+/// Adds a failed attempt to an image's result. Only failures that the image caused lengthen the back-off, so that scans
+/// resume soon after a broken scanner is repaired.
+pub(super) fn with_failure(before: ScanResult, error: &ScanError) -> ScanResult {
+    let is_unscannable = matches!(error, ScanError::Unscannable(_));
+    ScanResult {
+        is_unscannable,
+        failures: if is_unscannable {
+            before.failures.saturating_add(1)
+        } else {
+            0
+        },
+        error: format!("{:.1000}", error.to_string()),
+        ..before
     }
 }
 
@@ -302,7 +306,7 @@ async fn attach(
         stored.push(document.digest);
     }
     for referrer in
-        local.look(|view| query::referrers(view, name, &image.digest, None, None, 1000))?
+        local.look(|view| query::referrers(view, name, &image.digest, None, None, REFERRERS_MAX))?
     {
         if referrer.annotations.contains_key(OURS) && !stored.contains(&referrer.digest) {
             drop(

@@ -1,0 +1,135 @@
+//! Decides which image to scan next: first those that somebody waits for, then new ones, and then the most overdue
+//! rescans. Rescans also get a fixed share of the scans, so that requests and pushes cannot starve them.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use metadata::event::{self, Event};
+use metadata::policy::parse_image_name;
+use metadata::resource;
+use mirror::Result;
+use oci::Digest;
+
+use super::Requests;
+use super::due::{DueImages, Image};
+use crate::Policies;
+
+/// While rescans are due, at least one of this many scans is a rescan.
+const RESCAN_SHARE: u32 = 4;
+/// The number of requests or events that are read at once.
+pub(super) const BATCH: usize = 64;
+
+#[derive(Default)]
+pub(super) struct Queue {
+    /// The cursor of the last event that was handled. If `None`, only future events are handled.
+    events: Option<u64>,
+    /// The images that the handled events have added, oldest first.
+    pushed: VecDeque<Image>,
+    pub(super) due: DueImages,
+    /// The number of scans since rescans last had their turn.
+    since_rescan: u32,
+}
+
+impl Queue {
+    /// Returns true if the scan job should continue without a pause.
+    pub(super) fn has_work(&self) -> bool {
+        !self.pushed.is_empty() || self.due.has_work()
+    }
+}
+
+fn adds_image(event: &Event) -> bool {
+    matches!(
+        event.action.as_str(),
+        "manifest.push" | "manifest.restore" | "tag.set" | "tag.restore"
+    )
+}
+
+impl Policies {
+    /// Returns the next image to scan. Skips the images in `taken`, whose scans may still be running.
+    pub(super) async fn next_image(
+        &self,
+        queue: &mut Queue,
+        taken: &BTreeSet<Image>,
+    ) -> Result<Option<Image>> {
+        loop {
+            match self.next_candidate(queue, taken).await? {
+                Some(image) if taken.contains(&image) => {}
+                next => return Ok(next),
+            }
+        }
+    }
+
+    async fn next_candidate(
+        &self,
+        queue: &mut Queue,
+        taken: &BTreeSet<Image>,
+    ) -> Result<Option<Image>> {
+        // Fix the cursor before the first pass, which finds only the images that were pushed before it.
+        if queue.events.is_none() {
+            queue.events = Some(self.local.look(event::chain)?.last);
+        }
+        queue.since_rescan += 1;
+        if queue.since_rescan >= RESCAN_SHARE {
+            queue.since_rescan = 0;
+            self.advance_pass(&mut queue.due).await?;
+            if let Some(image) = self.next_rescan(&mut queue.due).await? {
+                return Ok(Some(image));
+            }
+        }
+        if let Some(image) = self.next_requested(taken)? {
+            return Ok(Some(image));
+        }
+        if let Some(image) = self.next_pushed(queue).await? {
+            return Ok(Some(image));
+        }
+        self.advance_pass(&mut queue.due).await?;
+        if let Some(image) = self.next_unscanned(&mut queue.due).await? {
+            return Ok(Some(image));
+        }
+        queue.since_rescan = 0;
+        self.next_rescan(&mut queue.due).await
+    }
+
+    /// Returns the image of the oldest request among the first few.
+    fn next_requested(&self, taken: &BTreeSet<Image>) -> Result<Option<Image>> {
+        let limit = BATCH + taken.len();
+        let mut requests = self
+            .local
+            .look(|view| resource::list::<Requests>(view, "", None, limit))?;
+        requests.sort_by_key(|request| request.revision);
+        let mut images = requests
+            .iter()
+            .filter_map(|request| parse_image_name(&request.name));
+        Ok(images.find(|image| !taken.contains(image)))
+    }
+
+    /// Returns the oldest newly pushed image that is due for a scan.
+    async fn next_pushed(&self, queue: &mut Queue) -> Result<Option<Image>> {
+        loop {
+            while let Some((name, digest)) = queue.pushed.pop_front() {
+                if self.due_since_ms(&name, digest).await?.is_some() {
+                    return Ok(Some((name, digest)));
+                }
+            }
+            let cursor = queue.events.unwrap_or_default();
+            let page = self
+                .local
+                .look(|view| event::after(view, cursor, BATCH, adds_image))?;
+            for event in &page.events {
+                if let (Some(name), Ok(digest)) =
+                    (event::repository(event), Digest::parse(&event.digest))
+                    && !self.rules(&name)?.scans.is_empty()
+                {
+                    let images = self.images(&name, digest).await?;
+                    queue
+                        .pushed
+                        .extend(images.into_iter().map(|image| (name.clone(), image)));
+                }
+            }
+            queue.events = Some(page.cursor);
+            if queue.pushed.is_empty() && page.events.len() < BATCH {
+                return Ok(None);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}
