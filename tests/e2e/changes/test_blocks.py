@@ -4,9 +4,10 @@ import json
 from pathlib import Path
 
 from harness import artifacts
-from harness.cluster import Cluster, binary
+from harness.cluster import Cluster, binary, wait_for
 from harness.logins import add_user, basic, bearer, caller, remote
 from harness.probes import admin, attempt, wait_for_level
+from harness.regions import form
 from harness.registry import OCI_INDEX, OCI_MANIFEST, descriptor, encode, expect, sha256
 from harness.shell import run
 
@@ -140,3 +141,15 @@ def test_a_cache_refuses_a_digest_that_it_has_never_stored():
         references = ("bad", "multi", bad["digest"], "good")
         for _ in range(2):
             assert [registry.manifest("up/app", one).status for one in references] == [403, 403, 403, 200]
+
+
+def test_an_edge_refuses_an_image_that_it_has_cached():
+    with Cluster(2, start=False) as cluster:
+        form(cluster, ["eu"], ["shop"])
+        voter, edge = cluster.nodes
+        wait_for_level(voter, 7)
+        digest = artifacts.image(voter.registry(), "app", "v1")["digest"]
+        wait_for(lambda: edge.registry().manifest("app", "v1").status == 200, "the edge serves the image", 20)
+        admin(voter, "manifest", "block", "app:v1", "--reason", "malware")
+        wait_for(lambda: edge.registry().manifest("app", digest).status == 403, "the edge applies the block", 20)
+        assert "malware" in expect(edge.registry().manifest("app", "v1"), 403).body.decode()

@@ -237,7 +237,7 @@ def filled(text, words):
 
 def without_times(text):
     """Removes the values that change between two requests, and the notes about how a name was read."""
-    text = re.sub(r'"notes": \[[^]]*]|existed at \S+', "", text)
+    text = re.sub(r'"notes": \[[^]]*]|\d{4}-\d\d-\d\dT[\d:]+Z', "", text)
     return re.sub(r'"(\w+_ms|latest|next|revision|id|snapshot_id|\w*room_bytes|free_bytes)": ?[^,\n]+', "", text)
 
 
