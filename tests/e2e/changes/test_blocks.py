@@ -3,6 +3,8 @@
 import json
 from pathlib import Path
 
+import pytest
+
 from harness import artifacts
 from harness.cluster import Cluster, binary, wait_for
 from harness.logins import add_user, basic, bearer, caller, remote
@@ -101,6 +103,7 @@ def test_a_block_covers_all_of_an_owners_patterns_and_the_audit_log_finds_it(nod
     assert admin(node, "audit", "list", "--action", "push", "--target", digest)[0]["target"] == images[0]
 
 
+@pytest.mark.full
 def test_an_index_that_is_too_large_to_check_is_refused(node, root, name):
     registry = caller(basic("root", root), node)
     bad = artifacts.image(registry, name, "bad")

@@ -254,9 +254,11 @@ def test_a_command_takes_every_spelling(node, words, argument):
         typed = [word.replace("{}", filled(spelling, words)) for word in shlex.split(filled(line, words))]
         return run(binary("clusterctl"), "--endpoints", node.grpc, "-o", "json", *typed, check=False, stdin="x")
 
+    # Two real changes of one resource at the same time would conflict.
+    workers = 2 if "--dry-run" in line or OFFLINE in line else 1
     for kind in kinds.split():
         spellings = SPELLINGS[kind.lstrip("!")]
-        with ThreadPoolExecutor(2) as pool:
+        with ThreadPoolExecutor(workers) as pool:
             usual, *others = pool.map(answer, spellings)
         assert "--help" not in usual.stderr, usual.stderr
         assert not re.fullmatch(r"\[\]\s*", usual.stdout), "an empty answer would equal that of any wrong spelling"
