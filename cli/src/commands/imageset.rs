@@ -214,29 +214,29 @@ async fn wait(
 ) -> Result<ImageSetStatus, CommandError> {
     let (started, mut reported) = (Instant::now(), Instant::now());
     let mut all_reached = started;
-    loop {
-        let set = fetch(endpoints, name, false)
-            .await?
-            .pop()
-            .unwrap_or_default();
+    let mut is_over = |set: &ImageSetStatus| {
         let has_edge = |state| set.edges.iter().any(|edge| edge.state == state);
         if !has_edge("unreachable") {
             all_reached = Instant::now();
         }
         let expects_edge = has_edge("unreachable") && all_reached.elapsed() < EDGE_SILENCE_MAX;
-        if (set.is_finished && !has_edge("fetching") && !expects_edge)
-            || started.elapsed() >= timeout
-        {
-            return Ok(fetch(endpoints, name, true)
-                .await?
-                .pop()
-                .unwrap_or_default());
+        (set.is_finished && !has_edge("fetching") && !expects_edge) || started.elapsed() >= timeout
+    };
+    let status = async |with_images| {
+        let mut sets = fetch(endpoints, name, with_images).await?;
+        Ok::<_, CommandError>(sets.pop().unwrap_or_default())
+    };
+    loop {
+        if is_over(&status(false).await?) {
+            // The states of the images are expensive, so they are read only at the end. An edge may have changed its
+            // state between the two reads, and the status that is returned must decide.
+            let set = status(true).await?;
+            if is_over(&set) {
+                return Ok(set);
+            }
         } else if reported.elapsed() >= PROGRESS_INTERVAL {
             reported = Instant::now();
-            fetch(endpoints, name, true)
-                .await?
-                .iter()
-                .for_each(|set| eprintln!("clusterctl: {}", summary(set)));
+            eprintln!("clusterctl: {}", summary(&status(true).await?));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -287,6 +287,8 @@ fn summary(set: &ImageSetStatus) -> String {
             .map(|state| format!("{} {state}", count(state)))
             .chain(edges(set)),
     );
+    let unready = set.edges.iter().find(|edge| edge.state != "ready");
+    parts.extend(unready.map(|edge| format!("node {} is {}", edge.node_id, edge.state)));
     parts.extend(empty_regions(set).map(|region| format!("no edge in {}", printable(region))));
     parts.extend((!set.is_finished).then(|| "still resolving".to_owned()));
     parts.join(", ")

@@ -251,12 +251,12 @@ impl Registry {
     /// Returns false if `node` has not responded to recent pings. Returns true for a node that this node does not ping;
     /// [`metadata::edges::silent`] covers those.
     pub fn has_contact(&self, node: NodeId) -> bool {
+        // A node that this node has only begun to ping has no offer yet, and is silent only since that first ping.
+        let offered = self.replication.downloads(node).map(|(_, silence)| silence);
+        let silence = offered.or_else(|| Some(self.peers.contact(node)?.silence()));
         node == self.log.node_id()
             || !self.peers.is_pinged(node)
-            || self
-                .replication
-                .downloads(node)
-                .is_some_and(|(_, silence)| silence < SILENCE_MAX)
+            || silence.is_none_or(|silence| silence < SILENCE_MAX)
     }
 
     fn sets_version(&self) -> Option<Version> {
