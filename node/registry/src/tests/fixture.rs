@@ -131,6 +131,8 @@ impl Cluster {
         let options = BlobOptions {
             inline_limit_bytes: SMALL_BYTES,
             batch_bytes: 1024,
+            // By default there is no trash on a disk that is nearly full, which the machine's disk may be.
+            trash_min_free_bytes: Some(0),
             ..options
         };
         let until = runtime::now() + PATIENCE;

@@ -386,7 +386,6 @@ async fn the_disk_has_its_space_back_when_the_time_in_the_trash_is_over() {
         let mut cluster = Cluster::on_disk_with(0, 1, 1, at_once());
         cluster.log = metadata::memory::MemoryLog::with_nodes(&[NodeId(1)], 1, 1).unwrap();
         let options = storage::blob::BlobOptions {
-            trash_min_free_bytes: Some(0),
             trash_ttl: std::time::Duration::from_millis(if is_over { 100 } else { 86_400_000 }),
             ..storage::blob::BlobOptions::default()
         };

@@ -191,7 +191,8 @@ async fn a_node_that_rejoins_has_its_blobs_counted_before_any_is_swept_or_fetche
 async fn a_cached_blob_becomes_a_copy_when_no_other_is_left() {
     let mut cluster = cluster();
     cluster.cache_max_bytes = 1 << 30;
-    let blobs = cluster.open_directory(NodeId(6));
+    // A holder caches only while a tenth of its disk is free, so the test must not use the machine's disk.
+    let blobs = std::sync::Arc::new(storage::blob::MemoryBlobs::new());
     let profile = NodeProfile {
         region: "asia".to_owned(),
         ..NodeProfile::default()
