@@ -32,37 +32,43 @@ pub(super) struct Aged {
     pub(super) record: TagRecord,
     /// The time at which the tag was set in this cluster.
     pub(super) arrived: Stamp,
+    /// The time at which the tag first got its current digest in this cluster. It is earlier than `arrived` after a rewind.
+    first_set: Stamp,
     origin: Origin,
     /// The sort key. A newer tag has a greater key.
     key: (u64, LogIndex),
 }
 
 impl Aged {
-    fn new(tag: Tag, record: TagRecord, last: Option<TagChange>, now_ms: u64) -> Aged {
-        let arrived_ms = last.as_ref().map_or(now_ms, |change| change.proposed_at.0);
-        let log_time = last.as_ref().and_then(|change| change.log_time);
-        let origin = match last.map(|last| last.source_time.map(|time| time.0)) {
+    /// `last` is the tag's last change, and the stamp of the change that it repeats (see [`first_set`]).
+    fn new(tag: Tag, record: TagRecord, last: Option<(TagChange, Stamp)>, now_ms: u64) -> Aged {
+        let now = Stamp {
+            unix_ms: now_ms,
+            log_time: None,
+        };
+        let (arrived, first_set) = last
+            .as_ref()
+            .map_or((now, now), |(last, first)| (stamp(last), *first));
+        let origin = match last.map(|(last, _)| last.source_time.map(|time| time.0)) {
             None | Some(Some(0)) => Origin::Unknown,
-            Some(Some(time_ms)) => Origin::Dated(time_ms.min(arrived_ms)),
+            Some(Some(time_ms)) => Origin::Dated(time_ms.min(first_set.unix_ms)),
             Some(None) => Origin::Here,
         };
         Aged {
             tag,
             record,
-            arrived: Stamp {
-                unix_ms: arrived_ms,
-                log_time,
-            },
+            arrived,
+            first_set,
             origin,
-            key: (arrived_ms, record.index),
+            key: (arrived.unix_ms, record.index),
         }
     }
 
     /// Returns a lower bound on the tag's age. For an imported tag, this includes the age that it had on arrival. The
     /// result is capped in case the clock was ahead at the time of the import.
     pub(super) fn age_ms(&self, now: Now) -> u64 {
-        now.age_ms(self.arrived)
-            .saturating_add(self.arrived.unix_ms - self.pushed_ms())
+        now.age_ms(self.first_set)
+            .saturating_add(self.first_set.unix_ms - self.pushed_ms())
             .min(now.unix_ms.saturating_sub(self.pushed_ms()))
     }
 
@@ -70,9 +76,30 @@ impl Aged {
     fn pushed_ms(&self) -> u64 {
         match self.origin {
             Origin::Dated(time_ms) => time_ms,
-            Origin::Here | Origin::Unknown => self.arrived.unix_ms,
+            Origin::Here | Origin::Unknown => self.first_set.unix_ms,
         }
     }
+}
+
+fn stamp(change: &TagChange) -> Stamp {
+    Stamp {
+        unix_ms: change.proposed_at.0,
+        log_time: change.log_time,
+    }
+}
+
+/// Returns the time of the change from which a rewind took the tag's age, or that of `last` if there is none.
+///
+/// Only the wall clock separates a rewind from the time that it records, and that clock may have been wrong. The earlier
+/// change has a log time too.
+fn first_set(last: &TagChange, history: &[TagChange]) -> Stamp {
+    let is_repeated = |earlier: &&TagChange| {
+        earlier.digest == last.digest
+            && last.source_time.is_some_and(|time| {
+                time.0 > 0 && time == earlier.source_time.unwrap_or(earlier.proposed_at)
+            })
+    };
+    stamp(history.iter().rfind(is_repeated).unwrap_or(last))
 }
 
 /// Returns the tags of a repository, newest first.
@@ -85,7 +112,10 @@ pub(super) fn newest_first(
     let mut last_changes = HashMap::new();
     query::tag_histories(view, name, |tag, history| {
         let last = mirror::dated(history).filter(|last| last.digest.is_some());
-        last_changes.extend(last.map(|last| (tag, last)));
+        if let Some(last) = last {
+            let first = first_set(&last, history);
+            last_changes.insert(tag, (last, first));
+        }
     })?;
     let tags = query::tags_set_since(view, name, LogIndex(0), None, usize::MAX)?.into_iter();
     let (mut dated, mut others): (Vec<_>, Vec<_>) = tags

@@ -115,6 +115,40 @@ fn run(images: &Images) -> Vec<Tag> {
 }
 
 #[test]
+fn a_rewind_under_a_wrong_clock_does_not_age_its_tag() {
+    for rewound_on in [TODAY + 10, TODAY - 10] {
+        let images = Images::new("app");
+        push(&images, TODAY - 1, "older");
+        push(&images, TODAY, "live");
+        images.push(images.image("bad", &[], &["live"]));
+        let back = TagUpdate {
+            tag: tag("live"),
+            digest: Some(Images::digest("live")),
+            exists: true,
+            source_time: Some(Timestamp(TODAY * DAY_MS)),
+        };
+        on(rewound_on, &images).apply(Command::Publish(Publish {
+            repositories: vec![TagUpdates {
+                repository: images.name.clone(),
+                tags: vec![back],
+            }],
+            planned_at: metadata::view::MetadataView::applied(&images.log.snapshot()),
+            ..Publish::default()
+        }));
+        let view = images.log.snapshot();
+        let now = Now::read(&view, rewound_on.max(TODAY) * DAY_MS).unwrap();
+        let newest = super::age::newest_first(&view, &images.name, now.unix_ms)
+            .unwrap()
+            .remove(0);
+        assert_eq!(
+            (newest.age_ms(now) / DAY_MS, newest.tag),
+            (0, tag("live")),
+            "{rewound_on}"
+        );
+    }
+}
+
+#[test]
 fn owners_decide_only_the_tags_that_no_administrator_covers() {
     for (owner_keeps, left) in [(0, &["pr-2", "v1"][..]), (9, &["pr-2", "v1", "v2"])] {
         let images = Images::new("app");
