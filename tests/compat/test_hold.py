@@ -14,6 +14,8 @@ from versions import LEVEL, LEVELS
 NEEDS_LEVEL_7 = (
     "manifest block app:v0 --reason old",
     "grant add user:eve auditor *",
+    "scan set app --block high --ignore-unfixed",
+    "webhook add refused http://127.0.0.1:9 --format cloudevents --action scan.refuse",
     "webhook add chat http://127.0.0.1:9 --format slack",
     "webhook add deploy http://127.0.0.1:9 --action tag.update",
 )

@@ -41,7 +41,9 @@ impl EventFilter {
     fn matches_origin(&self, event: &Event) -> bool {
         names::is_actor(&self.principal, &event.principal)
             && event.unix_ms >= self.since_unix_ms
-            && !(self.hides_scanner && event.principal == metadata::apply::SCANNER)
+            && !(self.hides_scanner
+                && event.principal == metadata::apply::SCANNER
+                && event.action != event::SCAN_REFUSAL)
     }
 }
 
@@ -165,6 +167,7 @@ impl Admin {
             action: action.to_owned(),
             target: target.to_string(),
             detail: detail.to_owned(),
+            ..RecordEvent::default()
         };
         let (admin, name) = (self.clone(), principal.name().to_owned());
         let recorded =

@@ -69,8 +69,14 @@ impl Admin {
                     principal.require(&name, Role::Pull)
                 }
             };
+            // Whoever may pull from a repository may also read why its tags are refused.
+            let repository = if event.action == event::SCAN_REFUSAL {
+                oci::RepositoryName::parse(&event.target).ok()
+            } else {
+                event::repository(event)
+            };
             is_admin
-                || event::repository(event)
+                || repository
                     .map(is_allowed)
                     .is_some_and(|allowed| allowed.is_ok())
         };

@@ -317,6 +317,7 @@ impl Admin {
                 repositories: request.repositories,
                 is_login,
                 issued_unix_ms,
+                creator: principal.name().to_owned(),
             };
             let put = resource::put::<Tokens>(&reply.id, token, Some(ABSENT))?;
             Ok(Vec::from_iter(expired.into_iter().chain([put])).into())

@@ -128,6 +128,7 @@ impl Autopilot {
             action: format!("autopilot.{action}"),
             target,
             detail,
+            ..RecordEvent::default()
         };
         self.propose(Command::RecordEvent(event), PRINCIPAL).await
     }

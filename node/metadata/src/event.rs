@@ -44,6 +44,9 @@ pub const BY_RETENTION: &str = "by retention";
 /// The action of the event that warns of a nearly full quota. Its target is the quota's repository pattern.
 pub const QUOTA_WARNING: &str = "quota.warning";
 
+/// The action of the event for tags that could be pulled, and that a scan rule now refuses. Its target is the repository.
+pub const SCAN_REFUSAL: &str = "scan.refuse";
+
 /// A pseudo-action for filters: it matches every event for which [`updated_tags`] returns a tag. No stored event has
 /// this action.
 pub const TAG_UPDATE: &str = "tag.update";
@@ -122,14 +125,18 @@ pub fn repository(event: &Event) -> Option<RepositoryName> {
         .filter(|_| matches!(object, "blob" | "manifest" | "tag"))
 }
 
+/// Returns true if the event adds an image to a repository, or points tags to one.
+pub fn adds_image(event: &Event) -> bool {
+    matches!(
+        event.action.as_str(),
+        "manifest.push" | "manifest.restore" | "tag.set" | "tag.restore"
+    )
+}
+
 /// Returns the tags to which the event gave a new image, whether by a push, a release, an import or a restore. Tags that
 /// already had that image are left out, and so are the tags of signatures and other attachments.
 pub fn updated_tags(view: &dyn MetadataView, event: &Event) -> Result<Vec<Tag>, ViewError> {
-    let sets_tags = matches!(
-        event.action.as_str(),
-        "manifest.push" | "manifest.restore" | "tag.set" | "tag.restore"
-    );
-    let Some(name) = repository(event).filter(|_| sets_tags) else {
+    let Some(name) = repository(event).filter(|_| adds_image(event)) else {
         return Ok(Vec::new());
     };
     let (mut updated, next) = (Vec::new(), LogIndex(event.revision + 1));

@@ -93,6 +93,15 @@ pub const WEBHOOK_FORMATS_LEVEL: u32 = 7;
 /// From this level on, every node reads a scan result together with its status, and purges both with the manifest.
 pub const SCAN_STATUS_LEVEL: u32 = 7;
 
+/// From this level on, every node lets a scan rule ignore the findings that have no fix.
+pub const UNFIXED_LEVEL: u32 = 7;
+
+/// From this level on, a recorded event can name an image and its tags.
+pub const REFUSAL_EVENTS_LEVEL: u32 = 7;
+
+/// From this level on, a push that may only create tags may move the tags of signatures and other attachments.
+pub(crate) const ATTACHMENT_TAGS_LEVEL: u32 = 7;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",
@@ -165,6 +174,9 @@ impl Command {
             Command::ChangeResources(change) => {
                 let levels = change.puts.iter().map(|put| put.feature_level);
                 levels.fold(RESOURCES_LEVEL, u32::max)
+            }
+            Command::RecordEvent(event) if !(event.digest.is_empty() && event.tags.is_empty()) => {
+                REFUSAL_EVENTS_LEVEL
             }
             Command::DeleteResource(_)
             | Command::RecordEvent(_)

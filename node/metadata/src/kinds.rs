@@ -156,6 +156,7 @@ pub const KINDS: &[Declaration] = &[
     kind("scan-status", Backup::Records, Restore::Kept, Readers::Cluster, "scan results and queued scans"),
     kind("scan-database", Backup::Records, Restore::Kept, Readers::Cluster, "scan results and queued scans"),
     kind("scan-request", Backup::Records, Restore::Kept, Readers::Cluster, "scan results and queued scans"),
+    kind("scan-expiry", Backup::Records, Restore::Kept, Readers::Cluster, "scan results and queued scans"),
     kind("release", Backup::Records, Restore::Kept, Readers::AuditLog, "releases"),
     kind("forgotten-tags", Backup::Records, Restore::Kept, Readers::Cluster, "how far tag history reaches"),
     kind("snapshot-export", Backup::Records, Restore::Kept, Readers::AuditLog, "past exports and imports"),

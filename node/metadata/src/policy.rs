@@ -9,6 +9,7 @@ use proto::resource::{
 };
 
 pub use self::copies::repositories_with;
+use crate::feature_level::{self, ATTACHMENT_TAGS_LEVEL};
 use crate::ids::LogIndex;
 use crate::resource::{self, Invalid, Kind, Stored};
 use crate::view::{MetadataView, ViewError};
@@ -207,6 +208,12 @@ pub(crate) fn immutable_rules<'r>(
     rules.iter().filter(move |rule| {
         glob_matches(patterns(&rule.name).1, tag.as_str()) && tag.attachment().is_none()
     })
+}
+
+/// Returns true if the role `create` may move `tag`. It may move the same tags that immutability
+/// rules leave out, because each new signature or attestation moves them.
+pub fn may_move_on_create(view: &dyn MetadataView, tag: &Tag) -> Result<bool, ViewError> {
+    Ok(tag.attachment().is_some() && feature_level::is_active(view, ATTACHMENT_TAGS_LEVEL)?)
 }
 
 /// Returns the name of the first rule among `rules` that makes `tag` immutable.

@@ -124,6 +124,14 @@ fn is_typed_as_image(manifest: &Manifest) -> bool {
         || config.starts_with("application/vnd.docker.")
 }
 
+/// Returns true if the media types are those of a machine-learning model. This only chooses the words of a refusal, and
+/// exempts nothing: runtimes that pull lazily find a layer's files from its end, so its first bytes cannot show that it is
+/// harmless.
+pub(crate) fn claims_to_be_model(manifest: &Manifest) -> bool {
+    let mut types = manifest.blobs().map(|blob| blob.media_type.as_str());
+    types.any(|name| name.contains(".model") || name.starts_with("application/vnd.docker.ai."))
+}
+
 /// Returns the layer digests of a manifest that declares itself an attachment, such as a signature. Returns `None` for
 /// other manifests, and if the layers cannot be inspected.
 fn attached_layers(manifest: &Manifest) -> Option<Vec<Digest>> {

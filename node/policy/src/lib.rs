@@ -29,6 +29,7 @@ pub use error::PolicyError;
 pub use exceptions::{Action, Login, ManifestRequest};
 pub use forecast::Forecast;
 pub use gate::{Pull, Requester, Rules};
+pub use pulls::recorded_pulls;
 
 const QUOTA_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -82,6 +83,10 @@ impl Policies {
             policies.clone().retain_on_schedule(work.clone()),
         );
         work.background("scan images", policies.clone().scan_forever(work.clone()));
+        work.background(
+            "report expired allowances",
+            policies.clone().announce_expiries_forever(work.clone()),
+        );
         policies
     }
 

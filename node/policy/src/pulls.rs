@@ -1,7 +1,7 @@
 //! Tracks when each manifest was last pulled. Each node buffers its pulls in memory and writes them to the log in
 //! batches.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,6 +53,41 @@ pub(crate) fn stamp(pull: LastPull) -> Stamp {
         unix_ms: pull.unix_ms,
         log_time: pull.log_time_ms.map(LogTime),
     }
+}
+
+/// Returns the manifests whose pulls count as pulls of an image: the image itself first, and then its platforms.
+fn parts(
+    view: &dyn MetadataView,
+    repository: &RepositoryName,
+    digest: Digest,
+) -> std::result::Result<Vec<Digest>, ViewError> {
+    let (mut parts, mut seen, mut next) = (vec![digest], BTreeSet::from([digest]), 0);
+    while let Some(part) = parts.get(next) {
+        let listed = query::references(view, repository, part)?.unwrap_or_default();
+        parts.extend(
+            listed
+                .manifests
+                .into_iter()
+                .filter(|child| seen.insert(*child)),
+        );
+        next += 1;
+    }
+    Ok(parts)
+}
+
+/// Returns the pulls of an image and of its platforms that the nodes have written to the log.
+pub fn recorded_pulls(
+    view: &dyn MetadataView,
+    repository: &RepositoryName,
+    digest: Digest,
+) -> std::result::Result<Vec<LastPull>, ViewError> {
+    let mut pulls = Vec::new();
+    for part in parts(view, repository, digest)? {
+        pulls.extend(
+            resource::get::<Pulls>(view, &image_name(repository, &part))?.map(|stored| stored.body),
+        );
+    }
+    Ok(pulls)
 }
 
 #[derive(Default)]
@@ -153,6 +188,20 @@ impl Policies {
             stored.unwrap_or_default(),
             pending.unwrap_or_default(),
         ))
+    }
+
+    /// Returns [`Policies::pulls_of`] for an image and for each platform manifest below it. A client may pull a platform
+    /// directly by its digest, and the image is then in use too.
+    pub fn pulls_with_platforms(
+        &self,
+        view: &dyn MetadataView,
+        repository: &RepositoryName,
+        digest: Digest,
+    ) -> std::result::Result<Vec<LastPull>, ViewError> {
+        let parts = parts(view, repository, digest)?.into_iter();
+        parts
+            .map(|part| self.pulls_of(view, repository, part))
+            .collect()
     }
 
     pub(crate) async fn record_pulls(self: Arc<Self>, work: Shutdown) {

@@ -42,6 +42,11 @@ impl AllowedHosts {
         Ok(webhook.team.is_empty() || AllowedHosts::allow(view, &webhook.url)?)
     }
 
+    /// Returns true if the allowlist entry `name` matches the host of `url`.
+    pub fn covers(name: &str, url: &str) -> bool {
+        allows(name, url)
+    }
+
     /// Returns true if an administrator has allowed the host of `url`.
     pub fn allow(view: &dyn MetadataView, url: &str) -> Result<bool, ViewError> {
         let entries = resource::list::<AllowedHosts>(view, "", None, usize::MAX)?;

@@ -1,9 +1,8 @@
 //! The resource kinds that store webhooks and their delivery progress.
 
 use access::Name;
-use metadata::event::{self, Event, QUOTA_WARNING, TAG_UPDATE};
+use metadata::event::{self, Event, QUOTA_WARNING, SCAN_REFUSAL, TAG_UPDATE};
 use metadata::feature_level::{RESOURCES_LEVEL, WEBHOOK_FORMATS_LEVEL};
-use metadata::kinds::KINDS;
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, Invalid, Kind};
 use metadata::view::{MetadataView, ViewError};
@@ -14,16 +13,9 @@ use proto::resource::{Webhook, WebhookProgress};
 use crate::endpoint;
 use crate::envelope::Format;
 
-const DEFAULT_ACTIONS: [&str; 2] = ["manifest.*", "tag.*"];
+const DEFAULT_ACTIONS: &[&str] = &["manifest.*", "tag.*"];
 /// The default actions of a Slack webhook. People read these messages, so signatures and scan reports would be noise.
-const DEFAULT_SLACK_ACTIONS: [&str; 2] = [TAG_UPDATE, QUOTA_WARNING];
-/// The action names of all events that concern a repository, separated by spaces.
-const CONTENT_ACTIONS: &str = "blob.push blob.mount blob.delete manifest.push manifest.delete manifest.restore manifest.collect \
-    tag.set tag.delete tag.restore";
-/// The prefixes of cluster-wide action names, such as `gc` in `gc.run`. The names of resource kinds are also valid
-/// prefixes, but are not listed here.
-const OBJECTS: &str =
-    "backup certs cluster content gc leader member node placement rebalance replication scrub";
+const DEFAULT_SLACK_ACTIONS: &[&str] = &[TAG_UPDATE, QUOTA_WARNING, SCAN_REFUSAL];
 const DEFAULT_BACKLOG: u64 = 100_000;
 const PATTERNS_MAX: usize = 64;
 
@@ -67,7 +59,7 @@ impl Kind for Webhooks {
         let has_new_action = body
             .actions
             .iter()
-            .any(|action| [TAG_UPDATE, QUOTA_WARNING].contains(&action.as_str()));
+            .any(|action| [TAG_UPDATE, QUOTA_WARNING, SCAN_REFUSAL].contains(&action.as_str()));
         if has_new_action || body.format == Format::Slack.name() {
             WEBHOOK_FORMATS_LEVEL
         } else {
@@ -112,7 +104,7 @@ pub fn definition(request: &AddWebhookRequest) -> Result<Webhook, Invalid> {
         } else {
             DEFAULT_ACTIONS
         };
-        actions = defaults.map(str::to_owned).into();
+        actions = defaults.iter().map(|action| (*action).to_owned()).collect();
     }
     Ok(Webhook {
         url: endpoint::displayed(&request.url)?,
@@ -127,31 +119,10 @@ pub fn definition(request: &AddWebhookRequest) -> Result<Webhook, Invalid> {
     })
 }
 
-/// Returns the first of the webhook's action patterns that cannot match any event that the webhook may receive.
-pub fn unknown_action(webhook: &Webhook) -> Option<&str> {
-    let any = |known: &str, pattern: &str| known.split(' ').any(|one| glob_matches(pattern, one));
-    webhook.actions.iter().map(String::as_str).find(|pattern| {
-        let object = pattern
-            .split_once('.')
-            .map(|(object, _)| object)
-            .or(pattern.ends_with('*').then_some(*pattern));
-        let is_of_cluster = object.is_some_and(|object| {
-            let mut audited = KINDS.iter().filter(|kind| !kind.is_bookkeeping());
-            any(OBJECTS, object) || audited.any(|kind| glob_matches(object, kind.name))
-        });
-        // The Docker notification format cannot represent a `quota.warning` event.
-        let is_of_quota =
-            glob_matches(pattern, QUOTA_WARNING) && webhook.format != Format::Docker.name();
-        !(*pattern == TAG_UPDATE
-            || is_of_quota
-            || any(CONTENT_ACTIONS, pattern)
-            || (webhook.repositories.is_empty() && is_of_cluster))
-    })
-}
-
 pub(crate) fn wants(view: &dyn MetadataView, webhook: &Webhook, event: &Event) -> bool {
     // The target of a quota's warning is a pattern. It matches only if the webhook covers all of the quota's repositories.
-    let names_repositories = event.action == QUOTA_WARNING || event::repository(event).is_some();
+    let names_repositories = [QUOTA_WARNING, SCAN_REFUSAL].contains(&event.action.as_str())
+        || event::repository(event).is_some();
     let mut patterns = webhook.repositories.iter();
     let is_covered = webhook.repositories.is_empty()
         || (names_repositories && patterns.any(|pattern| glob_matches(pattern, &event.target)));

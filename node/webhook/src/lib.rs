@@ -5,6 +5,7 @@
 //!
 //! This crate must not depend on HTTP servers, gRPC, Raft or the registry.
 
+mod actions;
 mod dispatch;
 mod endpoint;
 mod envelope;
@@ -13,8 +14,9 @@ mod kinds;
 mod slack;
 mod test_delivery;
 
+pub use actions::{unknown_action, unmatched_actions};
 pub use dispatch::Dispatcher;
 pub use endpoint::{DeliveryError, new_secret, secret_name, signing_secret};
 pub use hosts::AllowedHosts;
-pub use kinds::{Progress, Webhooks, definition, statuses, unknown_action};
+pub use kinds::{Progress, Webhooks, definition, statuses};
 pub use test_delivery::TestDelivery;

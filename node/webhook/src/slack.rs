@@ -41,6 +41,7 @@ fn text(event: &Event) -> String {
     let sentence = match event.action.as_str() {
         TEST_ACTION => format!("{who} sent this test of the Argosy webhook {what}"),
         event::QUOTA_WARNING => format!("The quota of {what} is nearly full"),
+        event::SCAN_REFUSAL => format!("Pulls of {what} are now refused"),
         "manifest.push" => format!("{who} pushed {what}"),
         "tag.set" => format!("{who} promoted an image to {what}"),
         "tag.restore" | "manifest.restore" => format!("{who} restored {what}"),

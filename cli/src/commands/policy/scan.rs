@@ -29,6 +29,9 @@ pub(crate) enum Command {
         /// Allow pulls despite this finding until the given date, such as CVE-2026-1234=2027-03-01.
         #[arg(long, value_name = "ID=DATE", value_delimiter = ',')]
         allow: Vec<String>,
+        /// Do not refuse pulls because of findings that have no fix yet. They are still shown.
+        #[arg(long, requires = "block")]
+        ignore_unfixed: bool,
         /// Accounts that may pull images which the rule blocks, such as robot:signer. By default, anyone with push
         /// access may do so if their client identifies itself as cosign or notation.
         #[arg(long, value_name = "SUBJECT", value_delimiter = ',')]
@@ -73,30 +76,46 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
             every,
             block,
             allow,
+            ignore_unfixed,
             exempt,
-        } => save(
-            endpoints,
-            format,
-            "scan",
-            with_exempt(json!({ "repositories": repositories, "every": every, "block": block, "allow": allow }), exempt),
-        )
-        .await,
+        } => {
+            let mut rule = json!({ "repositories": repositories, "every": every, "block": block, "allow": allow });
+            // Older nodes refuse unknown keys, so the key is sent only if it is set.
+            if ignore_unfixed {
+                rule["ignore_unfixed"] = true.into();
+            }
+            save(endpoints, format, "scan", with_exempt(rule, exempt)).await
+        }
         Command::List => {
             list(
                 endpoints,
                 format,
                 "scan",
-                ["repositories", "every", "block", "allow", "exempt", "by_owner"],
+                [
+                    "repositories",
+                    "every",
+                    "block",
+                    "allow",
+                    "exempt",
+                    "by_owner",
+                    "ignore_unfixed",
+                ],
             )
             .await
         }
         Command::Remove { repositories } => remove(endpoints, format, "scan", repositories).await,
         Command::Run { image } => scan_now(endpoints, format, &image).await,
-        Command::Wait { image, timeout } => wait(endpoints, format, &image, Duration::from_millis(timeout)).await,
+        Command::Wait { image, timeout } => {
+            wait(endpoints, format, &image, Duration::from_millis(timeout)).await
+        }
         Command::Show { image: text } => {
             show(
                 format,
-                &connect(endpoints).await?.inspect(request(image(&text)?)).await?.into_inner(),
+                &connect(endpoints)
+                    .await?
+                    .inspect(request(image(&text)?))
+                    .await?
+                    .into_inner(),
             );
             Ok(())
         }

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use access::Role;
-use metadata::policy::{Pulls, image_name};
 use metadata::query::{self, browse};
-use metadata::resource::{self, Invalid};
+use metadata::resource::Invalid;
 use metadata::view::MetadataView;
 use oci::{Digest, RepositoryName, Tag};
 use parking_lot::Mutex;
@@ -158,8 +157,10 @@ impl Catalog {
                         .collect(),
                     image: reader.summary(&digest)?,
                     untagged_ms: since.map(|since| now.0.saturating_sub(since.0)),
-                    pulled_unix_ms: resource::get::<Pulls>(view, &image_name(&name, &digest))?
-                        .map(|pull| pull.body.unix_ms),
+                    pulled_unix_ms: policy::recorded_pulls(view, &name, digest)?
+                        .iter()
+                        .map(|pull| pull.unix_ms)
+                        .max(),
                 });
             }
             Ok(ManifestPage { manifests, next })

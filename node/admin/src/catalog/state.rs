@@ -152,10 +152,15 @@ impl States {
                 Digest::parse(&listed.digest)?,
                 DefaultHasher::new(),
             );
-            let pulls = self.policies.pulls_of(view, name, digest)?;
+            let pulls = self.policies.pulls_with_platforms(view, name, digest)?;
             let mut state = TagState {
-                pulls: pulls.count,
-                pulled_unix_ms: Some(pulls.unix_ms).filter(|ms| *ms > 0),
+                // One pull of a tag requests both the index and a platform, so the counts are not added up.
+                pulls: pulls.first().map_or(0, |own| own.count),
+                pulled_unix_ms: pulls
+                    .iter()
+                    .map(|pull| pull.unix_ms)
+                    .max()
+                    .filter(|ms| *ms > 0),
                 attachments: attachments(view, name, &digest)?,
                 ..protections(&reasons, &tag, digest)?
             };

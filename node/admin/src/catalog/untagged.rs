@@ -62,8 +62,12 @@ fn plan(
                     format!("{name}@{digest}"),
                     if depth == 0 { "" } else { "a platform" },
                 );
-                let pull = policies.map(|policies| policies.pulls_of(view, &name, *digest));
-                if depth == 0 && is_in_use(pull.transpose()?.unwrap_or_default(), now_ms) {
+                if let Some(policies) = policies.filter(|_| depth == 0)
+                    && is_in_use(
+                        &policies.pulls_with_platforms(view, &name, *digest)?,
+                        now_ms,
+                    )
+                {
                     pulled.push(image.clone());
                 }
                 planner.effect(Action::DeleteImage, image, reason);
@@ -97,10 +101,12 @@ fn unsigned_platforms(view: &dyn MetadataView, doomed: &Doomed) -> Result<Pulls>
     Pulls::without(view, gone)
 }
 
-/// Returns true if the image was pulled in the last week. Pulls by tag count too, because a deployment often pins a
+/// Returns true if the image or one of its platforms was pulled in the last week. Pulls by tag count too, because a deployment often pins a
 /// digest while the image is still tagged. An image that has only had HEAD requests, as during a push, is not in use.
-fn is_in_use(pull: LastPull, now_ms: u64) -> bool {
-    pull.count > 0 && now_ms.saturating_sub(pull.unix_ms) < IN_USE_MS
+fn is_in_use(pulls: &[LastPull], now_ms: u64) -> bool {
+    pulls
+        .iter()
+        .any(|pull| pull.count > 0 && now_ms.saturating_sub(pull.unix_ms) < IN_USE_MS)
 }
 
 impl Catalog {

@@ -388,6 +388,7 @@ impl Described for Scans {
             })?,
             exempt: exempt(fields)?,
             by_owner: fields.by_owner()?,
+            ignores_unfixed: fields.flag("ignore_unfixed")?.unwrap_or(false),
         };
         Ok((name, rule))
     }
@@ -415,7 +416,7 @@ impl Described for Scans {
             );
             format!("{}={until}", one.id).replace("T00:00:00Z", "")
         });
-        json!({ "repositories": name, "every": nonzero(rule.interval_ms), "block": rule.block.map(scan::severity_name), "allow": Vec::from_iter(allow), "exempt": rule.exempt })
+        json!({ "repositories": name, "every": nonzero(rule.interval_ms), "block": rule.block.map(scan::severity_name), "allow": Vec::from_iter(allow), "ignore_unfixed": rule.ignores_unfixed.then_some(true), "exempt": rule.exempt })
     }
 
     fn warning(

@@ -95,7 +95,7 @@ impl Described for ImageSets {
             platforms: platforms.to_strings(),
             regions: Vec::from_iter(BTreeSet::from_iter(fields.list("regions")?)),
             team: fields.text("team")?,
-            signer: String::new(),
+            ..ImageSet::default()
         };
         if !set.team.is_empty() {
             set.team.parse::<RepositoryPattern>()?;

@@ -196,7 +196,14 @@ impl Governance {
     ) -> Result<RequestVerdict> {
         let name = &question.name;
         let moved = question.reference.tag().filter(|_| exists);
-        let access = self.judge_role(question, moved.map_or(Role::Create, |_| Role::Push))?;
+        let needs_push = match moved {
+            Some(tag) => !self
+                .admin
+                .look(|view| Ok(metadata::policy::may_move_on_create(view, tag)?))?,
+            None => false,
+        };
+        let access =
+            self.judge_role(question, if needs_push { Role::Push } else { Role::Create })?;
         if !access.is_allowed {
             return verdict("refused", access.reason);
         } else if let Err(refusal) = self.cache.require_pushable(name) {

@@ -145,6 +145,7 @@ async fn an_action_that_no_event_has_is_warned_of() {
         let request = AddWebhookRequest {
             name: "hook".to_owned(),
             url: "http://127.0.0.1:9".to_owned(),
+            format: "cloudevents".to_owned(),
             actions: vec![action.to_owned()],
             repositories: repositories
                 .split_terminator(',')

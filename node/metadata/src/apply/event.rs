@@ -370,7 +370,11 @@ fn of_cluster(command: &Command, response: &Response) -> Option<Event> {
         Command::DeleteResource(c) if c.is_bookkeeping => return None,
         Command::PutResource(c) => put_resource(c),
         Command::DeleteResource(c) => delete_resource(c),
-        Command::RecordEvent(c) => about(&c.action, &c.target, &c.detail),
+        Command::RecordEvent(c) => Event {
+            digest: c.digest.clone(),
+            tags: c.tags.clone(),
+            ..about(&c.action, &c.target, &c.detail)
+        },
         Command::SetReplication(c) => {
             let detail = format!("{} copies, {} to write", c.copies, c.write_copies);
             about("replication.set", "", detail)

@@ -6,7 +6,7 @@ use oci::{Digest, Tag};
 
 use super::{ApplyError, Refusal, Scope, index, keep, quota, restore, review, rules, tag};
 use crate::command::{DeleteManifest, ManifestReference, Precondition, PutManifest};
-use crate::feature_level::{self, GUARDS_LEVEL};
+use crate::feature_level::{self, ATTACHMENT_TAGS_LEVEL, GUARDS_LEVEL};
 use crate::ids::RepositoryId;
 use crate::keep::find_tag_above;
 use crate::key::{self, Reader, Table};
@@ -16,8 +16,8 @@ use crate::record::{
     Referrer, TagRecord,
 };
 use crate::response::{Rejection, Response};
-use crate::scan;
 use crate::view::ViewError;
+use crate::{policy, scan};
 
 pub(super) fn put(scope: &mut Scope<'_, '_>, command: &PutManifest) -> Result<Response, Refusal> {
     let topology = scope.topology()?;
@@ -156,7 +156,10 @@ fn check_tags<'c>(
         if moves {
             keep::check_move(scope, &command.repository, tag)?;
         }
-        if moves && matches!(command.precondition, Precondition::CreateOnly(_)) {
+        if moves
+            && matches!(command.precondition, Precondition::CreateOnly(_))
+            && !policy::may_move_on_create(scope.state, tag)?
+        {
             return Err(Rejection::OverwriteDenied(tag.clone()).into());
         }
         tag::check(&command.precondition, before.map(|before| before.digest))?;
@@ -174,7 +177,10 @@ fn check_new_media_type(scope: &Scope<'_, '_>, command: &PutManifest) -> Result<
     if !matches!(command.precondition, Precondition::CreateOnly(_)) {
         return Ok(());
     }
-    let tag = find_tag_above(scope.state, &command.repository, command.digest, Some)?;
+    let moves_attachments = feature_level::is_active(scope.state, ATTACHMENT_TAGS_LEVEL)?;
+    let tag = find_tag_above(scope.state, &command.repository, command.digest, |tag| {
+        (!moves_attachments || tag.attachment().is_none()).then_some(tag)
+    })?;
     tag.map_or(Ok(()), |tag| Err(Rejection::OverwriteDenied(tag).into()))
 }
 

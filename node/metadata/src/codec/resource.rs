@@ -59,6 +59,8 @@ pub(super) fn encode_record(command: &RecordEvent) -> pb::RecordEvent {
         action: command.action.clone(),
         target: command.target.clone(),
         detail: command.detail.clone(),
+        digest: command.digest.clone(),
+        tags: command.tags.clone(),
     }
 }
 
@@ -67,6 +69,8 @@ pub(super) fn decode_record(message: pb::RecordEvent) -> RecordEvent {
         action: message.action,
         target: message.target,
         detail: message.detail,
+        digest: message.digest,
+        tags: message.tags,
     }
 }
 

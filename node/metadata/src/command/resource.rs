@@ -50,7 +50,7 @@ pub struct DeleteResource {
 }
 
 /// Records an administrative action that has no command of its own.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecordEvent {
     /// The name of the action, such as `member.add`.
     pub action: String,
@@ -58,4 +58,8 @@ pub struct RecordEvent {
     pub target: String,
     /// A free-text description. It must not contain secrets.
     pub detail: String,
+    /// The digest of the image that the event concerns, or an empty string. Needs feature level 7.
+    pub digest: String,
+    /// The tags that the event concerns. Needs feature level 7.
+    pub tags: Vec<String>,
 }

@@ -26,7 +26,8 @@ pub(crate) fn is_administrative(event: &Event) -> bool {
     match event.action.split_once('.').unwrap_or_default() {
         ("blob" | "manifest" | "tag" | "content" | "release" | "logout" | "description", _)
         | ("gc", "delete")
-        | ("quota", "warning") => false,
+        | ("quota", "warning")
+        | ("scan", "refuse") => false,
         ("user", "put") => event.principal.strip_prefix("user:") != Some(&event.target),
         ("token", "put") => {
             !is_by_user || event.detail.strip_prefix("for ") != Some(&event.principal)

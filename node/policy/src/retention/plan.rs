@@ -8,9 +8,9 @@ use std::time::Duration;
 use metadata::age::{Now, Stamp};
 use metadata::ids::{LogIndex, LogTime};
 use metadata::keep::{Deleter, Reason, Reasons};
-use metadata::policy::{self, Pulls};
-use metadata::query::{self, Attachments, ManifestRecord};
-use metadata::resource::{self, Stored};
+use metadata::policy::{self};
+use metadata::query::{self, ManifestRecord};
+use metadata::resource::Stored;
 use metadata::view::{MetadataView, ViewError};
 use oci::{Algorithm, Digest, Hasher, RepositoryName, Tag, glob_matches};
 use proto::resource::RetentionRule;
@@ -75,15 +75,9 @@ pub(super) struct Times {
 /// Returns the time since the last pull of a manifest or any of its children. Children count because a client may pull
 /// a platform manifest directly by digest.
 fn idle_ms(view: &dyn MetadataView, name: &RepositoryName, digest: Digest, now: Now) -> Read<u64> {
-    let mut idle_ms = u64::MAX;
-    for (digest, ..) in
-        query::closure(view, name, [digest], Attachments::None, usize::MAX)?.manifests
-    {
-        if let Some(pull) = resource::get::<Pulls>(view, &policy::image_name(name, &digest))? {
-            idle_ms = idle_ms.min(now.age_ms(crate::pulls::stamp(pull.body)));
-        }
-    }
-    Ok(idle_ms)
+    let pulls = crate::recorded_pulls(view, name, digest)?.into_iter();
+    let ages = pulls.map(|pull| now.age_ms(crate::pulls::stamp(pull)));
+    Ok(ages.min().unwrap_or(u64::MAX))
 }
 
 /// Returns the reason why a rule keeps a tag, or `None` if it does not. `rank` is the tag's position among the tags

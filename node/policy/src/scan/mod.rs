@@ -5,8 +5,10 @@ mod due;
 mod overview;
 mod pending;
 mod queue;
+mod refusals;
 mod report;
 mod results;
+mod stale;
 #[cfg(test)]
 mod tests;
 mod trivy;
@@ -16,7 +18,9 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use metadata::feature_level::UNFIXED_LEVEL;
 use metadata::policy::image_name;
+use metadata::query;
 use metadata::resource::{self, Stored};
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, Reference, RepositoryName};
@@ -27,8 +31,9 @@ use self::overview::tags_above;
 pub use self::overview::{overview, severity_counts};
 pub use self::results::counts_of;
 use self::results::{result, visit_scanned};
+pub use self::stale::Refresh;
 use crate::platforms::Platform;
-use crate::{Pull, gate};
+use crate::{Pull, class, gate};
 
 type Read<T> = std::result::Result<T, ViewError>;
 
@@ -47,10 +52,11 @@ metadata::plain_kind! {
         let allowed: Vec<&str> = rule.allowed.iter().map(|one| one.id.as_str()).collect();
         let exempt = gate::exempt_summary(&rule.exempt);
         let allow = if allowed.is_empty() { "" } else { ", allow " };
-        format!("block {}{allow}{:.1000}{exempt}", rule.block.map_or("nothing", severity_name), allowed.join(","))
+        let unfixed = if rule.ignores_unfixed { ", ignore unfixed" } else { "" };
+        format!("block {}{unfixed}{allow}{:.1000}{exempt}", rule.block.map_or("nothing", severity_name), allowed.join(","))
     }
     fn feature_level(rule: &ScanRule) -> u32 {
-        gate::feature_level(&rule.exempt, rule.by_owner)
+        if rule.ignores_unfixed { UNFIXED_LEVEL } else { gate::feature_level(&rule.exempt, rule.by_owner) }
     }
 }
 metadata::plain_kind! {
@@ -114,8 +120,19 @@ pub(crate) fn refusal(
     if result.scanned_unix_ms == 0 && !platform.needs_scan {
         return Ok(None);
     }
+    let is_unscannable_model = result.scanned_unix_ms == 0
+        && result.is_unscannable
+        && query::parsed_manifest(view, pull.repository, &platform.digest)?
+            .is_some_and(|manifest| class::claims_to_be_model(&manifest));
     Ok(rules.iter().find_map(|rule| {
-        let reason = objection(&rule.body, &result, now_ms)?;
+        let mut reason = objection(&rule.body, &result, now_ms)?;
+        if is_unscannable_model {
+            reason += &format!(
+                ". It seems to be a machine-learning model, but its config would let a runtime start it. To serve it, \
+                 replace the scan rule {} with rules whose patterns leave out {}",
+                rule.name, pull.repository
+            );
+        }
         let what = if platform.digest == pull.digest {
             "the image".to_owned()
         } else {
@@ -129,8 +146,10 @@ pub(crate) fn refusal(
 }
 
 fn allows(rule: &ScanRule, finding: &Finding, now_ms: u64) -> bool {
+    let is_severe = rule.block.is_some_and(|least| finding.severity >= least);
     let mut allowed = rule.allowed.iter();
-    allowed.any(|one| one.id.eq_ignore_ascii_case(&finding.id) && now_ms < one.until_unix_ms)
+    (is_severe && rule.ignores_unfixed && finding.fixed.is_empty())
+        || allowed.any(|one| one.id.eq_ignore_ascii_case(&finding.id) && now_ms < one.until_unix_ms)
 }
 
 fn objection(rule: &ScanRule, result: &ScanResult, now_ms: u64) -> Option<String> {

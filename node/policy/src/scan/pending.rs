@@ -201,7 +201,7 @@ impl Policies {
         self.enqueue(repository, wanted).await
     }
 
-    async fn enqueue(
+    pub(super) async fn enqueue(
         &self,
         repository: &RepositoryName,
         requests: Vec<(Digest, ScanRequest)>,

@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use metadata::event::{self, Event};
+use metadata::event;
 use metadata::policy::parse_image_name;
 use metadata::resource;
+use metadata::view::MetadataView;
 use mirror::Result;
 use oci::Digest;
 
@@ -34,13 +35,6 @@ impl Queue {
     pub(super) fn has_work(&self) -> bool {
         !self.pushed.is_empty() || self.due.has_work()
     }
-}
-
-fn adds_image(event: &Event) -> bool {
-    matches!(
-        event.action.as_str(),
-        "manifest.push" | "manifest.restore" | "tag.set" | "tag.restore"
-    )
 }
 
 impl Policies {
@@ -75,7 +69,7 @@ impl Policies {
                 return Ok(Some(image));
             }
         }
-        if let Some(image) = self.next_requested(taken)? {
+        if let Some(image) = self.next_requested(taken).await? {
             return Ok(Some(image));
         }
         if let Some(image) = self.next_pushed(queue).await? {
@@ -89,17 +83,21 @@ impl Policies {
         self.next_rescan(&mut queue.due).await
     }
 
-    /// Returns the image of the oldest request among the first few.
-    fn next_requested(&self, taken: &BTreeSet<Image>) -> Result<Option<Image>> {
-        let limit = BATCH + taken.len();
-        let mut requests = self
-            .local
-            .look(|view| resource::list::<Requests>(view, "", None, limit))?;
-        requests.sort_by_key(|request| request.revision);
-        let mut images = requests
-            .iter()
-            .filter_map(|request| parse_image_name(&request.name));
-        Ok(images.find(|image| !taken.contains(image)))
+    /// Returns the image of the oldest request. It reads all requests, because they are stored by digest and a limit would let
+    /// new requests with lower digests starve an old one. That costs far less than the scan that follows.
+    async fn next_requested(&self, taken: &BTreeSet<Image>) -> Result<Option<Image>> {
+        let taken = taken.clone();
+        let oldest = move |view: &dyn MetadataView| {
+            let mut oldest = None;
+            resource::select::<Requests, ()>(view, None, usize::MAX, |request| {
+                let image = parse_image_name(&request.name).filter(|image| !taken.contains(image));
+                let found = image.map(|image| (request.created, image));
+                oldest = oldest.take().into_iter().chain(found).min();
+                None
+            })?;
+            Ok(oldest.map(|(_, image)| image))
+        };
+        self.local.scan(oldest).await
     }
 
     /// Returns the oldest newly pushed image that is due for a scan.
@@ -113,7 +111,7 @@ impl Policies {
             let cursor = queue.events.unwrap_or_default();
             let page = self
                 .local
-                .look(|view| event::after(view, cursor, BATCH, adds_image))?;
+                .look(|view| event::after(view, cursor, BATCH, event::adds_image))?;
             for event in &page.events {
                 if let (Some(name), Ok(digest)) =
                     (event::repository(event), Digest::parse(&event.digest))

@@ -42,6 +42,7 @@ impl Decoded for ScanResult {
         self.scanned_unix_ms = status.scanned_unix_ms;
         self.attempted_unix_ms = status.attempted_unix_ms;
         self.database_unix_ms = status.database_unix_ms;
+        self.database_digest = status.database_digest;
         self.error = status.error;
         self.is_unscannable = status.is_unscannable;
         self.failures = status.failures;
@@ -115,6 +116,7 @@ pub(super) fn store_command(
             scanned_unix_ms: result.scanned_unix_ms,
             attempted_unix_ms: result.attempted_unix_ms,
             database_unix_ms: result.database_unix_ms,
+            database_digest: result.database_digest,
             error: result.error,
             is_unscannable: result.is_unscannable,
             failures: result.failures,

@@ -16,6 +16,7 @@ use super::*;
 use crate::{Options, Policies};
 
 mod order;
+mod refusals;
 
 const CVE: &str = "CVE-2026-1";
 

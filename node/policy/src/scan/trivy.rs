@@ -74,7 +74,7 @@ impl Trivy {
     ) -> Result<(ScanResult, Reports)> {
         let work = self.work_directory().await?;
         let scan = async {
-            let _database = self.database(work.path()).await?;
+            let database = self.database(work.path()).await?;
             self.write_layout(name, image, &work.path().join("image"))
                 .await?;
             let report = self.report(work.path()).await?;
@@ -98,6 +98,10 @@ impl Trivy {
             Ok((
                 ScanResult {
                     database_unix_ms,
+                    database_digest: database
+                        .as_deref()
+                        .and_then(|layer| Some(layer.as_ref()?.to_string()))
+                        .unwrap_or_default(),
                     ..result
                 },
                 Reports { report, sbom },

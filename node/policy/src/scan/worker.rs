@@ -195,6 +195,7 @@ impl Policies {
                 }
             };
             result.attempted_unix_ms = now_ms;
+            Box::pin(self.announce_result(&name, digest, &result)).await?;
             let command = local.look(|view| store_command(view, &key, result))??;
             drop(local.propose(command).await?);
         }

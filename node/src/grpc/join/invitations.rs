@@ -75,6 +75,7 @@ impl Tokens {
             action: "node.join".to_owned(),
             target: address,
             detail: String::new(),
+            ..RecordEvent::default()
         };
         self.raft
             .propose(

@@ -72,6 +72,7 @@ const TABS: [Tab; 7] = [
             ("every", "Rescan every", "24h"),
             ("block", "Block from severity", "high"),
             ("allow", "Allow a finding until", "CVE-2026-1234=2027-03-01"),
+            ("ignore_unfixed", "Ignore findings without a fix", ""),
             ("exempt", "Exempt", "robot:signer"),
         ],
     },
@@ -153,7 +154,9 @@ impl Tab {
         let entry = draft_of(rule);
         let cell = |key| match (key, entry.get(key)) {
             ("keys", pem) => pem.matches("-----BEGIN").count().to_string(),
-            ("required", flag) => if flag == "true" { "yes" } else { "no" }.to_owned(),
+            ("required" | "ignore_unfixed", flag) => {
+                if flag == "true" { "yes" } else { "no" }.to_owned()
+            }
             (_, text) => text.to_owned(),
         };
         self.fields

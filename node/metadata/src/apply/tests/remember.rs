@@ -60,6 +60,29 @@ fn restore(world: &mut World, body: &str) {
 }
 
 #[test]
+fn a_purged_manifest_takes_its_scan_status_with_it() {
+    use crate::policy::{ScanStatuses, image_name};
+    use crate::resource;
+
+    let (mut world, name) = (
+        World::at_level(7),
+        image_name(&repository("a"), &digest("m")),
+    );
+    world.push(manifest("a", "m", &[], &["v1"]));
+    world.done(resource::put::<ScanStatuses>(&name, Default::default(), None).unwrap());
+    world.delete_manifest("a", "m");
+    let has_status = |world: &World| {
+        resource::get::<ScanStatuses>(&world.view, &name)
+            .unwrap()
+            .is_some()
+    };
+    assert!(has_status(&world));
+    world.pass_ms(4);
+    world.step(4, 100);
+    assert!(!has_status(&world));
+}
+
+#[test]
 fn a_purged_manifest_is_remembered_with_who_deleted_it_and_its_tags() {
     let mut world = World::new();
     world.push(manifest("a", "m", &[], &["v2", "v1"]));

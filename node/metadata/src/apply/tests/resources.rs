@@ -110,6 +110,7 @@ fn accepted_changes_are_events_with_their_principal_and_without_secrets() {
         action: "member.add".to_owned(),
         target: "4".to_owned(),
         detail: "voter".to_owned(),
+        ..RecordEvent::default()
     };
     by(&mut world, "clusterctl", Command::RecordEvent(action));
     let line = |e: &Event| {
@@ -230,6 +231,29 @@ fn a_create_only_push_moves_no_tag() {
     let failed = Response::Rejected(Rejection::PreconditionFailed { current: None });
     assert_eq!(push("two", &["v2"], Precondition::Exists), failed);
     assert_eq!(world.tag_of("a", "v2"), None);
+}
+
+#[test]
+fn a_push_that_may_only_create_moves_the_tags_of_attachments_from_level_7() {
+    let attestations = format!("sha256-{}.att", "a".repeat(64));
+    for (level, name, is_moved) in [
+        (6, &*attestations, false),
+        (7, &attestations, true),
+        (7, "sha256-a.att", false),
+    ] {
+        let mut world = World::at_level(level);
+        world.push(manifest("a", "one", &[], &[name]));
+        let put = PutManifest {
+            precondition: Precondition::CreateOnly(Box::new(Precondition::None)),
+            ..manifest("a", "two", &[], &[name])
+        };
+        let response = by(&mut world, "robot:ci", Command::PutManifest(put));
+        assert_eq!(
+            response == Response::ManifestPut,
+            is_moved,
+            "{level} {name}"
+        );
+    }
 }
 
 #[test]

@@ -21,6 +21,18 @@ async fn an_image_that_somebody_waits_for_goes_before_pushes_and_the_backlog() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn requests_are_served_in_their_order_however_many_there_are() {
+    let (site, mut queue, mut requested) = (Site::new(), Queue::default(), Vec::new());
+    for number in 0..150 {
+        requested.push(site.push("unruled", number).await.digest);
+        site.ensure("unruled", requested[number]).await;
+    }
+    for digest in requested {
+        assert_eq!(site.scan_next(&mut queue).await, Some(digest));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn rescans_get_their_share_beside_any_other_work() {
     for work in ["requests", "pushes", "backlog"] {
         let (site, mut queue, mut old) = (Site::new(), Queue::default(), Vec::new());

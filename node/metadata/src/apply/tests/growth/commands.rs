@@ -172,6 +172,7 @@ fn resource_commands(state: &State) -> Vec<Command> {
             action: text(),
             target: text(),
             detail: text(),
+            ..RecordEvent::default()
         }),
         Command::Authorized(
             resource::revision(&state.view).unwrap(),

@@ -39,6 +39,7 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
         action: "a".to_owned(),
         target: "t".to_owned(),
         detail: "d".to_owned(),
+        ..RecordEvent::default()
     };
     let create_only = PutManifest {
         precondition: Precondition::CreateOnly(Box::new(Precondition::Absent)),

@@ -1,0 +1,279 @@
+//! Writes an event when a scan or an expired allowance makes a rule refuse tags that could be pulled until then.
+//!
+//! Events are written before the progress that they belong to, so that a change of leader can repeat one but not lose it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metadata::apply::SCANNER;
+use metadata::command::{Command, RecordEvent};
+use metadata::event::SCAN_REFUSAL;
+use metadata::feature_level::{self, REFUSAL_EVENTS_LEVEL};
+use metadata::ids::LogIndex;
+use metadata::log;
+use metadata::pattern::RepositoryPattern;
+use metadata::policy::repositories_with;
+use metadata::query::{self, browse};
+use metadata::resource::{self, SINGLETON};
+use metadata::view::MetadataView;
+use mirror::Result;
+use oci::{Digest, Reference, RepositoryName, Tag};
+use proto::resource::{ScanExpiry, ScanResult};
+use runtime::{Job, Shutdown};
+
+use super::results::own_result;
+use super::{DAY_MS, Read, Scans, objection, result};
+use crate::{Policies, Rules};
+
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The maximum number of tags that one event names.
+const TAGS_MAX: usize = 20;
+/// The maximum number of images in one repository that get an event when allowances expire. One more event counts the rest,
+/// so that an allowance cannot push all other events out of the audit log.
+const IMAGES_MAX: usize = 100;
+const PAGE: usize = 1000;
+
+metadata::plain_kind! {
+    Expiry(ScanExpiry) = "scan-expiry", const IS_BOOKKEEPING: bool = true;
+}
+
+/// Returns the reason why the rules refuse an image with this result at the given time.
+fn reason(rules: &Rules, result: &ScanResult, now_ms: u64) -> Option<String> {
+    rules.scans.iter().find_map(|rule| {
+        let objection = objection(&rule.body, result, now_ms)?;
+        Some(format!(
+            "the scan rule {} blocks the image: {objection}",
+            rule.name
+        ))
+    })
+}
+
+/// Returns true if the rules refuse the image only because its rescans have failed for too long, and did not yet do so at
+/// the last attempt. No scan and no allowance marks that moment, so the next failed attempt reports it.
+fn has_lapsed(rules: &Rules, old: &ScanResult, now_ms: u64) -> bool {
+    let without_failure = || ScanResult {
+        error: String::new(),
+        ..old.clone()
+    };
+    !old.error.is_empty()
+        && reason(rules, old, old.attempted_unix_ms).is_none()
+        && reason(rules, &without_failure(), now_ms).is_none()
+}
+
+fn ordinary_tags(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: &Digest,
+) -> Read<Vec<Tag>> {
+    let mut tags = browse::tags_of(view, name, digest, usize::MAX)?;
+    tags.retain(|tag| tag.attachment().is_none());
+    Ok(tags)
+}
+
+/// Returns the image and the indexes that contain it, each with its tags. Untagged ones are left out.
+fn tagged_above(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    image: Digest,
+) -> Read<Vec<(Digest, Vec<Tag>)>> {
+    let (mut pending, mut seen, mut found) = (vec![image], BTreeSet::new(), Vec::new());
+    while let Some(digest) = pending.pop() {
+        let parents = query::referencing(view, name, &digest, usize::MAX)?;
+        pending.extend(parents.into_iter().filter(|parent| seen.insert(*parent)));
+        let tags = ordinary_tags(view, name, &digest)?;
+        found.extend((!tags.is_empty()).then_some((digest, tags)));
+    }
+    Ok(found)
+}
+
+impl Policies {
+    fn records_refusals(&self) -> Result<bool> {
+        self.local
+            .look(|view| feature_level::is_active(view, REFUSAL_EVENTS_LEVEL))
+    }
+
+    async fn record_refusal(
+        &self,
+        name: &RepositoryName,
+        image: Option<(Digest, &[Tag])>,
+        mut detail: String,
+    ) -> Result<()> {
+        let tags = image.map_or(&[][..], |(_, tags)| tags);
+        if tags.len() > TAGS_MAX {
+            detail += &format!("; {} tags in all", tags.len());
+        }
+        let event = RecordEvent {
+            action: SCAN_REFUSAL.to_owned(),
+            target: name.to_string(),
+            detail,
+            digest: image
+                .map(|(digest, _)| digest.to_string())
+                .unwrap_or_default(),
+            tags: tags.iter().take(TAGS_MAX).map(Tag::to_string).collect(),
+        };
+        let local = self.local.acting_as(SCANNER.to_owned());
+        local.propose(Command::RecordEvent(event)).await.map(drop)
+    }
+
+    /// Writes an event for each tagged image that `new` makes unpullable. Call it before the result is stored. A successful
+    /// scan also concerns the repositories that borrow it.
+    pub(super) async fn announce_result(
+        &self,
+        scanned_in: &RepositoryName,
+        image: Digest,
+        new: &ScanResult,
+    ) -> Result<()> {
+        let may_refuse = !new.findings.is_empty() || new.omitted.is_some() || !new.error.is_empty();
+        if !may_refuse || !self.records_refusals()? {
+            return Ok(());
+        }
+        let now_ms = self.clock.unix_ms();
+        let holders = self
+            .local
+            .look(|view| repositories_with(view, &image, scanned_in))?;
+        for name in &holders {
+            let rules = self.rules(name)?;
+            let Some(cause) = reason(&rules, new, now_ms) else {
+                continue;
+            };
+            let old = self.local.look(|view| {
+                let uses_it = name == scanned_in
+                    || (new.error.is_empty() && own_result(view, name, &image)?.is_none());
+                uses_it.then(|| result(view, name, &image)).transpose()
+            })?;
+            let Some(old) = old else {
+                continue;
+            };
+            let is_refused = reason(&rules, &old, now_ms).is_some();
+            if is_refused && !has_lapsed(&rules, &old, now_ms) {
+                continue;
+            }
+            for (digest, tags) in self.local.look(|view| tagged_above(view, name, image))? {
+                // Another platform, a block or a signature rule may refuse the tags already. If that cannot be
+                // determined, a needless event does less harm than a missing one.
+                let refusal = self
+                    .refusal_of(name, &Reference::Digest(digest), digest)
+                    .await;
+                if is_refused || !matches!(refusal, Ok(Some(_))) {
+                    self.record_refusal(name, Some((digest, &tags)), cause.clone())
+                        .await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn announce_expiries_forever(self: Arc<Self>, work: Shutdown) {
+        let mut job = Job::new(
+            &work,
+            "scan-allowances",
+            "check for expired allowances",
+            EXPIRY_INTERVAL,
+        )
+        .on_leader(log::leading(&self.local.log));
+        let mut idle = None;
+        loop {
+            job.run(self.announce_expiries(&mut idle)).await;
+        }
+    }
+
+    /// Writes the events for the allowances that have expired since the last run. `idle` remembers the revision of the rules
+    /// and the next expiry, so that most runs need not read the rules.
+    pub(super) async fn announce_expiries(&self, idle: &mut Option<(LogIndex, u64)>) -> Result<()> {
+        let (revision, now_ms) = (self.local.look(resource::revision)?, self.clock.unix_ms());
+        if idle.is_some_and(|(known, next_ms)| known == revision && now_ms < next_ms)
+            || !self.records_refusals()?
+        {
+            return Ok(());
+        }
+        let handled = self
+            .local
+            .look(|view| resource::get::<Expiry>(view, SINGLETON))?;
+        // A stored time in the future comes from a wrong clock.
+        let handled_ms = handled
+            .map(|stored| stored.body.handled_unix_ms)
+            .filter(|ms| *ms <= now_ms);
+        let since_ms = handled_ms.unwrap_or(now_ms.saturating_sub(DAY_MS));
+        let rules = self
+            .local
+            .scan(|view| resource::list::<Scans>(view, "", None, usize::MAX))
+            .await?;
+        let (mut patterns, mut next_ms) = (Vec::new(), u64::MAX);
+        for rule in rules.iter().filter(|rule| rule.body.block.is_some()) {
+            let ends = || rule.body.allowed.iter().map(|one| one.until_unix_ms);
+            next_ms = ends().filter(|ms| *ms > now_ms).fold(next_ms, u64::min);
+            if ends().any(|ms| since_ms < ms && ms <= now_ms) {
+                patterns.extend(RepositoryPattern::parse(&rule.name));
+            }
+        }
+        if !patterns.is_empty() {
+            let names = move |view: &dyn MetadataView| {
+                query::matching_repositories(view, &patterns, None, usize::MAX)
+            };
+            for name in self.local.scan(names).await? {
+                self.announce_expired_in(&name, [since_ms, now_ms]).await?;
+            }
+            let progress = ScanExpiry {
+                handled_unix_ms: now_ms,
+            };
+            drop(
+                self.local
+                    .propose(resource::put::<Expiry>(SINGLETON, progress, None)?)
+                    .await?,
+            );
+        }
+        *idle = Some((revision, next_ms));
+        Ok(())
+    }
+
+    async fn announce_expired_in(&self, name: &RepositoryName, times: [u64; 2]) -> Result<()> {
+        let (rules, mut after, mut count) = (self.rules(name)?, None, 0);
+        loop {
+            let page = self
+                .local
+                .look(|view| browse::manifests(view, name, after.as_ref(), PAGE))?;
+            for digest in &page {
+                let tags = self.local.look(|view| ordinary_tags(view, name, digest))?;
+                if !tags.is_empty()
+                    && let Some(cause) = self.newly_refused(&rules, name, *digest, times).await?
+                {
+                    count += 1;
+                    if count <= IMAGES_MAX {
+                        self.record_refusal(name, Some((*digest, &tags)), cause)
+                            .await?;
+                    }
+                }
+                tokio::task::coop::consume_budget().await;
+            }
+            after = page.last().copied();
+            if page.len() < PAGE {
+                break;
+            }
+        }
+        if count > IMAGES_MAX {
+            let detail = format!("an expired allowance blocks {count} tagged images in all");
+            self.record_refusal(name, None, detail).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the reason why the scan rules refuse an image now, if they allowed all its platforms at `since_ms`.
+    async fn newly_refused(
+        &self,
+        rules: &Rules,
+        name: &RepositoryName,
+        digest: Digest,
+        [since_ms, now_ms]: [u64; 2],
+    ) -> Result<Option<String>> {
+        let mut cause = None;
+        for image in self.images(name, digest).await? {
+            let stored = self.local.look(|view| result(view, name, &image))?;
+            if reason(rules, &stored, since_ms).is_some() {
+                return Ok(None);
+            }
+            cause = cause.or_else(|| reason(rules, &stored, now_ms));
+        }
+        Ok(cause.map(|cause| format!("an allowance has expired, so {cause}")))
+    }
+}
