@@ -1,6 +1,8 @@
 //! Submits a change with the options `--dry-run`, `--strict` and `--plan`, and prints its plan (the list of its
 //! effects).
 
+use std::time::{Duration, Instant};
+
 use prost::Message;
 use proto::admin::plans_client::PlansClient;
 use proto::admin::{Effect, Plan, PlannedCall};
@@ -13,6 +15,8 @@ use crate::output::{self, Format, printable};
 use crate::review::Review;
 
 const REPLY_MAX_BYTES: usize = 256 << 20;
+/// How long a release waits for its scans. It equals the default of `scan wait --timeout`.
+const SCANS_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// A protobuf request or response of the admin API.
 pub(crate) trait Wire: Message + Default + 'static {}
@@ -52,6 +56,25 @@ pub(crate) async fn submit_or_try<R: Wire>(
     };
     let (reply, plan) = change.make(endpoints, format, request).await?;
     Ok((reply, plan.filter(|_| change.review.dry_run)))
+}
+
+/// Sends a release until the node no longer waits for a scan of its images. Such a node responds `Aborted`, and has changed
+/// nothing.
+pub(crate) async fn await_scans<T>(
+    send: impl AsyncFn() -> Result<T, CommandError>,
+) -> Result<T, CommandError> {
+    let (deadline, mut has_told) = (Instant::now() + SCANS_TIMEOUT, false);
+    loop {
+        match send().await {
+            Err(CommandError::Busy(_)) if Instant::now() < deadline => {
+                if !std::mem::replace(&mut has_told, true) {
+                    output::remark("note", "waiting for the scan that the rules require first");
+                }
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            outcome => return outcome,
+        }
+    }
 }
 
 /// A gRPC call that changes the cluster, with the user's `--dry-run`, `--strict` and `--plan` options.

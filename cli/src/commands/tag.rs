@@ -252,13 +252,16 @@ async fn copy(
     source: String,
     target: String,
 ) -> Result<(), CommandError> {
-    let request = client::request(CopyTagRequest {
+    let wanted = CopyTagRequest {
         source,
         target,
         host: endpoints.registry_host().to_owned(),
-    });
-    let copied = plan::submit::<ReleasedTag>(endpoints, format, "Policies/CopyTag", request);
-    let copied = copied.await?.into_inner();
+    };
+    let send = async || {
+        let request = client::request(wanted.clone());
+        plan::submit::<ReleasedTag>(endpoints, format, "Policies/CopyTag", request).await
+    };
+    let copied = plan::await_scans(send).await?.into_inner();
     let (tag, digest) = (
         format!("{}:{}", copied.repository, copied.tag),
         &copied.after,

@@ -64,6 +64,9 @@ pub enum AdminError {
     /// Somebody else changed the same resource.
     #[error("a concurrent change interfered; try again")]
     Conflict,
+    /// The operation waits for work that is still running, and has changed nothing. The caller may repeat the request.
+    #[error("{0}")]
+    Pending(String),
     /// Content does not match its digest.
     #[error("{0}")]
     Corrupt(String),

@@ -7,11 +7,12 @@ mod file;
 mod past;
 mod records;
 mod rewind;
+mod rollback;
 mod since;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use access::{Name, Role};
+use access::Role;
 use input::counted;
 use metadata::command::{Publish, PutResource, TagUpdate, TagUpdates};
 use metadata::ids::LogIndex;
@@ -56,6 +57,7 @@ struct Draft<'a> {
     released: Vec<(RepositoryName, Digest, RepositoryName)>,
     /// The notes to add to the plan.
     notes: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl Draft<'_> {
@@ -275,6 +277,10 @@ impl Governance {
                 .iter()
                 .map(|one| draft.add(one))
                 .collect::<Result<_>>()?;
+            let lasting = rollback::lasting_tags(draft.view, &release)?;
+            draft.notes.extend(lasting.first().map(|first| {
+                format!("an immutability rule covers {first}, so a rollback of this release cannot remove that tag")
+            }));
             Ok((release, Some(ABSENT)))
         });
         let released = released.await?;
@@ -296,76 +302,6 @@ impl Governance {
                     .await,
             );
         }
-    }
-
-    /// Resets every tag of a release to its previous digest. Fails if any of the tags has changed since the release.
-    #[crate::boxed]
-    pub async fn roll_back_release(
-        &self,
-        principal: &Principal,
-        name: &str,
-    ) -> Result<NamedRelease> {
-        self.roll_back_team_release(principal, name, "").await
-    }
-
-    /// Like [`Governance::roll_back_release`], with `team` to choose between releases of the same name. `*` selects the
-    /// release that belongs to no team.
-    #[crate::boxed]
-    pub async fn roll_back_team_release(
-        &self,
-        principal: &Principal,
-        name: &str,
-        team: &str,
-    ) -> Result<NamedRelease> {
-        let name = Name::account(name)?.to_string();
-        let found = self
-            .admin
-            .read_unchecked(|view| records::find(view, principal, &name, team))
-            .await?;
-        if found.body.rewind.is_some() {
-            return self.undo_rewind(principal, name, found).await;
-        }
-        self.publish(principal, &name, false, |draft| {
-            let stored = records::find(draft.view, principal, &name, team)?;
-            for one in &stored.body.tags {
-                let (repository, before) = (
-                    RepositoryName::parse(&one.repository)?,
-                    Digest::parse(&one.before).ok(),
-                );
-                self.may_release_to(principal, &repository)?;
-                if before.is_none() && !matches!(principal, Principal::Operator) {
-                    // The release created this tag, so rolling back deletes it, which needs permission to delete.
-                    principal.require(&repository, Role::Maintain)?;
-                    self.registry.require_deletes()?;
-                }
-                let problem = if stored.body.is_rolled_back {
-                    "the release was rolled back already".to_owned()
-                } else if draft.set(&repository, Tag::parse(&one.tag)?, before)?
-                    != Digest::parse(&one.after).ok()
-                {
-                    format!("{repository}:{} has moved since the release", one.tag)
-                } else if before
-                    .map(|before| query::manifest(draft.view, &repository, &before))
-                    .transpose()?
-                    == Some(None)
-                {
-                    format!("{repository}@{} was deleted; restore it first", one.before)
-                } else {
-                    continue;
-                };
-                return Err(AdminError::Precondition(format!(
-                    "cannot roll back {name}: {problem}"
-                )));
-            }
-            Ok((
-                Release {
-                    is_rolled_back: true,
-                    ..stored.body
-                },
-                Some(stored.revision),
-            ))
-        })
-        .await
     }
 
     /// Returns the most recent releases that the principal may see.
@@ -397,8 +333,10 @@ impl Governance {
                     tags: BTreeMap::new(),
                     released: Vec::new(),
                     notes: Vec::new(),
+                    warnings: Vec::new(),
                 };
                 let (release, revision) = plan(&mut draft)?;
+                planner.warn(std::mem::take(&mut draft.warnings));
                 let record = revision.map(|revision| {
                     let key = records::key(name, &release);
                     resource::put_command::<Releases>(&key, release.clone(), Some(revision))
@@ -415,6 +353,9 @@ impl Governance {
             });
             let (release, publish, promoted, released) = planned.await?;
             self.check_blocks(&released)?;
+            if !dry_run && !self.admin.review.is_preview() {
+                planner.warn(Box::pin(self.scan_first(&released)).await?);
+            }
             // Look for pending scans before checking the pull rules, so that a scan that finishes in between is not
             // missed.
             let pending = self.pending_scans(&released, &mut planner).await?;

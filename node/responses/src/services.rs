@@ -56,6 +56,7 @@ impl From<AdminError> for HttpError {
             AdminError::Exists(_)
             | AdminError::Replaceable(_)
             | AdminError::Conflict
+            | AdminError::Pending(_)
             | AdminError::Held(_)
             | AdminError::Precondition(_) => (StatusCode::CONFLICT, "CONFLICT"),
             AdminError::EventsGone { .. } => (StatusCode::GONE, "GONE"),

@@ -28,7 +28,7 @@ pub fn of_admin(error: AdminError) -> Status {
         AdminError::Precondition(_) | AdminError::Held(_) => Status::failed_precondition(message),
         AdminError::Corrupt(_) => Status::data_loss(message),
         AdminError::NoSpace(_) | AdminError::Throttled(_) => Status::resource_exhausted(message),
-        AdminError::Conflict => Status::aborted(message),
+        AdminError::Conflict | AdminError::Pending(_) => Status::aborted(message),
         AdminError::Unavailable(_) => Status::unavailable(message),
         AdminError::Internal(_) => Status::internal(message),
     }

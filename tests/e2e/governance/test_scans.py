@@ -225,6 +225,47 @@ def test_an_unchanged_rescan_records_its_database_and_attaches_only_a_missing_re
         )
 
 
+@pytest.mark.parametrize("scanner", SCANNERS)
+def test_a_release_is_judged_by_the_current_database_and_a_refusal_makes_an_event(scanner):
+    with Cluster(1, settings(scanner)) as cluster:
+        node, registry = cluster.nodes[0], cluster.registry()
+        wait_for_level(node, 7)
+        push_database(registry, scanner, "libother")
+        for package in ("libold", "libnew"):
+            push_debian(registry, "staging/app", package, debian_with(package))
+            admin(node, "scan", "run", f"staging/app:{package}")
+        admin(node, "scan", "set", "prod/*", "--block", "high")
+        push_database(registry, scanner, "libold")
+
+        def promote(package, *options):
+            return attempt(node, "tag", "copy", f"staging/app:{package}", "prod/app:live", *options)
+
+        assert "older database" in promote("libold", "--dry-run").stderr
+        stopped = promote("libold", "--strict")
+        assert (stopped.returncode, CVE in stopped.stderr) == (1, True), stopped.stderr
+        assert promote("libnew", "--strict").returncode == 0
+        admin(node, "scan", "wait", "prod/app:live")
+        push_database(registry, scanner, "libnew")
+        attempt(node, "scan", "run", "prod/app:live")
+        (event,) = admin(node, "audit", "list", "--action", "scan.refuse")
+        assert (event["target"], event["tags"], CVE in event["detail"]) == ("prod/app", ["live"], True)
+        feed = Api(node).get("events?since=0&action=scan.refuse")["events"]
+        assert [one["sequence"] for one in feed] == [event["sequence"]]
+
+
+@pytest.mark.full
+def test_a_release_outwaits_a_scan_that_is_longer_than_one_request():
+    configuration = settings("stand-in")
+    Path("stand-in").write_text(STAND_IN.replace("package = b", "__import__('time').sleep(35)\npackage = b"))
+    with Cluster(1, configuration) as cluster:
+        node, registry = cluster.nodes[0], cluster.registry()
+        push_database(registry, "stand-in", "libold")
+        push_debian(registry, "staging/app", "v1", debian_with("libnew"))
+        admin(node, "scan", "set", "prod/*", "--block", "high")
+        promoted = attempt(node, "tag", "copy", "staging/app:v1", "prod/app:live", "--strict")
+        assert (promoted.returncode, "waiting for the scan" in promoted.stderr) == (0, True), promoted.stderr
+
+
 def test_only_an_administrators_rule_without_a_scanner_fails_the_scan_job():
     with Cluster(1) as cluster:
         (node,) = cluster.nodes

@@ -62,9 +62,11 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
                 dry_run,
                 ..ApplyRequest::default()
             };
-            let done =
-                plan::submit_or_try(endpoints, format, "Policies/ApplyRelease", request(wanted))
-                    .await?;
+            let call = "Policies/ApplyRelease";
+            let send = async || {
+                plan::submit_or_try(endpoints, format, call, request(wanted.clone())).await
+            };
+            let done = plan::await_scans(send).await?;
             (done, if dry_run { "would release" } else { "released" })
         }
         Command::Rewind(wanted) => return rewind(endpoints, format, wanted).await,

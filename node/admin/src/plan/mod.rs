@@ -180,6 +180,13 @@ impl Planner {
         }
     }
 
+    /// Adds a warning that the change itself may remove, so that the ID of a dry run's plan stays valid without it.
+    pub(crate) fn warn_outside_id(&mut self, warning: Option<String>) {
+        let hasher = self.hasher.clone();
+        self.warn(warning);
+        self.hasher = hasher;
+    }
+
     pub(crate) fn note(&mut self, notes: impl IntoIterator<Item = String>) {
         self.plan.notes.extend(notes);
         self.plan.notes.truncate(WARNINGS_MAX);

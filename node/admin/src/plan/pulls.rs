@@ -13,7 +13,7 @@ use oci::{Digest, Reference, RepositoryName, Tag};
 use policy::{Forecast, Policies, Rules};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Action, Planner, counted, image};
+use super::{Action, Planner, counted, image, some_images};
 use crate::{AdminError, Result};
 
 /// The maximum number of pulls that one plan checks. This many take about 30 MiB of memory.
@@ -284,7 +284,7 @@ impl Pulls {
                     .map(|(name, reference)| scan_database_warning(name, reference)),
             );
         }
-        let unbound = planner.hasher.clone();
+        let (unbound, mut passed) = (planner.hasher.clone(), Vec::new());
         let mut unchecked = self.unchecked;
         let mut is_late = false;
         let mut refused = BTreeMap::<Refused, (String, u64)>::new();
@@ -301,10 +301,12 @@ impl Pulls {
             let is_tag = check.reference.tag().is_some();
             match verdicts {
                 None | Some((_, Forecast::Unknown)) => unchecked += 1,
-                Some((Some(Forecast::Refused(_)), Forecast::Allowed)) if is_tag => {
-                    planner.effect(Action::Allow, target(), "");
+                Some((was, Forecast::Allowed)) => {
+                    if is_tag && matches!(was, Some(Forecast::Refused(_))) {
+                        planner.effect(Action::Allow, target(), "");
+                    }
+                    passed.extend((check.before != Some(check.after)).then_some(check));
                 }
-                Some((_, Forecast::Allowed)) => {}
                 Some((Some(Forecast::Refused(_)), _)) if check.before == Some(check.after) => {}
                 Some((was, Forecast::Refused(reason))) => {
                     let (which, action) = match was {
@@ -321,20 +323,9 @@ impl Pulls {
             }
             tokio::task::coop::consume_budget().await;
         }
-        let cause = if self.is_forecast {
-            "the next retention run deletes a signed index, and so"
-        } else {
-            "this"
-        };
-        for (which, (first, count)) in refused {
-            planner.warn([format!("{cause} {}", which.warning(&first, count))]);
-        }
-        if unchecked > 0 {
-            let tags = counted(unchecked, "tag");
-            planner.warn([format!(
-                "the scan and signature rules were not checked for {tags}"
-            )]);
-        }
+        warn_of_refused(refused, self.is_forecast, unchecked, planner);
+        // A real release scans first and then lacks this warning, which its dry run had.
+        planner.warn_outside_id(stale_warning(passed, states[1], deadline).await);
         if is_late {
             // After a timeout, leave the results out of the plan's ID. The number of finished checks varies between
             // runs, so the ID would never match when the user confirms it.
@@ -342,6 +333,54 @@ impl Pulls {
             planner.bind(&[b"timeout"]);
         }
     }
+}
+
+/// Warns of each kind of refused pull, given with its first example and its count, and of the pulls that were not checked.
+fn warn_of_refused(
+    refused: BTreeMap<Refused, (String, u64)>,
+    is_forecast: bool,
+    unchecked: u64,
+    planner: &mut Planner,
+) {
+    let cause = if is_forecast {
+        "the next retention run deletes a signed index, and so"
+    } else {
+        "this"
+    };
+    for (which, (first, count)) in refused {
+        planner.warn([format!("{cause} {}", which.warning(&first, count))]);
+    }
+    if unchecked > 0 {
+        let tags = counted(unchecked, "tag");
+        planner.warn([format!(
+            "the scan and signature rules were not checked for {tags}"
+        )]);
+    }
+}
+
+/// Returns a warning if tags are pointed to images whose scan results their repositories will soon replace. An image counts
+/// too if that cannot be determined in time.
+async fn stale_warning(passed: Vec<&Check>, after: &Policies, deadline: Instant) -> Option<String> {
+    let mut stale = Vec::new();
+    for check in passed {
+        let Ruled { name, rules } = &*check.repository;
+        if rules[1].block_findings() {
+            let is_stale = timeout_at(
+                deadline,
+                Box::pin(after.rests_on_stale_scan(name, check.after)),
+            )
+            .await;
+            if !matches!(is_stale, Ok(Ok(false))) {
+                stale.push(image(name, &check.reference));
+            }
+        }
+    }
+    some_images(&stale).map(|images| {
+        format!(
+            "the scan results of {images}, are overdue or from an older database, so the next scan may refuse pulls; check \
+             with `clusterctl scan run`"
+        )
+    })
 }
 
 impl Check {

@@ -1,12 +1,68 @@
 //! Checks that a release promotes no image that a block, a scan rule or a signature rule refuses.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use oci::{Digest, RepositoryName};
+use runtime::{Age as _, DryRun};
 
 use super::Promoted;
 use crate::plan::Planner;
 use crate::{AdminError, Governance, Result};
 
+/// How long one request waits for scans. It stays below the timeouts of clients and load balancers, and `clusterctl` repeats
+/// the request.
+const SCAN_WAIT: Duration = Duration::from_secs(15);
+const SCAN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 impl Governance {
+    fn blocks_findings(&self, name: &RepositoryName) -> Result<bool> {
+        self.admin
+            .look(|view| Ok(policy::Rules::load(view, name)?.block_findings()))
+    }
+
+    /// Has the released images scanned if a blocking rule would otherwise judge them on a stale result, or on none. Returns
+    /// a warning for each scan that fails.
+    pub(super) async fn scan_first(
+        &self,
+        released: &[(RepositoryName, Digest, RepositoryName)],
+    ) -> Result<Vec<String>> {
+        let mut waiting = Vec::new();
+        for (from, digest, to) in released.iter().filter(|_| self.policies.has_scanner()) {
+            for judge in BTreeSet::from([from, to]) {
+                waiting.extend(
+                    self.blocks_findings(judge)?
+                        .then_some((from, *digest, judge)),
+                );
+            }
+        }
+        let (began, mut warnings) = (runtime::now(), Vec::new());
+        loop {
+            for one @ (from, digest, judge) in std::mem::take(&mut waiting) {
+                // A scan is no part of the change, so it may run before the plan is accepted.
+                let refresh =
+                    DryRun::exempt(Box::pin(self.policies.refresh_scans(from, digest, judge)))
+                        .await?;
+                if refresh.is_pending {
+                    waiting.push(one);
+                } else if let Some(error) = refresh.error {
+                    warnings.push(format!(
+                        "the scan of {from}@{digest} failed, so it has no current result: {error}"
+                    ));
+                }
+            }
+            let Some((from, digest, _)) = waiting.first() else {
+                return Ok(warnings);
+            };
+            if began.age() >= SCAN_WAIT || self.admin.work.is_closing() {
+                return Err(AdminError::Pending(format!(
+                    "nothing has changed yet, because {from}@{digest} is being scanned first; repeat the request"
+                )));
+            }
+            tokio::time::sleep(SCAN_POLL_INTERVAL).await;
+        }
+    }
+
     /// Fails if a released image is blocked in its source or in its target repository.
     pub(super) fn check_blocks(
         &self,
@@ -69,10 +125,7 @@ impl Governance {
         released: &[(RepositoryName, Digest, RepositoryName)],
         planner: &mut Planner,
     ) -> Result<Option<AdminError>> {
-        let blocks = |name| {
-            self.admin
-                .look(|view| Ok(policy::Rules::load(view, name)?.block_findings()))
-        };
+        let blocks = |name| self.blocks_findings(name);
         for (from, digest, to) in released {
             let is_binding = from != to && blocks(from)?;
             if (is_binding || blocks(to)?) && self.policies.awaits_scan(from, *digest).await? {
@@ -82,7 +135,7 @@ impl Governance {
                 if is_binding {
                     return Ok(Some(AdminError::Precondition(text)));
                 }
-                planner.warn([text]);
+                planner.warn_outside_id(Some(text));
             }
         }
         Ok(None)
