@@ -49,11 +49,12 @@ pub(crate) struct Add {
     name: String,
     /// An http or https URL.
     url: String,
-    /// The payload format: Docker registry notifications, CloudEvents, or messages for Slack and compatible chats.
-    #[arg(long, default_value = "docker", value_parser = ["docker", "cloudevents", "slack"], ignore_case = true)]
-    format: String,
+    /// The payload format: Docker registry notifications, CloudEvents, or messages for Slack and compatible chats. The
+    /// default is docker.
+    #[arg(long, value_parser = ["docker", "cloudevents", "slack"], ignore_case = true)]
+    format: Option<String>,
     /// Only these actions, such as tag.delete or '*'. tag.update selects every event that gives a tag a new image. The
-    /// default is 'manifest.*' and 'tag.*', or for Slack tag.update and quota.warning.
+    /// default is 'manifest.*' and 'tag.*', or for Slack tag.update, quota.warning and scan.refuse.
     #[arg(long = "action", value_name = "PATTERN", value_delimiter = ',')]
     actions: Vec<String>,
     /// Only these repositories, such as 'team/*'.
@@ -68,9 +69,9 @@ pub(crate) struct Add {
     /// A PEM file with the endpoint's CA.
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// While the endpoint fails, keep this many events and drop older ones.
-    #[arg(long, value_name = "COUNT", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
-    max_backlog: u64,
+    /// While the endpoint fails, keep this many events and drop older ones. The default is 100000.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
+    max_backlog: Option<u64>,
     /// Replace all settings of an existing webhook. It keeps its secret and its backlog, and retries at once.
     #[arg(long)]
     replace: bool,
@@ -171,12 +172,12 @@ impl Add {
         Ok(AddWebhookRequest {
             name: self.name,
             url: self.url,
-            format: self.format,
+            format: self.format.unwrap_or_default(),
             actions: self.actions,
             repositories: self.repositories,
             headers: self.headers,
             ca_pem: read_text(self.ca_file.as_deref())?,
-            max_backlog: self.max_backlog,
+            max_backlog: self.max_backlog.unwrap_or_default(),
             replace: self.replace,
         })
     }

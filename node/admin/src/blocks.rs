@@ -14,6 +14,7 @@ use policy::block::{Blocked, Blocks, PLATFORMS_MAX};
 use proto::resource::Block;
 
 use crate::change::Proposal;
+use crate::plan::state_after;
 use crate::teams::Authority;
 use crate::{AdminError, Change, Governance, Principal, Result, documents};
 
@@ -143,7 +144,7 @@ pub(crate) fn complete(
     view: &dyn MetadataView,
     change: &mut ChangeResources,
 ) -> Result<Vec<String>> {
-    let after = documents::state_after(view, change);
+    let after = state_after(view, change);
     // An owner's block is stored once for each of their patterns. The digest counts as stored if a repository of any of
     // these patterns contains it.
     let mut is_stored = BTreeMap::<String, bool>::new();
@@ -242,7 +243,7 @@ impl Governance {
                 Some(name) => vec![name],
                 None => holding(view, &scopes(&authority), digest)?,
             };
-            remaining = first_refusal(&documents::state_after(view, &change), &names, digest)?;
+            remaining = first_refusal(&state_after(view, &change), &names, digest)?;
             match (change.deletes.is_empty(), blocks.is_empty(), &remaining) {
                 (false, ..) => Ok(Proposal::from(vec![Command::ChangeResources(change)])),
                 (true, false, _) => Err(AdminError::Forbidden(format!(

@@ -8,6 +8,7 @@ use metadata::resource;
 use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, Stopped};
 
+use crate::comparison::{Comparison, Intent};
 use crate::plan::{self, Planner};
 use crate::{Admin, AdminError, Principal, Result, deadline, documents};
 
@@ -53,9 +54,7 @@ pub(crate) struct Proposal {
     pub(crate) warnings: Vec<String>,
     /// Data that is hashed into the plan's ID but is not shown in the plan.
     pub(crate) hidden: String,
-    /// True if the caller explicitly asked to replace a resource and reports the dropped fields itself. This suppresses
-    /// the usual warning about dropped fields.
-    pub(crate) notes_dropped_fields: bool,
+    pub(crate) intent: Intent,
 }
 
 impl Proposal {
@@ -146,13 +145,14 @@ impl Admin {
             self.keep_an_admin(view, principal, &mut proposal)?;
             planner.warn(std::mem::take(&mut proposal.warnings));
             planner.bind(&[proposal.hidden.as_bytes()]);
-            planner.notes_dropped_fields = proposal.notes_dropped_fields;
-            let after = documents::state_after(view, &resources);
-            documents::compare([view, &after], authority.as_ref(), &resources, &mut planner)?;
-            if let Some(authority) = &authority {
-                plan::note_access([view, &after], authority, &resources, &mut planner)?;
-            }
-            planner.warn(self.unknown_subjects(&after, &resources)?);
+            let comparison = Comparison {
+                states: [view, &plan::state_after(view, &resources)],
+                authority: authority.as_ref(),
+                intent: &proposal.intent,
+                logins: self.access.options(),
+                now_ms: self.now_ms(),
+            };
+            documents::compare(&comparison, &resources, &mut planner)?;
             Ok(Prepared {
                 proposal,
                 changed,

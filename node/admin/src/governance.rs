@@ -25,6 +25,7 @@ use registry::Registry;
 use tokio::sync::Semaphore;
 
 use crate::change::{Prepared, Proposal};
+use crate::comparison::Intent;
 use crate::documents::parse;
 use crate::imagesets::{self, SetOptions};
 use crate::{
@@ -233,6 +234,16 @@ impl Governance {
             Ok(Proposal {
                 last,
                 warnings: changes.warnings,
+                intent: Intent {
+                    is_document: !sets.is_command,
+                    // Commands send an empty list for each option that was left out.
+                    cleared: if is_command {
+                        BTreeSet::new()
+                    } else {
+                        changes.cleared
+                    },
+                    ..Intent::default()
+                },
                 ..Proposal::default()
             })
         });

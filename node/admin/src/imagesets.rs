@@ -38,8 +38,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The options that `imageset apply` has in addition to those of a plain `apply`.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct SetOptions {
-    /// If true, the image set is saved even if it is unchanged, so that its tags are resolved again.
-    renews: bool,
+    /// True for `imageset apply`, which saves the image set even if it is unchanged, so that its tags are resolved again.
+    pub(crate) is_command: bool,
     add_upstreams: bool,
 }
 
@@ -158,6 +158,7 @@ fn add_upstreams(
     Ok(())
 }
 
+/// Makes `changes` write each of its image sets, marked as written by `imageset apply`.
 fn renew(view: &dyn MetadataView, changes: &mut Changes) -> Result<()> {
     for listed in changes
         .listed
@@ -176,6 +177,14 @@ fn renew(view: &dyn MetadataView, changes: &mut Changes) -> Result<()> {
             "update".clone_into(&mut listed.action);
         }
     }
+    let puts = changes.command.puts.iter_mut();
+    for put in puts.filter(|put| put.kind == ImageSets::NAME) {
+        let set = ImageSet {
+            is_from_command: true,
+            ..ImageSet::decode(put.body.clone()).unwrap_or_default()
+        };
+        *put = resource::put_command::<ImageSets>(&put.name, set, put.expected)?;
+    }
     Ok(())
 }
 
@@ -188,7 +197,7 @@ pub(crate) fn complete(
     options: SetOptions,
     changes: &mut Changes,
 ) -> Result<()> {
-    if options.renews {
+    if options.is_command {
         renew(view, changes)?;
     }
     let puts = Vec::from_iter(
@@ -290,7 +299,7 @@ impl Governance {
             principal,
             &document,
             SetOptions {
-                renews: true,
+                is_command: true,
                 add_upstreams: request.add_upstreams,
             },
         )

@@ -11,7 +11,7 @@ use metadata::view::MetadataView;
 use proto::resource::AdminGuard;
 
 use crate::change::Proposal;
-use crate::{Admin, AdminError, Principal, Result, documents};
+use crate::{Admin, AdminError, Principal, Result, plan};
 
 metadata::plain_kind! {
     Guard(AdminGuard) = "admin-guard",
@@ -42,7 +42,7 @@ impl Admin {
         let Some(mut change) = is_admin.then(|| merged(plan)).flatten() else {
             return Ok(());
         };
-        let after = documents::state_after(view, &change);
+        let after = plan::state_after(view, &change);
         let left = self.admins(view, &after)?;
         if self.admins(view, view)?.is_subset(&left) {
             return Ok(());

@@ -14,6 +14,7 @@ mod blocks;
 pub mod catalog;
 mod change;
 pub mod cluster;
+mod comparison;
 mod documents;
 mod error;
 mod explain;

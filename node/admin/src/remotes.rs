@@ -18,6 +18,7 @@ use proto::admin::{AddUpstreamRequest, UpstreamStatus};
 use proto::resource::{RemoteEndpoint, RemoteSecret, SyncProgress, SyncRule, Upstream};
 
 use crate::change::Proposal;
+use crate::comparison::Intent;
 use crate::documents::Changes;
 use crate::plan::Action;
 use crate::{Admin, AdminError, Change, Principal, Result};
@@ -340,7 +341,10 @@ impl Remotes {
             reset = before.and_then(|before| omitted(&before.body, &upstream));
             let put = put::<Upstreams>(view, &name, upstream, request.replace)?;
             Ok(Proposal {
-                notes_dropped_fields: true,
+                intent: Intent {
+                    notes_dropped_fields: true,
+                    ..Intent::default()
+                },
                 ..self.proposal(view, put, secret)?
             })
         };

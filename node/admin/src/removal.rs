@@ -13,7 +13,8 @@ use policy::signature::Signatures;
 
 use crate::accounts::deletions;
 use crate::change::Proposal;
-use crate::documents::{self, Changes};
+use crate::documents::Changes;
+use crate::plan::state_after;
 use crate::teams::Authority;
 use crate::{Admin, AdminError, Change, ClusterSources, Principal, Result};
 
@@ -73,7 +74,7 @@ impl Admin {
         changes: &mut Changes,
         is_command: bool,
     ) -> Result<()> {
-        let after = documents::state_after(view, &changes.command);
+        let after = state_after(view, &changes.command);
         let has_sources = self
             .access
             .options()

@@ -8,12 +8,12 @@ use metadata::resource::{self, ABSENT};
 use metadata::view::MetadataView;
 use prost::Message as _;
 use proto::admin::{AddWebhookRequest, WebhookStatus};
-use proto::resource::{WebhookProgress, WebhookSecret};
+use proto::resource::{Webhook, WebhookProgress, WebhookSecret};
 use webhook::{DeliveryError, Progress, TestDelivery, Webhooks};
 
 use crate::change::Proposal;
 use crate::teams::Authority;
-use crate::{Admin, AdminError, Change, Principal, Result};
+use crate::{Admin, AdminError, Change, Principal, Result, comparison};
 
 const WEBHOOKS_MAX: usize = 64;
 /// The maximum number of webhooks of all teams together. Administrators' webhooks have a separate limit.
@@ -34,6 +34,51 @@ fn check_room(view: &dyn MetadataView, authority: &Authority) -> Result<()> {
         )));
     }
     authority.check_room::<Webhooks>(view, 1)
+}
+
+/// Returns a phrase if a replacement omits settings that the webhook had. It names headers, but never their values.
+fn omitted(
+    request: &AddWebhookRequest,
+    [before, after]: [&Webhook; 2],
+    secret: Option<&WebhookSecret>,
+) -> Option<String> {
+    let name_of = |line: &String| line.split(':').next().unwrap_or_default().trim().to_owned();
+    let is_repeated = |name: &String| {
+        request
+            .headers
+            .iter()
+            .any(|line| name_of(line).eq_ignore_ascii_case(name))
+    };
+    let headers = secret
+        .iter()
+        .flat_map(|secret| &secret.headers)
+        .map(name_of);
+    let headers = Vec::from_iter(
+        headers
+            .filter(|name| !is_repeated(name))
+            .map(|name| format!("header {name}")),
+    );
+    let settings = [
+        ("CA", after.ca_pem.is_empty() && !before.ca_pem.is_empty()),
+        (
+            "actions",
+            request.actions.is_empty() && before.actions != after.actions,
+        ),
+        (
+            "format",
+            request.format.is_empty() && before.format != after.format,
+        ),
+        (
+            "backlog limit",
+            request.max_backlog == 0 && before.max_backlog != after.max_backlog,
+        ),
+    ];
+    let settings = settings
+        .into_iter()
+        .filter_map(|(name, is_lost)| is_lost.then_some(name));
+    comparison::loses(&Vec::from_iter(
+        headers.iter().map(String::as_str).chain(settings),
+    ))
 }
 
 impl Admin {
@@ -90,6 +135,11 @@ impl Admin {
             let stored = slot
                 .value
                 .and_then(|value| WebhookSecret::decode(value.as_slice()).ok());
+            if let Some(existing) = &existing {
+                let lost = omitted(request, [&existing.body, &definition], stored.as_ref());
+                plan.warnings
+                    .extend(lost.map(|text| format!("the webhook {name} {text}")));
+            }
             if let Some(stored) = stored.filter(|_| existing.is_some()) {
                 (secret.key, shown) = (stored.key, None);
             }

@@ -2,7 +2,6 @@
 
 use ::policy::block::Blocks;
 use metadata::policy;
-use metadata::view::{MetadataView, ViewError};
 use proto::resource::Block;
 use serde_json::{Value, json};
 
@@ -24,16 +23,5 @@ impl Described for Blocks {
     fn write(name: &str, block: &Block) -> Value {
         let (repositories, digest) = policy::patterns(name);
         json!({ "repositories": repositories, "digest": digest, "reason": block.reason })
-    }
-
-    fn transition(
-        _: &dyn MetadataView,
-        _: &str,
-        _: Option<&Block>,
-        after: Option<&Block>,
-    ) -> Result<Option<String>, ViewError> {
-        Ok(after
-            .is_none()
-            .then(|| "no longer refuses pulls of its digest".to_owned()))
     }
 }

@@ -5,6 +5,7 @@ use metadata::view::{MetadataView, ViewError};
 use serde_json::Value;
 
 use super::fields::{Fields, Parsed};
+use crate::comparison::Compared;
 use crate::teams::Delegated;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -20,10 +21,9 @@ pub(super) enum Handling {
 }
 
 /// A resource kind that can be represented as an entry in a document.
-pub(super) trait Described: Delegated {
+pub(super) trait Described: Delegated + Compared {
     const HANDLING: Handling = Handling::ApplyAndRemove;
-    /// The fields whose removal [`Described::transition`] already warns about. They get no generic warning about
-    /// dropped fields.
+    /// The fields whose removal [`Compared::losses`] judges. They get no generic warning about dropped fields.
     const WARNS_OF: &[&str] = &[];
 
     fn read(_: &mut Fields) -> Parsed<(String, Self::Body)> {
@@ -48,37 +48,6 @@ pub(super) trait Described: Delegated {
     /// Returns a warning about a likely mistake that is only visible before parsing, such as a size without a unit.
     fn doubt(_: &Fields) -> Option<String> {
         None
-    }
-
-    /// Returns a warning about a new or changed resource, given the state after the change. The caller prefixes the
-    /// text with the resource's kind and name.
-    fn warning(
-        _: &dyn MetadataView,
-        _name: &str,
-        _: &Self::Body,
-    ) -> std::result::Result<Option<String>, ViewError> {
-        Ok(None)
-    }
-
-    /// Returns a warning about the difference between the old and the new body, such as the loss of a protection. A
-    /// body of `None` means that the resource does not exist.
-    fn transition(
-        _: &dyn MetadataView,
-        _name: &str,
-        _before: Option<&Self::Body>,
-        _after: Option<&Self::Body>,
-    ) -> std::result::Result<Option<String>, ViewError> {
-        Ok(None)
-    }
-
-    /// Returns a warning about the consequences of deleting the resource `removed`, given the states before and after
-    /// the deletion.
-    fn leftover(
-        _: [&dyn MetadataView; 2],
-        _name: &str,
-        _removed: &Self::Body,
-    ) -> std::result::Result<Option<String>, ViewError> {
-        Ok(None)
     }
 
     fn status(

@@ -5,28 +5,24 @@ use std::collections::BTreeSet;
 use access::kinds::Tokens;
 use metadata::command::ChangeResources;
 use metadata::resource::{self, Kind};
-use metadata::view::MetadataView;
 use oci::{Algorithm, Digest};
 use proto::admin::{FieldChange, ResourceChange};
 use serde_json::Value;
 
 use super::{CODECS, Described, entry_of};
 use crate::Result;
+use crate::comparison::{self, Comparison};
 use crate::plan::Planner;
-use crate::teams::Authority;
 
 const VALUE_MAX_CHARS: usize = 500;
 const PEM_START: &str = "-----BEGIN";
 
-/// Views of the metadata before and after a change.
-type States<'a> = [&'a dyn MetadataView; 2];
-pub(super) type Compare = fn(States<'_>, Option<&Authority>, &str, &mut Planner) -> Result<()>;
+pub(super) type Compare = fn(&Comparison<'_>, &str, &mut Planner) -> Result<()>;
 
-/// Adds the changed resources to the plan. Resource kinds that have no document format are skipped. `authority` is
-/// `None` for a user who is neither an administrator nor an owner.
+/// Adds the changed resources to the plan, with the warnings that follow from the comparison. Resource kinds that have no
+/// document format are not listed.
 pub(crate) fn compare(
-    states: States<'_>,
-    authority: Option<&Authority>,
+    comparison: &Comparison<'_>,
     change: &ChangeResources,
     planner: &mut Planner,
 ) -> Result<()> {
@@ -38,11 +34,10 @@ pub(crate) fn compare(
         .map(|one| (&one.kind, &one.name));
     for (kind, name) in puts.chain(change.deletes.iter().map(|one| (&one.kind, &one.name))) {
         if let Some(codec) = CODECS.iter().find(|codec| codec.kind == kind) {
-            (codec.compare)(states, authority, name, planner)?;
+            (codec.compare)(comparison, name, planner)?;
         }
     }
-    planner.warn(crate::grants::shared_prefixes(states[1], change)?);
-    Ok(())
+    comparison.note_accounts(change, planner)
 }
 
 pub(super) fn about<K: Kind>(name: &str, text: &str) -> String {
@@ -63,11 +58,11 @@ pub(super) fn about<K: Kind>(name: &str, text: &str) -> String {
 }
 
 pub(super) fn one<K: Described>(
-    [view, next]: States<'_>,
-    authority: Option<&Authority>,
+    comparison: &Comparison<'_>,
     name: &str,
     planner: &mut Planner,
 ) -> Result<()> {
+    let ([view, next], authority) = (comparison.states, comparison.authority);
     let (before, after) = (
         resource::get::<K>(view, name)?,
         resource::get::<K>(next, name)?,
@@ -88,20 +83,11 @@ pub(super) fn one<K: Described>(
     if old == new {
         return Ok(());
     }
-    let warning = match (&before, &after) {
-        (_, Some(body)) => K::warning(next, name, body)?,
-        (Some(removed), None) => K::leftover([view, next], name, removed)?,
-        (None, None) => None,
-    };
-    let transition = K::transition(view, name, before.as_ref(), after.as_ref())?;
-    let lost = dropped::<K>(&old, &new).filter(|_| !planner.notes_dropped_fields);
-    planner.warn(
-        transition
-            .into_iter()
-            .chain(warning)
-            .chain(lost)
-            .map(|text| about::<K>(name, &text)),
-    );
+    let remarks = comparison.entry::<K>(name, before.as_ref(), after.as_ref())?;
+    let lost = dropped::<K>(&old, &new).filter(|_| !comparison.intent.notes_dropped_fields);
+    let about = |text: String| about::<K>(name, &text);
+    planner.warn(remarks.warnings.into_iter().chain(lost).map(about));
+    planner.note(remarks.notes.into_iter().map(about));
     planner.bind(&[old.to_string().as_bytes(), new.to_string().as_bytes()]);
     let keys = BTreeSet::from_iter(
         [&old, &new]
@@ -136,12 +122,7 @@ fn dropped<K: Described>(old: &Value, new: &Value) -> Option<String> {
         Vec::from_iter(lost.filter(|key| {
             !new.contains_key(*key) && !K::WARNS_OF.contains(key) && *key != "by_owner"
         }));
-    (!lost.is_empty()).then(|| {
-        format!(
-            "loses its {}, because a replacement keeps only what it repeats",
-            lost.join(" and ")
-        )
-    })
+    comparison::loses(&lost)
 }
 
 /// Returns a warning if fields are reset to their defaults because the new entry omits them. `given` lists the keys in

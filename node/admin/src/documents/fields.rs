@@ -57,6 +57,13 @@ impl Fields {
             .collect()
     }
 
+    /// Returns the keys whose value is an empty list.
+    pub(super) fn empty_lists(&self) -> Vec<String> {
+        let fields = self.0.iter();
+        let empty = fields.filter(|(_, value)| value.as_array().is_some_and(Vec::is_empty));
+        empty.map(|(key, _)| key.clone()).collect()
+    }
+
     /// Removes and returns the value of `key`. Returns `None` if the key is missing; an empty value gives `Some("")`.
     pub(crate) fn optional(&mut self, key: &str) -> Parsed<Option<String>> {
         let value = self.0.remove(key).filter(|value| !value.is_null());

@@ -8,8 +8,8 @@ pub(crate) mod fields;
 mod others;
 pub(crate) mod parse;
 mod policies;
+mod prune;
 mod sites;
-mod sync;
 #[cfg(test)]
 mod tests;
 
@@ -18,9 +18,7 @@ use std::collections::BTreeSet;
 use access::kinds::{
     Disabled, Grants, Locks, Memberships, PasswordPolicy, Robots, SsoIdentities, Tokens, Users,
 };
-use metadata::changes::Overlay;
 use metadata::command::{ChangeResources, DeleteResource};
-use metadata::key;
 use metadata::memory::MemoryView;
 use metadata::policy::{Immutables, Quotas};
 use metadata::resource::{self, ABSENT, Invalid, Kind, Stored};
@@ -35,6 +33,9 @@ use serde_json::Value;
 use self::described::{Described, Handling};
 pub(crate) use self::diff::compare;
 use self::parse::{Entry, Lists};
+use self::prune::{has_prunable, prune};
+use crate::comparison::{self, Field};
+use crate::plan::state_after;
 use crate::snapshot::TrustedKeys;
 use crate::teams::Authority;
 use crate::{AdminError, Result};
@@ -50,6 +51,8 @@ pub(crate) struct Changes {
     /// Warnings about the document itself. Warnings about the resulting changes come from [`compare`].
     pub(crate) warnings: Vec<String>,
     pub(crate) notes: Vec<String>,
+    /// The fields that the document explicitly sets to an empty list.
+    pub(crate) cleared: BTreeSet<Field>,
 }
 
 /// The type-erased operations of one [`Described`] resource kind.
@@ -60,6 +63,7 @@ struct Codec {
     list: fn(&dyn MetadataView, &Authority, bool) -> Result<Vec<DescribedResource>>,
     plan: fn(Target<'_>, Vec<Entry>, &mut Changes) -> Result<()>,
     remove: fn(&dyn MetadataView, &Authority, &str) -> Result<DeleteResource>,
+    has_prunable: fn(&dyn MetadataView, &Authority) -> Result<bool>,
 }
 
 /// The state that a document is applied to, and the permissions of the caller who applies it.
@@ -88,6 +92,7 @@ const fn codec<K: Described>() -> Codec {
         list: list::<K>,
         plan: plan::<K>,
         remove: remove::<K>,
+        has_prunable: has_prunable::<K>,
     }
 }
 
@@ -116,6 +121,24 @@ const CODECS: [Codec; 23] = [
     codec::<webhook::Webhooks>(),
     codec::<webhook::AllowedHosts>(),
 ];
+
+// A kind that people can change must say what its changes mean. `Described` requires that of every codec.
+const _: () = {
+    let mut kinds = metadata::kinds::KINDS;
+    while let [kind, others @ ..] = kinds {
+        let (mut codecs, mut is_answered): (&[Codec], _) =
+            (&CODECS, comparison::is_answered_without_entry(kind));
+        while let [codec, rest @ ..] = codecs {
+            is_answered |= codec.kind.eq_ignore_ascii_case(kind.name);
+            codecs = rest;
+        }
+        assert!(
+            is_answered,
+            "a kind in metadata::kinds has no codec, and is not listed in admin::comparison"
+        );
+        kinds = others;
+    }
+};
 
 fn codec_of(kind: &str) -> Result<&'static Codec> {
     let unknown = || {
@@ -197,7 +220,13 @@ fn plan<K: Described>(
         let (doubt, place) = (K::doubt(&entry.fields), entry.place.clone());
         let empty = entry.fields.empty_values();
         let given = Vec::from_iter(entry.fields.0.keys().cloned());
+        let cleared = entry.fields.empty_lists();
         let (name, mut body) = entry.read(K::read)?;
+        changes.cleared.extend(cleared.into_iter().map(|key| Field {
+            kind: K::NAME,
+            name: name.clone(),
+            key,
+        }));
         let about = |text: String| diff::about::<K>(&name, &text);
         changes.warnings.extend(empty.into_iter().map(about));
         if !named.insert(name.clone()) {
@@ -240,64 +269,6 @@ fn plan<K: Described>(
     let (left, pruned) = prune::<K>(target, &named, changes)?;
     authority.check_room::<K>(view, added.saturating_sub(pruned))?;
     check_count::<K>(left + named.len())
-}
-
-/// Plans the deletion of resources that the document omits, if pruning was requested. Returns how many of the omitted
-/// resources are kept, and how many are deleted.
-fn prune<K: Described>(
-    target: Target<'_>,
-    named: &BTreeSet<String>,
-    changes: &mut Changes,
-) -> Result<(usize, usize)> {
-    let Target {
-        view,
-        authority,
-        prunes,
-    } = target;
-    let (mut pruned, mut spared, mut staying) = (0, 0, Vec::new());
-    let others = resource::select::<K, _>(view, None, usize::MAX, |stored| {
-        (!named.contains(&stored.name)).then_some(stored)
-    })?;
-    for other in others
-        .iter()
-        .filter(|other| prunes && authority.manages::<K>(other) && !K::is_imported(&other.body))
-    {
-        match (K::HANDLING, authority.has_made::<K>(other)) {
-            (Handling::ApplyAndRemove, true) => {
-                pruned += 1;
-                changes.note::<K>(&other.name, "delete");
-                changes.command.deletes.push(resource::delete_command::<K>(
-                    &other.name,
-                    Some(other.revision),
-                ));
-            }
-            (Handling::ApplyAndRemove, false) => spared += 1,
-            (Handling::Apply, true) => staying.push(other.name.as_str()),
-            _ => {}
-        }
-    }
-    changes.warnings.extend(staying.iter().map(|name| {
-        format!(
-            "the {0} {name} is not in the file, and stays; `clusterctl {0} remove` removes it",
-            K::NAME
-        )
-    }));
-    let side = if authority.is_admin() {
-        "owners"
-    } else {
-        "administrators"
-    };
-    changes.notes.extend((spared > 0).then(|| {
-        format!(
-            "resources of the kind {} that {side} created are not pruned ({spared} kept)",
-            K::NAME
-        )
-    }));
-    // Rules created by owners do not count towards the administrators' resource limit.
-    let counted = others
-        .iter()
-        .filter(|other| !(authority.is_admin() && K::is_by_owner(&other.body)));
-    Ok((counted.count() - pruned, pruned))
 }
 
 fn remove<K: Described>(
@@ -374,6 +345,9 @@ pub(crate) fn changes(
     prunes: bool,
 ) -> Result<Changes> {
     let mut changes = Changes::default();
+    let uncompared = prunes
+        .then(|| prune::uncompared(view, authority, &lists))
+        .transpose()?;
     for (kind, entries) in lists {
         let place = entries
             .first()
@@ -389,6 +363,7 @@ pub(crate) fn changes(
             &mut changes,
         )?;
     }
+    changes.notes.extend(uncompared.flatten());
     Ok(changes)
 }
 
@@ -413,26 +388,6 @@ pub fn read_offline(text: &str) -> Result<Vec<DescribedResource>> {
         &[],
         false,
     )
-}
-
-/// Returns a view of the state with `change` applied. The resources that the change writes have no revision in this
-/// view.
-pub(crate) fn state_after<'v>(view: &'v dyn MetadataView, change: &ChangeResources) -> Overlay<'v> {
-    let mut after = Overlay::new(view);
-    for put in &change.puts {
-        let record = proto::record::Resource {
-            body: put.body.clone(),
-            ..Default::default()
-        };
-        after.put(
-            key::resource(&put.kind, &put.name),
-            prost::Message::encode_to_vec(&record),
-        );
-    }
-    for delete in &change.deletes {
-        after.delete(key::resource(&delete.kind, &delete.name));
-    }
-    after
 }
 
 /// Returns the command that removes one resource.

@@ -4,11 +4,9 @@
 use access::kinds::{
     Disabled, Grants, Locks, Memberships, PasswordPolicy, Robots, SsoIdentities, Tokens, Users,
 };
-use access::{Name, Role, Rule, Subject};
+use access::{Name, Subject};
 use input::show_duration;
-use metadata::query::browse;
-use metadata::resource::{self, Invalid, SINGLETON};
-use metadata::view::{MetadataView, ViewError};
+use metadata::resource::{Invalid, SINGLETON};
 use mirror::cache::Upstreams;
 use mirror::normalize_endpoint;
 use mirror::sync::Rules;
@@ -18,7 +16,7 @@ use trust::signing::PublicKey;
 use webhook::{AllowedHosts, Webhooks};
 
 use super::fields::{Fields, Parsed, show_size};
-use super::{Described, Handling, sync};
+use super::{Described, Handling};
 use crate::Remotes;
 use crate::snapshot::TrustedKeys;
 use crate::teams::Delegated;
@@ -40,34 +38,6 @@ impl Described for Grants {
         ))
     }
 
-    fn warning(
-        view: &dyn MetadataView,
-        _: &str,
-        grant: &pb::Grant,
-    ) -> Result<Option<String>, ViewError> {
-        crate::grants::warning(view, grant)
-    }
-
-    fn leftover(
-        [before, after]: [&dyn MetadataView; 2],
-        _: &str,
-        grant: &pb::Grant,
-    ) -> Result<Option<String>, ViewError> {
-        // Warn that the removal has no effect only if the subject also had the higher role before the change. Otherwise
-        // this is a promotion, which removes the lower role on purpose.
-        Ok(crate::grants::outranked(before, grant)?.and(crate::grants::outranked(after, grant)?))
-    }
-
-    fn transition(
-        _: &dyn MetadataView,
-        _: &str,
-        before: Option<&pb::Grant>,
-        after: Option<&pb::Grant>,
-    ) -> Result<Option<String>, ViewError> {
-        let owner = before.filter(|grant| after.is_none() && crate::grants::is_ownership(grant));
-        Ok(owner.map(|grant| crate::grants::left_behind(&grant.subject)))
-    }
-
     fn write(_: &str, grant: &pb::Grant) -> Value {
         json!(grant)
     }
@@ -86,32 +56,6 @@ impl Described for Memberships {
                 group: group.to_string(),
             },
         ))
-    }
-
-    fn warning(
-        view: &dyn MetadataView,
-        _: &str,
-        membership: &pb::Membership,
-    ) -> Result<Option<String>, ViewError> {
-        let team = crate::tokens::team_of(view, &membership.member)?;
-        Ok((!team.is_empty()).then(|| {
-            format!("gives the group's grants to the owners of {team}, who make the robot's tokens")
-        }))
-    }
-
-    fn transition(
-        view: &dyn MetadataView,
-        _: &str,
-        before: Option<&pb::Membership>,
-        _: Option<&pb::Membership>,
-    ) -> Result<Option<String>, ViewError> {
-        let Some((membership, Ok(group))) = before.map(|one| (one, Name::group(&one.group))) else {
-            return Ok(None);
-        };
-        let was_owner = Grants::of(view, &Subject::Group(group))?
-            .iter()
-            .any(|grant| crate::grants::is_ownership(&grant.body));
-        Ok(was_owner.then(|| crate::grants::left_behind(&membership.member)))
     }
 
     fn write(_: &str, membership: &pb::Membership) -> Value {
@@ -225,34 +169,6 @@ impl Described for Upstreams {
         Ok((fields.required("name")?.to_lowercase(), upstream))
     }
 
-    fn transition(
-        view: &dyn MetadataView,
-        name: &str,
-        before: Option<&pb::Upstream>,
-        _: Option<&pb::Upstream>,
-    ) -> Result<Option<String>, ViewError> {
-        if before.is_some() {
-            return Ok(None);
-        }
-        let prefix = format!("{name}/");
-        if let Some(pushed) = browse::repositories(view, &[&prefix], None, 1, false, |_| true)?
-            .0
-            .pop()
-        {
-            return Ok(Some(format!(
-                "leaves out the repositories that exist under {prefix}, such as {pushed}: they stay local"
-            )));
-        }
-        let mut writers = resource::select::<Grants, _>(view, None, 1, |grant| {
-            let rule = Rule::of(&grant.body).ok()?;
-            (rule.role > Role::Pull && rule.repositories.prefix().starts_with(&prefix))
-                .then_some(grant.name)
-        })?;
-        Ok(writers.pop().map(|grant| {
-            format!("stops all pushes under {prefix}, which the grant {grant} allows")
-        }))
-    }
-
     fn write(name: &str, one: &pb::Upstream) -> Value {
         let (ttl, max_idle, max_size) = (
             show_duration(one.ttl_ms),
@@ -293,29 +209,6 @@ impl Described for Rules {
             no_overwrite: !fields.flag("overwrite")?.unwrap_or(true),
         };
         Ok((Name::account(&fields.required("name")?)?.to_string(), rule))
-    }
-
-    fn transition(
-        view: &dyn MetadataView,
-        _: &str,
-        before: Option<&pb::SyncRule>,
-        after: Option<&pb::SyncRule>,
-    ) -> Result<Option<String>, ViewError> {
-        let patterns = after
-            .iter()
-            .flat_map(|rule| rule.repositories.iter().map(move |pattern| (rule, pattern)));
-        for (rule, pattern) in patterns {
-            let is_new = before.is_none_or(|before| !before.repositories.contains(pattern));
-            let warning = if is_new {
-                sync::warning(view, rule, pattern)?
-            } else {
-                None
-            };
-            if warning.is_some() {
-                return Ok(warning);
-            }
-        }
-        Ok(None)
     }
 
     fn write(name: &str, rule: &pb::SyncRule) -> Value {
@@ -397,24 +290,6 @@ impl Described for Tokens {
 
 impl Described for Webhooks {
     const HANDLING: Handling = Handling::Show;
-
-    fn warning(
-        view: &dyn MetadataView,
-        _: &str,
-        one: &pb::Webhook,
-    ) -> Result<Option<String>, ViewError> {
-        if let Some(action) = webhook::unknown_action(one) {
-            return Ok(Some(format!(
-                "gets no event by the action {action}; actions are named like manifest.push and tag.delete"
-            )));
-        }
-        for pattern in &one.repositories {
-            if let Some(text) = crate::grants::lacks_star(view, pattern)? {
-                return Ok(Some(text));
-            }
-        }
-        Ok(None)
-    }
 
     fn write(name: &str, one: &pb::Webhook) -> Value {
         json!({ "name": name, "url": one.url, "format": one.format, "actions": one.actions, "repositories": one.repositories, "team": one.team })

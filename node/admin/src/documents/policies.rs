@@ -17,39 +17,10 @@ use serde_json::{Value, json};
 
 use super::Described;
 use super::fields::{Fields, Parsed, show_size, tag_pattern};
-use crate::teams::overlapping;
+use crate::comparison::overruled;
 
 fn nonzero(ms: u64) -> Option<String> {
     (ms > 0).then(|| show_duration(ms))
-}
-
-/// Returns a warning if a rule uses the pattern `all`. The UI of version 0.2.0 suggested it, but it only matches the
-/// literal name "all".
-fn all_warning(name: &str) -> Option<String> {
-    let (repositories, tags) = policy::patterns(name);
-    let what = if repositories == "all" {
-        "repository"
-    } else {
-        "tag"
-    };
-    (repositories == "all" || tags.eq_ignore_ascii_case("all"))
-        .then(|| format!("covers only the {what} named all; * matches every {what}"))
-}
-
-/// Returns a warning if an owner's tag rule overlaps an administrator's retention rule, which takes precedence.
-fn overruled(
-    view: &dyn MetadataView,
-    name: &str,
-    by_owner: bool,
-) -> Result<Option<String>, ViewError> {
-    let first = if by_owner {
-        overlapping::<Retentions>(view, name, false)?
-    } else {
-        None
-    };
-    Ok(first.map(|rule| {
-        format!("yields to the administrator's retention rule {rule} where both apply")
-    }))
 }
 
 impl Described for Immutables {
@@ -60,31 +31,6 @@ impl Described for Immutables {
                 by_owner: fields.by_owner()?,
             },
         ))
-    }
-
-    fn warning(
-        view: &dyn MetadataView,
-        name: &str,
-        rule: &ImmutableRule,
-    ) -> Result<Option<String>, ViewError> {
-        Ok(all_warning(name).or(overruled(view, name, rule.by_owner)?))
-    }
-
-    fn leftover(
-        [_, view]: [&dyn MetadataView; 2],
-        name: &str,
-        removed: &ImmutableRule,
-    ) -> Result<Option<String>, ViewError> {
-        let (repositories, tags) = policy::patterns(name);
-        let wider = policy::find_overlapping::<Immutables>(view, repositories, |other| {
-            let (other_repositories, other_tags) = policy::patterns(&other.name);
-            oci::glob_matches(other_repositories, repositories)
-                && oci::glob_matches(other_tags, tags)
-                && (removed.by_owner || !other.body.by_owner)
-        })?;
-        Ok(wider
-            .is_none()
-            .then(|| "no longer protects its tags".to_owned()))
     }
 
     fn status(view: &dyn MetadataView, rule: &Stored<ImmutableRule>) -> Result<String, ViewError> {
@@ -116,17 +62,6 @@ impl Described for Quotas {
         (bytes > 0.0).then(|| {
             format!("has no unit, so its limit is {bytes} bytes; write a size such as 500GiB")
         })
-    }
-
-    fn transition(
-        _: &dyn MetadataView,
-        _: &str,
-        _: Option<&Quota>,
-        after: Option<&Quota>,
-    ) -> Result<Option<String>, ViewError> {
-        Ok(after
-            .is_none()
-            .then(|| "no longer limits its repositories".to_owned()))
     }
 
     fn write(name: &str, quota: &Quota) -> Value {
@@ -214,80 +149,6 @@ impl Described for Retentions {
         Ok((name, rule))
     }
 
-    fn warning(
-        view: &dyn MetadataView,
-        name: &str,
-        rule: &RetentionRule,
-    ) -> Result<Option<String>, ViewError> {
-        if (1..3_600_000).contains(&rule.untagged_ms) {
-            return Ok(Some("may delete the platforms of a push or import that is still running; allow at least 1h".to_owned()));
-        }
-        if !rule.by_owner
-            && let Some(owners) =
-                overlapping::<Immutables>(view, name, true)?
-                    .or(overlapping::<Retentions>(view, name, true)?)
-        {
-            return Ok(Some(format!(
-                "overrides the rules of owners, such as {owners}, and may delete what they keep"
-            )));
-        }
-        Ok(all_warning(name).or(overruled(view, name, rule.by_owner)?))
-    }
-
-    fn leftover(
-        [_, view]: [&dyn MetadataView; 2],
-        name: &str,
-        removed: &RetentionRule,
-    ) -> Result<Option<String>, ViewError> {
-        let (repositories, tags) = policy::patterns(name);
-        let other = policy::find_overlapping::<Retentions>(view, repositories, |other| {
-            let other_tags = policy::patterns(&other.name).1;
-            oci::globs_overlap(tags, other_tags)
-                && (tags == UNTAGGED) == (other_tags == UNTAGGED)
-                && (other.body.by_owner || !removed.by_owner)
-        })?;
-        Ok(other.map(|_| "no longer keeps what another rule may delete".to_owned()))
-    }
-
-    fn transition(
-        _: &dyn MetadataView,
-        _: &str,
-        before: Option<&RetentionRule>,
-        after: Option<&RetentionRule>,
-    ) -> Result<Option<String>, ViewError> {
-        let Some((before, after)) = before.zip(after) else {
-            return Ok(None);
-        };
-        let lowered = [
-            ("keep_last", after.keep_last < before.keep_last),
-            (
-                "pushed_within",
-                after.pushed_within_ms < before.pushed_within_ms,
-            ),
-            (
-                "pulled_within",
-                after.pulled_within_ms < before.pulled_within_ms,
-            ),
-            (
-                "keep_tags",
-                before
-                    .keep_tags
-                    .iter()
-                    .any(|pattern| !after.keep_tags.contains(pattern)),
-            ),
-            ("untagged", after.untagged_ms < before.untagged_ms),
-        ];
-        let keys = Vec::from_iter(
-            lowered
-                .into_iter()
-                .filter_map(|(key, is_lowered)| is_lowered.then_some(key)),
-        );
-        Ok(
-            (!keys.is_empty())
-                .then(|| format!("keeps less than before, by {}", keys.join(" and "))),
-        )
-    }
-
     fn status(view: &dyn MetadataView, rule: &Stored<RetentionRule>) -> Result<String, ViewError> {
         Ok(overruled(view, &rule.name, rule.body.by_owner)?.unwrap_or_default())
     }
@@ -338,31 +199,8 @@ fn exempt(fields: &mut Fields) -> Parsed<Vec<String>> {
     fields.list("exempt")?.into_iter().map(read).collect()
 }
 
-fn exempt_warning(view: &dyn MetadataView, exempt: &[String]) -> Result<Option<String>, ViewError> {
-    let is_open = !resource::is_login_required(view)?;
-    if exempt.is_empty() {
-        let who = if is_open {
-            "anybody"
-        } else {
-            "whoever may push"
-        };
-        return Ok(Some(format!(
-            "has no exempt subjects, so {who} can read refused images by sending the User-Agent of cosign or notation; \
-             name your signers with --exempt"
-        )));
-    } else if is_open {
-        return Ok(Some("exempts nobody until authentication is on".to_owned()));
-    }
-    for subject in exempt.iter().flat_map(|text| Subject::parse(text)) {
-        if matches!(subject, Subject::Robot(_)) && subject.created(view)?.is_none() {
-            return Ok(Some(format!("exempts {subject}, which does not exist")));
-        }
-    }
-    Ok(None)
-}
-
 impl Described for Scans {
-    const WARNS_OF: &[&str] = &["block"];
+    const WARNS_OF: &[&str] = &["block", "allow", "ignore_unfixed"];
 
     fn read(fields: &mut Fields) -> Parsed<(String, ScanRule)> {
         let name = fields.repositories()?;
@@ -393,22 +231,6 @@ impl Described for Scans {
         Ok((name, rule))
     }
 
-    fn transition(
-        _: &dyn MetadataView,
-        _: &str,
-        before: Option<&ScanRule>,
-        after: Option<&ScanRule>,
-    ) -> Result<Option<String>, ViewError> {
-        let [before, after] = [before, after].map(|rule| rule.and_then(|rule| rule.block));
-        let dropped = before.filter(|before| after.is_none_or(|after| after > *before));
-        Ok(dropped.map(|severity| {
-            format!(
-                "no longer blocks images with {} findings",
-                scan::severity_name(severity)
-            )
-        }))
-    }
-
     fn write(name: &str, rule: &ScanRule) -> Value {
         let allow = rule.allowed.iter().map(|one| {
             let until = humantime::format_rfc3339_seconds(
@@ -417,15 +239,6 @@ impl Described for Scans {
             format!("{}={until}", one.id).replace("T00:00:00Z", "")
         });
         json!({ "repositories": name, "every": nonzero(rule.interval_ms), "block": rule.block.map(scan::severity_name), "allow": Vec::from_iter(allow), "ignore_unfixed": rule.ignores_unfixed.then_some(true), "exempt": rule.exempt })
-    }
-
-    fn warning(
-        view: &dyn MetadataView,
-        _: &str,
-        rule: &ScanRule,
-    ) -> Result<Option<String>, ViewError> {
-        rule.block
-            .map_or(Ok(None), |_| exempt_warning(view, &rule.exempt))
     }
 }
 
@@ -443,30 +256,7 @@ impl Described for Signatures {
         ))
     }
 
-    fn transition(
-        _: &dyn MetadataView,
-        _: &str,
-        before: Option<&SignatureRule>,
-        after: Option<&SignatureRule>,
-    ) -> Result<Option<String>, ViewError> {
-        let [before, after] = [before, after].map(|rule| rule.is_some_and(|rule| rule.is_required));
-        Ok((before && !after)
-            .then(|| "no longer requires a signature, so unsigned images can be pulled".to_owned()))
-    }
-
     fn write(name: &str, rule: &SignatureRule) -> Value {
         json!({ "repositories": name, "keys": rule.keys_pem, "required": rule.is_required, "exempt": rule.exempt })
-    }
-
-    fn warning(
-        view: &dyn MetadataView,
-        _: &str,
-        rule: &SignatureRule,
-    ) -> Result<Option<String>, ViewError> {
-        if rule.is_required {
-            exempt_warning(view, &rule.exempt)
-        } else {
-            Ok(None)
-        }
     }
 }

@@ -7,10 +7,7 @@ use input::show_duration;
 use metadata::edges::EdgePolicies;
 use metadata::imageset::{IMAGES_MAX, ImageSets};
 use metadata::pattern::RepositoryPattern;
-use metadata::profile::BlobDuty;
-use metadata::query;
 use metadata::resource::{Invalid, SINGLETON};
-use metadata::view::{MetadataView, ViewError};
 use oci::{ImageName, Platforms};
 use proto::resource::{EdgePolicy, ImageSet, Route};
 use registry::routes::{self, Routes};
@@ -53,22 +50,6 @@ impl Described for Routes {
         routes::network_name(text).unwrap_or_else(|_| text.to_owned())
     }
 
-    fn warning(
-        view: &dyn MetadataView,
-        _: &str,
-        route: &Route,
-    ) -> Result<Option<String>, ViewError> {
-        let serves = query::nodes(view)?.iter().any(|node| {
-            node.profile.region == route.region && node.profile.blobs != BlobDuty::None
-        });
-        Ok((!serves).then(|| {
-            format!(
-                "names the region {}, which has no node that serves blobs",
-                route.region
-            )
-        }))
-    }
-
     fn write(name: &str, route: &Route) -> Value {
         json!({ "network": name, "region": route.region, "clients_trust_ca": route.clients_trust_ca.filter(|trusts| *trusts) })
     }
@@ -105,48 +86,6 @@ impl Described for ImageSets {
 
     fn name(text: &str) -> String {
         text.to_lowercase()
-    }
-
-    fn warning(
-        view: &dyn MetadataView,
-        _: &str,
-        set: &ImageSet,
-    ) -> Result<Option<String>, ViewError> {
-        let nodes = query::nodes(view)?;
-        let has_edge = |region: &String| {
-            nodes
-                .iter()
-                .any(|node| node.profile.region == *region && node.profile.blobs == BlobDuty::Cache)
-        };
-        Ok(set
-            .regions
-            .iter()
-            .find(|region| !has_edge(region))
-            .map(|region| format!("names the region {region}, which has no edge")))
-    }
-
-    fn transition(
-        _: &dyn MetadataView,
-        _: &str,
-        before: Option<&ImageSet>,
-        after: Option<&ImageSet>,
-    ) -> Result<Option<String>, ViewError> {
-        Ok(match (before, after) {
-            (Some(before), None) if before.signer.is_empty() => {
-                Some("no longer keeps its images".to_owned())
-            }
-            (Some(_), None) => Some(
-                "no longer keeps its images, or serves them under their original names; those in the repository of an \
-                 upstream stay served until you delete them"
-                    .to_owned(),
-            ),
-            (Some(before), Some(after)) => before
-                .regions
-                .iter()
-                .find(|region| !after.regions.contains(region))
-                .map(|region| format!("is no longer held by the edges of {region}")),
-            (None, _) => None,
-        })
     }
 
     fn write(name: &str, set: &ImageSet) -> Value {

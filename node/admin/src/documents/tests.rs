@@ -14,12 +14,18 @@ fn owner(patterns: &[&str]) -> Authority {
 fn apply(state: &Images, who: &Authority, text: &str, prunes: bool) -> Result<Vec<String>> {
     let (view, mut planner) = (state.log.snapshot(), crate::plan::Planner::default());
     let planned = changes(&view, who, parse::resources(&[("", text)])?, prunes)?;
-    compare(
-        [&view, &state_after(&view, &planned.command)],
-        Some(who),
-        &planned.command,
-        &mut planner,
-    )?;
+    let comparison = comparison::Comparison {
+        states: [&view, &state_after(&view, &planned.command)],
+        authority: Some(who),
+        intent: &comparison::Intent::default(),
+        // With another login source, the users of these tests need no local accounts.
+        logins: &access::AccessOptions {
+            certificate_login: true,
+            ..access::AccessOptions::default()
+        },
+        now_ms: 0,
+    };
+    compare(&comparison, &planned.command, &mut planner)?;
     state.apply(Command::ChangeResources(planned.command));
     Ok([planned.notes, planned.warnings, planner.finish().warnings].concat())
 }
@@ -141,7 +147,8 @@ fn a_side_gets_only_its_own_and_is_warned_of_crossing_over() {
         );
     }
     let warnings = apply(&state, &Authority::Admin, "robot = []", true).unwrap();
-    assert!(warnings.len() == 1 && warnings[0].contains("robot shop.global is not in the file"));
+    assert!(warnings.len() == 2 && warnings[0].contains("were not compared"));
+    assert!(warnings[1].contains("robot shop.global is not in the file"));
 }
 
 #[test]

@@ -12,6 +12,16 @@ use crate::Result;
 /// The names of an owner's image set and of an administrator's retention rule that may delete the set's images.
 type Conflict = (String, String);
 
+/// How close an image of an owner's set is to its deletion by an administrator's rule.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Risk {
+    /// The next retention run keeps the image.
+    Later,
+    /// The next run deletes the image, and would do so without this change, which does not write the set.
+    DueAnyway,
+    Due,
+}
+
 /// Collects the effects of a change on retention. It spans all affected repositories, because an image set may move
 /// from one repository to another.
 pub(super) struct Expiry<'a> {
@@ -19,18 +29,24 @@ pub(super) struct Expiry<'a> {
     now_ms: u64,
     /// The conflicts that exist before the change.
     known: BTreeSet<Conflict>,
-    /// The conflicts that exist after the change. Each has an example of an image at risk, and a flag that is true if
-    /// the next retention run deletes that image.
-    conflicts: BTreeMap<Conflict, (bool, String)>,
+    /// The image sets that the change writes.
+    written_sets: BTreeSet<&'a str>,
+    /// The conflicts that exist after the change, each with the image that is most at risk.
+    conflicts: BTreeMap<Conflict, (Risk, String)>,
     /// The tags and manifests that the next retention run deletes, in repositories where this may leave a platform
     /// manifest without its signed index.
     unsigning: Vec<(RepositoryName, Reference)>,
 }
 
 impl<'a> Expiry<'a> {
-    pub(super) fn new(states: [&'a dyn MetadataView; 2], now_ms: u64) -> Expiry<'a> {
+    pub(super) fn new(
+        states: [&'a dyn MetadataView; 2],
+        written_sets: BTreeSet<&'a str>,
+        now_ms: u64,
+    ) -> Expiry<'a> {
         Expiry {
             states,
+            written_sets,
             now_ms,
             known: BTreeSet::new(),
             conflicts: BTreeMap::new(),
@@ -42,8 +58,12 @@ impl<'a> Expiry<'a> {
     /// if the repository requires signatures.
     pub(super) fn add(&mut self, name: &RepositoryName) -> Result<()> {
         let [view, after] = self.states;
-        let known = retention::overruled(view, name)?.into_iter();
-        self.known.extend(known.map(|((set, _), rule)| (set, rule)));
+        let known = retention::overruled(view, name)?;
+        self.known.extend(
+            known
+                .iter()
+                .map(|((set, _), rule)| (set.clone(), rule.clone())),
+        );
         let exposed = retention::overruled(after, name)?;
         let needs_signature = Rules::load(after, name)?.require_signature();
         if exposed.is_empty() && !needs_signature {
@@ -52,14 +72,27 @@ impl<'a> Expiry<'a> {
         let run = retention::next_run(after, name, self.now_ms)?;
         let deleted = run.deleted.iter().filter(|_| !exposed.is_empty());
         let deleted = BTreeSet::from_iter(deleted.map(|reference| image(name, reference)));
+        let mut deleted_anyway = BTreeSet::new();
+        if known.keys().any(|(set, image)| {
+            deleted.contains(image) && !self.written_sets.contains(set.as_str())
+        }) {
+            let run = retention::next_run(view, name, self.now_ms)?;
+            deleted_anyway.extend(run.deleted.iter().map(|reference| image(name, reference)));
+        }
         for ((set, image), rule) in exposed {
-            let is_due = deleted.contains(&image);
+            let risk = if !deleted.contains(&image) {
+                Risk::Later
+            } else if deleted_anyway.contains(&image) && !self.written_sets.contains(set.as_str()) {
+                Risk::DueAnyway
+            } else {
+                Risk::Due
+            };
             let first = self
                 .conflicts
                 .entry((set, rule))
-                .or_insert((is_due, image.clone()));
-            if is_due && !first.0 {
-                *first = (is_due, image);
+                .or_insert((risk, image.clone()));
+            if risk > first.0 {
+                *first = (risk, image);
             }
         }
         if needs_signature && run.leaves_platform {
@@ -102,13 +135,13 @@ impl<'a> Expiry<'a> {
     /// Reports the conflicts between image sets and retention rules, and returns the pulls that the next retention run
     /// may break.
     ///
-    /// An existing conflict is a note rather than a warning until an image is due for deletion. Otherwise a set that is
-    /// updated daily could never be applied with `--strict`.
+    /// An existing conflict is a note rather than a warning until an image is due for deletion, and stays one if the change
+    /// has no part in that. Otherwise a set that is updated daily could never be applied with `--strict`.
     pub(super) fn finish(self, policies: &Policies, planner: &mut Planner) -> Result<Pulls> {
         let [view, after] = self.states;
-        for (conflict, (is_due, image)) in &self.conflicts {
+        for (conflict, (risk, image)) in &self.conflicts {
             let (set, rule) = conflict;
-            let when = if *is_due {
+            let when = if *risk > Risk::Later {
                 "whose next run deletes"
             } else {
                 "which may delete"
@@ -116,7 +149,7 @@ impl<'a> Expiry<'a> {
             let text = format!(
                 "the image set {set} yields to the administrator's retention rule {rule}, {when} {image}"
             );
-            if *is_due || !self.known.contains(conflict) {
+            if *risk == Risk::Due || !self.known.contains(conflict) {
                 planner.warn([text]);
             } else {
                 planner.note([text]);

@@ -3,7 +3,6 @@
 //! An operation records its effects in a [`Planner`]. It proposes nothing to the log until the caller's [`Review`] has
 //! accepted the plan.
 
-mod access;
 mod blocks;
 mod expiry;
 mod pulls;
@@ -14,10 +13,13 @@ mod rules;
 use std::collections::BTreeSet;
 
 pub(crate) use input::counted;
+use metadata::changes::Overlay;
+use metadata::command::ChangeResources;
+use metadata::key;
+use metadata::view::MetadataView;
 use oci::{Algorithm, Digest, Hasher, Reference, RepositoryName, Tag};
 use proto::admin::{Effect, Plan, ResourceChange};
 
-pub(crate) use self::access::note_access;
 pub(crate) use self::pulls::{Pulls, scan_database_warning};
 pub(crate) use self::quotas::note_filled_quotas;
 pub use self::review::{Held, Review, ReviewOptions, Reviewed};
@@ -70,9 +72,6 @@ pub(crate) struct Planner {
     hasher: Hasher,
     warned: BTreeSet<String>,
     unlisted_warnings: u64,
-    /// If true, the plan does not warn about fields that a replaced resource loses. See
-    /// [`crate::change::Proposal::notes_dropped_fields`].
-    pub(crate) notes_dropped_fields: bool,
 }
 
 impl Default for Planner {
@@ -82,7 +81,6 @@ impl Default for Planner {
             hasher: Hasher::new(Algorithm::Sha256),
             warned: BTreeSet::new(),
             unlisted_warnings: 0,
-            notes_dropped_fields: false,
         }
     }
 }
@@ -207,6 +205,26 @@ impl Planner {
         plan.id = format!("{:.16}", hasher.finish().hex());
         plan
     }
+}
+
+/// Returns a view of the state with `change` applied. The resources that the change writes have no revision in this
+/// view.
+pub(crate) fn state_after<'v>(view: &'v dyn MetadataView, change: &ChangeResources) -> Overlay<'v> {
+    let mut after = Overlay::new(view);
+    for put in &change.puts {
+        let record = proto::record::Resource {
+            body: put.body.clone(),
+            ..Default::default()
+        };
+        after.put(
+            key::resource(&put.kind, &put.name),
+            prost::Message::encode_to_vec(&record),
+        );
+    }
+    for delete in &change.deletes {
+        after.delete(key::resource(&delete.kind, &delete.name));
+    }
+    after
 }
 
 /// Summarizes a list of images as "3 images, such as X". Returns `None` if the list is empty.

@@ -7,6 +7,7 @@ use ::policy::scan::Scans;
 use ::policy::signature::Signatures;
 use metadata::command::ChangeResources;
 use metadata::imageset::{self, ImageSets};
+use metadata::key;
 use metadata::pattern::RepositoryPattern;
 use metadata::policy::{self, Immutables, Quotas};
 use metadata::query::{self, browse};
@@ -16,8 +17,7 @@ use oci::{Digest, RepositoryName, Tag, glob_matches};
 
 use super::expiry::Expiry;
 use super::quotas::note_quota;
-use super::{Action, Planner, Pulls, blocks};
-use crate::documents::state_after;
+use super::{Action, Planner, Pulls, blocks, state_after};
 use crate::{Governance, Result};
 
 const KINDS: [&str; 6] = [
@@ -88,15 +88,19 @@ pub(crate) fn note_rules(
     planner: &mut Planner,
 ) -> Result<[Pulls; 2]> {
     let saved = state_after(view, change);
-    let mut members = ChangeResources::default();
-    for (_, set, _) in rules(change).filter(|(kind, ..)| *kind == ImageSets::NAME) {
+    let sets = rules(change).filter(|(kind, ..)| *kind == ImageSets::NAME);
+    let (sets, mut members) = (
+        BTreeSet::from_iter(sets.map(|(_, set, _)| set)),
+        ChangeResources::default(),
+    );
+    for set in &sets {
         governance.cache.settle_set(&saved, set, &mut members)?;
     }
     let after = &state_after(&saved, &members);
     drop(members);
     blocks::note_blocks([view, after], change, planner)?;
     let mut pulls = Pulls::default();
-    let mut expiry = Expiry::new([view, after], now_ms);
+    let mut expiry = Expiry::new([view, after], sets, now_ms);
     for (name, one) in &touched([view, after], change, is_preview, planner)? {
         if one.immutability {
             note_immutability([view, after], name, planner)?;
@@ -141,8 +145,7 @@ fn touched(
             query::matching_repositories(view, &[pattern], None, usize::MAX)?
         };
         if exists && kind != ImageSets::NAME {
-            let phrases = unmatched(after, kind, rule, &names)?.into_iter();
-            planner.warn(phrases.map(|text| format!("the {kind} rule {rule} {text}")));
+            note_unmatched([view, after], (kind, rule), &names, planner)?;
         }
         if let Some(put) = quotas.get(rule).filter(|_| kind == Quotas::NAME) {
             note_quota([view, after], put, &names, is_preview, planner)?;
@@ -178,6 +181,32 @@ fn note_immutability(
             _ => {}
         }
     })
+}
+
+/// Warns of each pattern of a rule that matches nothing. A pattern that the stored rule has too gets only a note, because the
+/// change does not make it worse.
+fn note_unmatched(
+    [view, after]: [&dyn MetadataView; 2],
+    (kind, rule): (&str, &str),
+    names: &[RepositoryName],
+    planner: &mut Planner,
+) -> Result<()> {
+    let phrases = unmatched(after, kind, rule, names)?;
+    let is_stored = !phrases.is_empty() && view.get(&key::resource(kind, rule))?.is_some();
+    let known = if is_stored {
+        unmatched(view, kind, rule, names)?
+    } else {
+        Vec::new()
+    };
+    for phrase in phrases {
+        let text = format!("the {kind} rule {rule} {phrase}");
+        if known.contains(&phrase) {
+            planner.note([text]);
+        } else {
+            planner.warn([text]);
+        }
+    }
+    Ok(())
 }
 
 /// Returns a warning phrase for each of a rule's patterns that matches nothing. `names` are the repositories that the

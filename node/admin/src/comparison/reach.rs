@@ -9,7 +9,7 @@ use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, Kind as _};
 use metadata::view::MetadataView;
 
-use super::Planner;
+use crate::plan::Planner;
 use crate::teams::Authority;
 use crate::{AdminError, Result};
 
@@ -39,7 +39,7 @@ impl Gains {
 
 /// Adds warnings if the change gives anonymous clients write access, or lets a team's owners use a robot's tokens to
 /// reach repositories outside the team.
-pub(crate) fn note_access(
+pub(super) fn note_access(
     [view, after]: [&dyn MetadataView; 2],
     authority: &Authority,
     change: &ChangeResources,

@@ -1,0 +1,221 @@
+//! Compares what is delivered where: events to webhooks, and images to and from edges and other registries.
+
+use access::kinds::Grants;
+use access::{Role, Rule};
+use metadata::edges::EdgePolicies;
+use metadata::imageset::ImageSets;
+use metadata::profile::BlobDuty;
+use metadata::query::{self, browse};
+use metadata::resource;
+use metadata::view::MetadataView;
+use mirror::cache::Upstreams;
+use mirror::sync::Rules;
+use proto::resource as pb;
+use registry::routes::Routes;
+use webhook::{AllowedHosts, Webhooks};
+
+use super::{Changed, Compared, Entry, Phrases, first_added, patterns, sync, without_remarks};
+use crate::Result;
+use crate::plan::some_images;
+
+// The policy only decides when `health` reports an absent edge.
+without_remarks!(EdgePolicies);
+
+/// Returns a phrase if a URL changes from HTTPS to plain HTTP.
+fn loses_tls(before: &str, after: &str) -> Option<String> {
+    (before.starts_with("https://") && after.starts_with("http://"))
+        .then(|| "no longer uses HTTPS".to_owned())
+}
+
+fn url(endpoint: Option<&pb::RemoteEndpoint>) -> &str {
+    endpoint.map_or("", |endpoint| &endpoint.url)
+}
+
+impl Compared for Webhooks {
+    fn faults(entry: &Entry<'_, pb::Webhook>) -> Result<Phrases> {
+        let repositories = entry.body.repositories.iter().map(String::as_str);
+        let mut phrases = webhook::unmatched_actions(entry.body);
+        phrases.extend(patterns::faults(entry.view, repositories)?);
+        Ok(phrases)
+    }
+
+    // `Admin::add_webhook` compares the headers, which are secret.
+    fn losses(changed: &Changed<'_, pb::Webhook>) -> Result<Phrases> {
+        let replaced = changed.replaced();
+        Ok(Vec::from_iter(
+            replaced.and_then(|(old, new)| loses_tls(&old.url, &new.url)),
+        ))
+    }
+}
+
+impl Compared for AllowedHosts {
+    fn faults(_: &Entry<'_, pb::AllowedHost>) -> Result<Phrases> {
+        Ok(Vec::new())
+    }
+
+    fn losses(changed: &Changed<'_, pb::AllowedHost>) -> Result<Phrases> {
+        let (after, mut phrases) = (changed.comparison.states[1], Vec::new());
+        if changed.removed().is_none() {
+            return Ok(phrases);
+        }
+        for webhook in resource::list::<Webhooks>(after, "", None, usize::MAX)? {
+            let pb::Webhook { url, team, .. } = &webhook.body;
+            if !team.is_empty()
+                && AllowedHosts::covers(changed.name, url)
+                && !AllowedHosts::allow(after, url)?
+            {
+                phrases.push(format!(
+                    "is needed by the webhook {}, whose deliveries will fail",
+                    webhook.name
+                ));
+            }
+        }
+        Ok(phrases)
+    }
+}
+
+impl Compared for Routes {
+    fn faults(entry: &Entry<'_, pb::Route>) -> Result<Phrases> {
+        let region = &entry.body.region;
+        let serves = query::nodes(entry.view)?
+            .iter()
+            .any(|node| node.profile.region == *region && node.profile.blobs != BlobDuty::None);
+        Ok(Vec::from_iter((!serves).then(|| {
+            format!("names the region {region}, which has no node that serves blobs")
+        })))
+    }
+
+    // A client without a route downloads from the node that it asked, so no change makes an image unavailable.
+    fn losses(_: &Changed<'_, pb::Route>) -> Result<Phrases> {
+        Ok(Vec::new())
+    }
+}
+
+impl Compared for ImageSets {
+    fn faults(entry: &Entry<'_, pb::ImageSet>) -> Result<Phrases> {
+        let nodes = query::nodes(entry.view)?;
+        let has_edge = |region: &String| {
+            nodes
+                .iter()
+                .any(|node| node.profile.region == *region && node.profile.blobs == BlobDuty::Cache)
+        };
+        let regions = entry.body.regions.iter().filter(|region| !has_edge(region));
+        Ok(regions
+            .map(|region| format!("names the region {region}, which has no edge"))
+            .collect())
+    }
+
+    fn losses(changed: &Changed<'_, pb::ImageSet>) -> Result<Phrases> {
+        if let Some(removed) = changed.removed() {
+            let text = if removed.signer.is_empty() {
+                "no longer keeps its images"
+            } else {
+                "no longer keeps its images, or serves them under their original names; those in the repository of an \
+                 upstream stay served until you delete them"
+            };
+            return Ok(vec![text.to_owned()]);
+        }
+        let Some((before, after)) = changed.replaced() else {
+            return Ok(Vec::new());
+        };
+        let left = first_added(&after.regions, &before.regions);
+        let mut phrases = Vec::from_iter(
+            left.map(|region| format!("is no longer held by the edges of {region}")),
+        );
+        let is_narrower = before.platforms.is_empty()
+            || first_added(&after.platforms, &before.platforms).is_some();
+        if is_narrower && !after.platforms.is_empty() {
+            phrases.push(format!(
+                "now covers only the platforms {}",
+                after.platforms.join(", ")
+            ));
+        }
+        if before.is_from_command && changed.comparison.intent.is_document {
+            // Both lists are sorted.
+            let dropped = before
+                .images
+                .iter()
+                .filter(|image| after.images.binary_search(image).is_err());
+            phrases.extend(some_images(&Vec::from_iter(dropped.cloned())).map(|images| {
+                format!(
+                    "no longer keeps {images}; `imageset apply` wrote its current list, which may be newer than the \
+                     file, so consider leaving the set out of the file"
+                )
+            }));
+        }
+        Ok(phrases)
+    }
+}
+
+impl Compared for Upstreams {
+    // A plan does not contact the remote registry. `upstream add` tests the connection itself.
+    fn faults(_: &Entry<'_, pb::Upstream>) -> Result<Phrases> {
+        Ok(Vec::new())
+    }
+
+    fn losses(changed: &Changed<'_, pb::Upstream>) -> Result<Phrases> {
+        Ok(Vec::from_iter(match (changed.before, changed.after) {
+            (None, _) => taken_prefix(changed.comparison.states[0], changed.name)?,
+            (Some(old), Some(new)) => {
+                loses_tls(url(old.endpoint.as_ref()), url(new.endpoint.as_ref()))
+            }
+            (Some(_), None) => None,
+        }))
+    }
+}
+
+/// Returns a phrase if repositories or grants already use the prefix of a new upstream.
+fn taken_prefix(view: &dyn MetadataView, upstream: &str) -> Result<Option<String>> {
+    let prefix = format!("{upstream}/");
+    let (mut pushed, _) = browse::repositories(view, &[&prefix], None, 1, false, |_| true)?;
+    if let Some(pushed) = pushed.pop() {
+        return Ok(Some(format!(
+            "leaves out the repositories that exist under {prefix}, such as {pushed}: they stay local"
+        )));
+    }
+    let mut writers = resource::select::<Grants, _>(view, None, 1, |grant| {
+        let rule = Rule::of(&grant.body).ok()?;
+        (rule.role > Role::Pull && rule.repositories.prefix().starts_with(&prefix))
+            .then_some(grant.name)
+    })?;
+    Ok(writers
+        .pop()
+        .map(|grant| format!("stops all pushes under {prefix}, which the grant {grant} allows")))
+}
+
+impl Compared for Rules {
+    fn faults(entry: &Entry<'_, pb::SyncRule>) -> Result<Phrases> {
+        let (rule, mut phrases) = (entry.body, Vec::new());
+        for pattern in &rule.repositories {
+            phrases.extend(
+                sync::warning(entry.view, rule, pattern)?.or_else(|| patterns::impossible(pattern)),
+            );
+        }
+        let stripped = format!("{}/*", rule.strip_prefix);
+        let has_prefix = |pattern: &String| oci::globs_overlap(pattern, &stripped);
+        if !rule.strip_prefix.is_empty() && !rule.repositories.iter().any(has_prefix) {
+            phrases.push(format!(
+                "strips the prefix {}, which none of its repositories can have",
+                rule.strip_prefix
+            ));
+        }
+        Ok(phrases)
+    }
+
+    fn losses(changed: &Changed<'_, pb::SyncRule>) -> Result<Phrases> {
+        let Some((old, new)) = changed.replaced() else {
+            return Ok(Vec::new());
+        };
+        let mut phrases = Vec::from_iter(loses_tls(
+            url(old.endpoint.as_ref()),
+            url(new.endpoint.as_ref()),
+        ));
+        if new.prune && !old.prune {
+            phrases.push("now deletes the tags that its source no longer has".to_owned());
+        }
+        if old.no_overwrite && !new.no_overwrite {
+            phrases.push("now overwrites tags that differ from its source".to_owned());
+        }
+        Ok(phrases)
+    }
+}

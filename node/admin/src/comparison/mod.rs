@@ -1,0 +1,222 @@
+//! Derives a plan's warnings from the states before and after a change. See decision 80.
+//!
+//! The comparison asks four questions: who can log in (`logins`), who may do what (`permissions` and `reach`), what is
+//! protected (`protection`), and what is delivered where (`delivery`). Every kind of resource must answer them through
+//! [`Compared`], or be listed in [`WITHOUT_ENTRY`].
+
+mod delivery;
+mod logins;
+mod patterns;
+mod permissions;
+mod protection;
+mod reach;
+mod sync;
+
+use std::collections::BTreeSet;
+
+use access::AccessOptions;
+use metadata::command::ChangeResources;
+use metadata::kinds::Declaration;
+use metadata::resource::Kind;
+use metadata::view::MetadataView;
+
+pub(crate) use self::protection::overruled;
+use crate::Result;
+use crate::plan::Planner;
+use crate::teams::Authority;
+
+/// The audited kinds that have no entry in documents, and therefore do not implement [`Compared`].
+const WITHOUT_ENTRY: [&str; 18] = [
+    // `logins` compares the account that this kind names.
+    "user-removal",
+    // A secret is compared by the operation that stores it, because a plan must not read secrets of other resources.
+    "secret",
+    // Only an operation without a plan changes these kinds, and the change is that operation's whole purpose.
+    "auth",
+    "audit-retention",
+    "autopilot",
+    "backup-schedule",
+    "bucket",
+    "retention-pause",
+    "survival-goal",
+    "upgrade-hold",
+    // These kinds only describe or record something.
+    "acme-challenge",
+    "description",
+    "logout",
+    "lost-regions",
+    "release",
+    "snapshot-export",
+    "snapshot-import",
+    "storage-import",
+];
+
+/// Returns true if the kind needs no implementation of [`Compared`].
+pub(crate) const fn is_answered_without_entry(kind: &Declaration) -> bool {
+    let mut names: &[&str] = &WITHOUT_ENTRY;
+    while let [name, others @ ..] = names {
+        if name.eq_ignore_ascii_case(kind.name) {
+            return true;
+        }
+        names = others;
+    }
+    kind.is_bookkeeping()
+}
+
+/// One field of a document's entry.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Field {
+    pub(crate) kind: &'static str,
+    pub(crate) name: String,
+    pub(crate) key: String,
+}
+
+/// The parts of a request's purpose that the states do not show.
+#[derive(Default)]
+pub(crate) struct Intent {
+    /// True for `apply`. A document may be older than the state, so it can undo a command without its author knowing.
+    pub(crate) is_document: bool,
+    /// The fields that a file empties on purpose, as with `allow = []`.
+    pub(crate) cleared: BTreeSet<Field>,
+    /// True if the caller explicitly asked to replace a resource and reports the dropped fields itself. This suppresses
+    /// the usual warning about dropped fields.
+    pub(crate) notes_dropped_fields: bool,
+}
+
+/// The two states of a change, and what else its warnings depend on.
+pub(crate) struct Comparison<'a> {
+    /// The states before and after the change.
+    pub(crate) states: [&'a dyn MetadataView; 2],
+    /// The caller's authority, or `None` for a user who is neither an administrator nor an owner.
+    pub(crate) authority: Option<&'a Authority>,
+    pub(crate) intent: &'a Intent,
+    /// The login sources of this node.
+    pub(crate) logins: &'a AccessOptions,
+    pub(crate) now_ms: u64,
+}
+
+/// One resource in one of the two states.
+pub(crate) struct Entry<'a, B> {
+    comparison: &'a Comparison<'a>,
+    view: &'a dyn MetadataView,
+    name: &'a str,
+    body: &'a B,
+}
+
+/// One resource that differs between the two states. A body of `None` means that the resource does not exist.
+pub(crate) struct Changed<'a, B> {
+    comparison: &'a Comparison<'a>,
+    name: &'a str,
+    before: Option<&'a B>,
+    after: Option<&'a B>,
+}
+
+impl<'a, B> Changed<'a, B> {
+    /// Returns the old body if the resource is deleted.
+    fn removed(&self) -> Option<&'a B> {
+        self.before.filter(|_| self.after.is_none())
+    }
+
+    /// Returns the old and the new body if the resource is replaced.
+    fn replaced(&self) -> Option<(&'a B, &'a B)> {
+        self.before.zip(self.after)
+    }
+}
+
+/// Phrases about a resource. The caller prefixes each with the resource's kind and name.
+pub(crate) type Phrases = Vec<String>;
+
+/// What the changes to a kind of resource mean. The methods have no defaults, so that a new kind cannot be silent by
+/// accident.
+pub(crate) trait Compared: Kind {
+    /// Returns the parts of a resource that cannot work, or that are unsafe, in one state.
+    fn faults(entry: &Entry<'_, Self::Body>) -> Result<Phrases>;
+
+    /// Returns the protection that a change weakens, and the harm that it does beyond its purpose.
+    fn losses(changed: &Changed<'_, Self::Body>) -> Result<Phrases>;
+}
+
+/// Implements [`Compared`] for kinds whose own entries have no faults and no losses.
+macro_rules! without_remarks {
+    ($($kind:ty),+) => {$(
+        impl $crate::comparison::Compared for $kind {
+            fn faults(_: &$crate::comparison::Entry<'_, Self::Body>) -> $crate::Result<Vec<String>> {
+                Ok(Vec::new())
+            }
+
+            fn losses(_: &$crate::comparison::Changed<'_, Self::Body>) -> $crate::Result<Vec<String>> {
+                Ok(Vec::new())
+            }
+        }
+    )+};
+}
+use without_remarks;
+
+/// The outcome of comparing one resource.
+pub(crate) struct Remarks {
+    pub(crate) warnings: Phrases,
+    pub(crate) notes: Phrases,
+}
+
+impl Comparison<'_> {
+    /// Compares one resource. A fault that the resource had before is only a note, because the change does not make it
+    /// worse, and a warning would stop every later change under `--strict`.
+    pub(crate) fn entry<K: Compared>(
+        &self,
+        name: &str,
+        before: Option<&K::Body>,
+        after: Option<&K::Body>,
+    ) -> Result<Remarks> {
+        let faults = |view, body: Option<&K::Body>| match body {
+            Some(body) => K::faults(&Entry {
+                comparison: self,
+                view,
+                name,
+                body,
+            }),
+            None => Ok(Vec::new()),
+        };
+        let found = faults(self.states[1], after)?;
+        let known = faults(self.states[0], before.filter(|_| !found.is_empty()))?;
+        let (notes, new): (Phrases, Phrases) =
+            found.into_iter().partition(|fault| known.contains(fault));
+        let mut warnings = K::losses(&Changed {
+            comparison: self,
+            name,
+            before,
+            after,
+        })?;
+        warnings.extend(new);
+        Ok(Remarks { warnings, notes })
+    }
+
+    /// Compares the logins and the permissions of the accounts that the change concerns. Several kinds decide these together.
+    pub(crate) fn note_accounts(
+        &self,
+        change: &ChangeResources,
+        planner: &mut Planner,
+    ) -> Result<()> {
+        planner.warn(permissions::shared_prefixes(self.states[1], change)?);
+        if let Some(authority) = self.authority {
+            reach::note_access(self.states, authority, change, planner)?;
+        }
+        planner.warn(permissions::unknown_subjects(self, change)?);
+        planner.warn(logins::compare(self, change)?);
+        Ok(())
+    }
+}
+
+/// Returns the phrase for fields that a replacement omits, or `None` if `keys` is empty.
+pub(crate) fn loses(keys: &[&str]) -> Option<String> {
+    (!keys.is_empty()).then(|| {
+        format!(
+            "loses its {}, because a replacement keeps only what it repeats",
+            keys.join(" and ")
+        )
+    })
+}
+
+/// Returns the first item of `new` that `old` lacks.
+fn first_added<'a, T: PartialEq>(old: &[T], new: &'a [T]) -> Option<&'a T> {
+    new.iter().find(|item| !old.contains(item))
+}

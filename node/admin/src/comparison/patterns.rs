@@ -1,0 +1,46 @@
+//! Finds repository patterns that are valid, but can never match or were probably meant differently.
+
+use metadata::pattern::RepositoryPattern;
+use metadata::query;
+use metadata::view::MetadataView;
+
+use super::Phrases;
+use crate::{Result, plan};
+
+/// Returns a phrase if the pattern matches no repository and looks like a mistake, such as `team` instead of `team/*`.
+/// A pattern that is only unused so far gets none.
+pub(super) fn lacks_star(view: &dyn MetadataView, pattern: &str) -> Result<Option<String>> {
+    let first = |text: &str| {
+        let patterns = Vec::from_iter(RepositoryPattern::parse(text));
+        query::matching_repositories(view, &patterns, None, 1)
+    };
+    let meant = if pattern.contains('*') {
+        pattern.replace(".*", "*")
+    } else {
+        format!("{}/*", pattern.trim_end_matches('/'))
+    };
+    let is_mistaken = meant != pattern
+        && first(pattern)?.is_empty()
+        && (pattern.ends_with('/') || !first(&meant)?.is_empty());
+    Ok(is_mistaken.then(|| format!("covers no repository by {pattern}{}", plan::hint(pattern))))
+}
+
+/// Returns a phrase if no valid repository name can match the pattern, whatever is pushed later.
+pub(super) fn impossible(pattern: &str) -> Option<String> {
+    let example = pattern.replace('*', "x");
+    oci::RepositoryName::parse(&example).is_err().then(|| {
+        format!("can never match a repository by {pattern}, because no valid name has that form")
+    })
+}
+
+/// Returns a phrase for each pattern that is mistaken or can never match.
+pub(super) fn faults<'p>(
+    view: &dyn MetadataView,
+    patterns: impl IntoIterator<Item = &'p str>,
+) -> Result<Phrases> {
+    let mut phrases = Vec::new();
+    for pattern in patterns {
+        phrases.extend(lacks_star(view, pattern)?.or_else(|| impossible(pattern)));
+    }
+    Ok(phrases)
+}

@@ -1,0 +1,362 @@
+//! Compares what is protected: the rules that keep images, and those that refuse pulls.
+
+use std::collections::BTreeSet;
+
+use ::policy::block::Blocks;
+use ::policy::retention::{Retentions, UNTAGGED};
+use ::policy::scan::{self, Scans};
+use ::policy::signature::Signatures;
+use access::Subject;
+use access::kinds::Memberships;
+use input::show_duration;
+use metadata::policy::{self, Immutables, Quotas};
+use metadata::resource::{self, Kind as _};
+use metadata::view::{MetadataView, ViewError};
+use proto::resource::{
+    AllowedFinding, Block, ImmutableRule, Quota, RetentionRule, ScanRule, SignatureRule,
+};
+
+use super::permissions::has_foreign_groups;
+use super::{Changed, Compared, Entry, Field, Phrases, first_added, loses, patterns};
+use crate::Result;
+use crate::teams::overlapping;
+
+/// Returns a warning if a rule uses the pattern `all`. The UI of version 0.2.0 suggested it, but it only matches the
+/// literal name "all".
+fn all_warning(name: &str) -> Option<String> {
+    let (repositories, tags) = policy::patterns(name);
+    let what = if repositories == "all" {
+        "repository"
+    } else {
+        "tag"
+    };
+    (repositories == "all" || tags.eq_ignore_ascii_case("all"))
+        .then(|| format!("covers only the {what} named all; * matches every {what}"))
+}
+
+/// Returns a warning if an owner's tag rule overlaps an administrator's retention rule, which takes precedence.
+pub(crate) fn overruled(
+    view: &dyn MetadataView,
+    name: &str,
+    by_owner: bool,
+) -> std::result::Result<Option<String>, ViewError> {
+    let first = if by_owner {
+        overlapping::<Retentions>(view, name, false)?
+    } else {
+        None
+    };
+    Ok(first.map(|rule| {
+        format!("yields to the administrator's retention rule {rule} where both apply")
+    }))
+}
+
+impl Compared for Immutables {
+    fn faults(entry: &Entry<'_, ImmutableRule>) -> Result<Phrases> {
+        let overruled = overruled(entry.view, entry.name, entry.body.by_owner)?;
+        Ok(Vec::from_iter(all_warning(entry.name).or(overruled)))
+    }
+
+    fn losses(changed: &Changed<'_, ImmutableRule>) -> Result<Phrases> {
+        let Some(removed) = changed.removed() else {
+            return Ok(Vec::new());
+        };
+        let (repositories, tags) = policy::patterns(changed.name);
+        let after = changed.comparison.states[1];
+        let wider = policy::find_overlapping::<Immutables>(after, repositories, |other| {
+            let (other_repositories, other_tags) = policy::patterns(&other.name);
+            oci::glob_matches(other_repositories, repositories)
+                && oci::glob_matches(other_tags, tags)
+                && (removed.by_owner || !other.body.by_owner)
+        })?;
+        Ok(Vec::from_iter(
+            wider
+                .is_none()
+                .then(|| "no longer protects its tags".to_owned()),
+        ))
+    }
+}
+
+impl Compared for Quotas {
+    // `plan::rules` finds the quotas that are full or cover nothing.
+    fn faults(_: &Entry<'_, Quota>) -> Result<Phrases> {
+        Ok(Vec::new())
+    }
+
+    fn losses(changed: &Changed<'_, Quota>) -> Result<Phrases> {
+        Ok(Vec::from_iter(
+            changed
+                .removed()
+                .map(|_| "no longer limits its repositories".to_owned()),
+        ))
+    }
+}
+
+impl Compared for Blocks {
+    fn faults(entry: &Entry<'_, Block>) -> Result<Phrases> {
+        patterns::faults(entry.view, [policy::patterns(entry.name).0])
+    }
+
+    fn losses(changed: &Changed<'_, Block>) -> Result<Phrases> {
+        Ok(Vec::from_iter(changed.removed().map(|_| {
+            "no longer refuses pulls of its digest".to_owned()
+        })))
+    }
+}
+
+impl Compared for Retentions {
+    fn faults(entry: &Entry<'_, RetentionRule>) -> Result<Phrases> {
+        let Entry {
+            view,
+            name,
+            body: rule,
+            ..
+        } = *entry;
+        if (1..3_600_000).contains(&rule.untagged_ms) {
+            let text = "may delete the platforms of a push or import that is still running; allow at least 1h";
+            return Ok(vec![text.to_owned()]);
+        }
+        if !rule.by_owner
+            && let Some(owners) =
+                overlapping::<Immutables>(view, name, true)?
+                    .or(overlapping::<Retentions>(view, name, true)?)
+        {
+            return Ok(vec![format!(
+                "overrides the rules of owners, such as {owners}, and may delete what they keep"
+            )]);
+        }
+        Ok(Vec::from_iter(all_warning(name).or(overruled(
+            view,
+            name,
+            rule.by_owner,
+        )?)))
+    }
+
+    fn losses(changed: &Changed<'_, RetentionRule>) -> Result<Phrases> {
+        if let Some((before, after)) = changed.replaced() {
+            return Ok(Vec::from_iter(keeps_less(before, after)));
+        }
+        let Some(removed) = changed.removed() else {
+            return Ok(Vec::new());
+        };
+        let (repositories, tags) = policy::patterns(changed.name);
+        let after = changed.comparison.states[1];
+        let other = policy::find_overlapping::<Retentions>(after, repositories, |other| {
+            let other_tags = policy::patterns(&other.name).1;
+            oci::globs_overlap(tags, other_tags)
+                && (tags == UNTAGGED) == (other_tags == UNTAGGED)
+                && (other.body.by_owner || !removed.by_owner)
+        })?;
+        Ok(Vec::from_iter(other.map(|_| {
+            "no longer keeps what another rule may delete".to_owned()
+        })))
+    }
+}
+
+fn keeps_less(before: &RetentionRule, after: &RetentionRule) -> Option<String> {
+    let lowered = [
+        ("keep_last", after.keep_last < before.keep_last),
+        (
+            "pushed_within",
+            after.pushed_within_ms < before.pushed_within_ms,
+        ),
+        (
+            "pulled_within",
+            after.pulled_within_ms < before.pulled_within_ms,
+        ),
+        (
+            "keep_tags",
+            first_added(&after.keep_tags, &before.keep_tags).is_some(),
+        ),
+        ("untagged", after.untagged_ms < before.untagged_ms),
+    ];
+    let keys = lowered
+        .into_iter()
+        .filter_map(|(key, is_lowered)| is_lowered.then_some(key));
+    let keys = Vec::from_iter(keys);
+    (!keys.is_empty()).then(|| format!("keeps less than before, by {}", keys.join(" and ")))
+}
+
+/// Returns the faults of a rule's list of exempt subjects.
+fn exempt_faults<B>(entry: &Entry<'_, B>, exempt: &[String]) -> Result<Phrases> {
+    let (view, logins) = (entry.view, entry.comparison.logins);
+    let is_open = !resource::is_login_required(view)?;
+    if exempt.is_empty() {
+        let who = if is_open {
+            "anybody"
+        } else {
+            "whoever may push"
+        };
+        return Ok(vec![format!(
+            "has no exempt subjects, so {who} can read refused images by sending the User-Agent of cosign or notation; \
+             name your signers with --exempt"
+        )]);
+    } else if is_open {
+        return Ok(vec!["exempts nobody until authentication is on".to_owned()]);
+    }
+    let mut phrases = Vec::new();
+    for text in exempt {
+        let problem = match Subject::parse(text) {
+            _ if text.starts_with("external:") => logins
+                .token_server
+                .is_none()
+                .then(|| "but no token server is configured".to_owned()),
+            Ok(Subject::Group(group)) if !has_foreign_groups(logins) => {
+                let first = resource::select::<Memberships, _>(view, None, 1, |one| {
+                    (one.body.group == group.as_str()).then_some(())
+                })?;
+                first.is_empty().then(|| "which has no members".to_owned())
+            }
+            Ok(account) if account.created(view)?.is_some() => None,
+            Ok(Subject::User(name)) if Subject::Robot(name.clone()).created(view)?.is_some() => {
+                Some(format!(
+                    "which is no local account; for the robot, write robot:{name}"
+                ))
+            }
+            Ok(Subject::User(_)) if !logins.sources().is_empty() => None,
+            Ok(Subject::User(_) | Subject::Robot(_)) => Some("which does not exist".to_owned()),
+            _ => None,
+        };
+        phrases.extend(problem.map(|problem| format!("exempts {text}, {problem}")));
+    }
+    Ok(phrases)
+}
+
+/// Returns a phrase if a rule exempts one more subject. The first subjects do not count, because they replace the
+/// exemption by User-Agent, which anybody who may push can use.
+fn exempts_more(before: &[String], after: &[String]) -> Option<String> {
+    let added = first_added(before, after).filter(|_| !before.is_empty())?;
+    Some(format!("now lets {added} pull the images that it refuses"))
+}
+
+/// Returns true if no scanner reports an ID of this form. IDs are compared as a whole, so they have no wildcards.
+fn is_malformed_id(id: &str) -> bool {
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "-:._/".contains(character);
+    let upper = id.to_uppercase();
+    let is_broken_cve = upper
+        .strip_prefix("CVE")
+        .is_some_and(|rest| !rest.starts_with('-'));
+    is_broken_cve
+        || !id.chars().all(is_plain)
+        || !id.starts_with(|first: char| first.is_ascii_alphabetic())
+}
+
+impl Compared for Scans {
+    fn faults(entry: &Entry<'_, ScanRule>) -> Result<Phrases> {
+        let (rule, mut phrases) = (entry.body, Vec::new());
+        if rule.block.is_some() {
+            phrases = exempt_faults(entry, &rule.exempt)?;
+        } else if rule.ignores_unfixed {
+            phrases.push("blocks nothing, so ignore_unfixed has no effect".to_owned());
+        }
+        for AllowedFinding { id, until_unix_ms } in &rule.allowed {
+            if is_malformed_id(id) {
+                phrases.push(format!(
+                    "allows {id}, which can match no finding; give a whole ID, such as CVE-2026-1234"
+                ));
+            } else if *until_unix_ms <= entry.comparison.now_ms {
+                phrases.push(format!("has an allowance for {id} that has expired"));
+            }
+        }
+        Ok(phrases)
+    }
+
+    fn losses(changed: &Changed<'_, ScanRule>) -> Result<Phrases> {
+        let [was, is] =
+            [changed.before, changed.after].map(|rule| rule.and_then(|rule| rule.block));
+        let unblocked = was.filter(|was| is.is_none_or(|is| is > *was));
+        let mut phrases = Vec::from_iter(unblocked.map(|severity| {
+            format!(
+                "no longer blocks images with {} findings",
+                scan::severity_name(severity)
+            )
+        }));
+        let Some((before, after)) = changed.replaced() else {
+            let is_unscanned = changed.removed().is_some() && phrases.is_empty();
+            phrases.extend(is_unscanned.then(|| "no longer scans its repositories".to_owned()));
+            return Ok(phrases);
+        };
+        let now_ms = changed.comparison.now_ms;
+        if (1..after.interval_ms).contains(&before.interval_ms) {
+            phrases.push(format!(
+                "now rescans less often than every {}",
+                show_duration(before.interval_ms)
+            ));
+        }
+        if was.is_some() && is.is_some() {
+            phrases.extend(allows_more(before, after, now_ms));
+            phrases.extend(exempts_more(&before.exempt, &after.exempt));
+        }
+        let allow = Field {
+            kind: Scans::NAME,
+            name: changed.name.to_owned(),
+            key: "allow".to_owned(),
+        };
+        let is_omitted =
+            after.allowed.is_empty() && !changed.comparison.intent.cleared.contains(&allow);
+        if is_omitted && before.allowed.iter().any(|one| one.until_unix_ms > now_ms) {
+            phrases.extend(loses(&["allow"]));
+        }
+        Ok(phrases)
+    }
+}
+
+/// Returns phrases for the findings that a blocking rule newly lets through.
+fn allows_more(before: &ScanRule, after: &ScanRule, now_ms: u64) -> Phrases {
+    let is_new = |one: &&AllowedFinding| {
+        let same = before
+            .allowed
+            .iter()
+            .filter(|old| old.id.eq_ignore_ascii_case(&one.id));
+        one.until_unix_ms > same.map(|old| old.until_unix_ms).fold(now_ms, u64::max)
+    };
+    let ids = BTreeSet::from_iter(after.allowed.iter().filter(is_new).map(|one| &one.id));
+    let mut phrases = Vec::from_iter(
+        ids.into_iter()
+            .map(|id| format!("has a new or longer allowance for {id}")),
+    );
+    if after.ignores_unfixed && !before.ignores_unfixed {
+        phrases.push("no longer blocks findings that have no fix".to_owned());
+    }
+    phrases
+}
+
+impl Compared for Signatures {
+    fn faults(entry: &Entry<'_, SignatureRule>) -> Result<Phrases> {
+        if entry.body.is_required {
+            exempt_faults(entry, &entry.body.exempt)
+        } else {
+            Ok(Vec::new())
+        }
+    }
+
+    fn losses(changed: &Changed<'_, SignatureRule>) -> Result<Phrases> {
+        let [before, after] =
+            [changed.before, changed.after].map(|rule| rule.filter(|rule| rule.is_required));
+        Ok(match (before, after) {
+            (None, _) => Vec::new(),
+            (Some(_), None) => {
+                vec!["no longer requires a signature, so unsigned images can be pulled".to_owned()]
+            }
+            (Some(before), Some(after)) => {
+                let has_new_key = first_added(&keys(before), &keys(after)).is_some();
+                let trusts = has_new_key.then(|| {
+                    "now accepts signatures by a key that it did not trust before".to_owned()
+                });
+                trusts
+                    .into_iter()
+                    .chain(exempts_more(&before.exempt, &after.exempt))
+                    .collect()
+            }
+        })
+    }
+}
+
+/// Returns the Base64 text of each key or certificate of a rule, without line breaks.
+fn keys(rule: &SignatureRule) -> Vec<String> {
+    let blocks = rule.keys_pem.split("-----BEGIN").skip(1);
+    let bodies = blocks.filter_map(|block| block.split("-----").nth(1));
+    bodies
+        .map(|body| body.split_whitespace().collect())
+        .collect()
+}
