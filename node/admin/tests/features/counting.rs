@@ -14,6 +14,8 @@ use metadata::view::{MetadataView, ViewError};
 pub(crate) struct CountingLog {
     pub(crate) log: Arc<dyn MetadataLog>,
     pub(crate) steps: Arc<AtomicU64>,
+    /// If false, a service on this log runs none of the leader's background jobs.
+    pub(crate) leads: bool,
 }
 
 struct CountingView<'a> {
@@ -78,6 +80,6 @@ impl MetadataLog for CountingLog {
     }
 
     fn is_leader(&self) -> bool {
-        self.log.is_leader()
+        self.leads && self.log.is_leader()
     }
 }

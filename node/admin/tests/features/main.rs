@@ -1,5 +1,5 @@
-//! Features against each other: generated sequences of pushes, signatures, rules, grants, sets, releases, retention runs and
-//! collections, each step judged by real requests. `FEATURE_SEEDS=1000..11000` runs other sequences.
+//! Features against each other: generated sequences of pushes, signatures, rules, accounts, grants, webhooks, sets, files, scans,
+//! releases, retention runs and collections, each step judged by real requests. `FEATURE_SEEDS=1000..11000` runs other sequences.
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 
@@ -9,10 +9,14 @@ mod content;
 mod counting;
 mod explain;
 mod growth;
+mod guards;
 mod observe;
 mod oracles;
+mod planned;
+mod scanner;
 mod sites;
 mod steps;
+mod unattended;
 mod world;
 
 use std::collections::BTreeMap;
@@ -20,7 +24,7 @@ use std::ops::Range;
 
 use self::oracles::Finding;
 use self::steps::Step;
-use self::world::World;
+use self::world::{Outcome, World};
 
 const GATE_SEEDS: Range<u64> = 0..50;
 
@@ -34,14 +38,29 @@ fn run(steps: &[Step], coverage: &mut Coverage) -> Option<Finding> {
         .build()
         .unwrap();
     runtime.block_on(async {
-        let mut world = World::start(fixture::Fixture::default()).await;
+        let mut world = World::scanning().await;
         let mut before = world.observe().await;
         for step in steps {
+            if matches!(step, Step::Release(..)) {
+                Box::pin(world.let_release_scan(step)).await;
+                before = world.observe().await;
+            }
             let outcome = Box::pin(world.take(step)).await;
-            let after = world.observe().await;
+            let mut after = world.observe().await;
             *coverage.entry(outcome.label(step)).or_default() += 1;
             if let Err(finding) = oracles::judge(step, &outcome, &before, &after) {
                 return Some(finding);
+            }
+            if matches!(&outcome, Outcome::Changed(plan) if plan.warnings.is_empty())
+                && world.scan_new_tags(&before, &after).await
+            {
+                let scanned = world.observe().await;
+                if let Err(finding) =
+                    unattended::new_tags_stay_pullable([&before, &after, &scanned])
+                {
+                    return Some(finding);
+                }
+                after = scanned;
             }
             before = after;
         }
@@ -90,7 +109,7 @@ fn plans_deletes_and_explanations_agree_with_real_requests() {
         println!("{oracle}, in {count} sequences; {example}\n");
     }
     assert!(found.is_empty(), "{:?}", found.keys());
-    for label in ["Apply", "Release", "Remove"] {
+    for label in ["Apply", "Disable", "Prune", "Release", "Remove", "Webhook"] {
         for outcome in ["passed", "warned"] {
             let label = format!("{label} {outcome}");
             assert!(coverage.contains_key(&label), "no step was: {label}");

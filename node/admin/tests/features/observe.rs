@@ -14,6 +14,7 @@ use registry::RegistryError;
 use serde_json::Value;
 
 use crate::content::{IMAGES, REPOSITORIES, TAGS};
+use crate::unattended::Accounts;
 use crate::world::{OPERATOR, World, caller, name};
 
 const ROLES: [Role; 4] = [Role::Maintain, Role::Push, Role::Create, Role::Pull];
@@ -42,6 +43,7 @@ pub(crate) struct Observed {
     pub(crate) needed_by: Vec<(String, String)>,
     /// For each tag, and each image that exists.
     pub(crate) explained: BTreeMap<String, ImageExplanation>,
+    pub(crate) accounts: Accounts,
 }
 
 struct Reader<'a>(&'a Session);
@@ -193,7 +195,10 @@ impl World {
     }
 
     pub(crate) async fn observe(&self) -> Observed {
-        let mut seen = Observed::default();
+        let mut seen = Observed {
+            accounts: self.observe_accounts().await,
+            ..Observed::default()
+        };
         self.observe_content(&mut seen);
         self.observe_access(&mut seen).await;
         for repository in REPOSITORIES {
@@ -239,6 +244,7 @@ impl World {
             "imageset",
             "robot",
             "quota",
+            "webhook",
         ];
         for one in self
             .governance

@@ -7,7 +7,8 @@ use proto::admin::{Plan, RequestVerdict};
 use serde_json::Value;
 
 use crate::observe::Observed;
-use crate::steps::{Actor, Step};
+use crate::steps::{Actor, EXPIRED, Step};
+use crate::unattended;
 use crate::world::Outcome;
 
 pub(crate) struct Finding {
@@ -15,10 +16,10 @@ pub(crate) struct Finding {
     pub(crate) detail: String,
 }
 
-type Verdict = Result<(), Finding>;
+pub(crate) type Verdict = Result<(), Finding>;
 
 /// Fails with the first of `offenders`.
-fn none<T: std::fmt::Debug>(
+pub(crate) fn none<T: std::fmt::Debug>(
     oracle: &'static str,
     offenders: impl IntoIterator<Item = T>,
 ) -> Verdict {
@@ -45,7 +46,9 @@ pub(crate) fn judge(
         pulls_are_no_worse(before, after)?;
         protections_are_no_worse(step, before, after)?;
         access_is_no_worse(before, after)?;
+        unattended::nothing_is_worse(step, before, after)?;
     }
+    unattended::ordinary_changes_pass(step, plan, before, after)?;
     effects_match(step, plan, before, after)
 }
 
@@ -111,7 +114,7 @@ fn effects_match(step: &Step, plan: &Plan, before: &Observed, after: &Observed) 
         "the forecast has what retention keeps",
         forecast.difference(&after.expiring),
     )?;
-    if matches!(step, Step::Apply(..) | Step::Reapply | Step::Remove(..)) {
+    if step.changes_rules() {
         let new = after.expiring.difference(&before.expiring);
         let missed =
             new.filter(|image| after.tags.contains_key(*image) && !forecast.contains(*image));
@@ -155,8 +158,7 @@ fn protections_are_no_worse(step: &Step, before: &Observed, after: &Observed) ->
         "strict passed a tag that became mutable",
         before.immutable.difference(&after.immutable),
     )?;
-    let is_change_of_rules = matches!(step, Step::Apply(..) | Step::Reapply | Step::Remove(..));
-    if !is_change_of_rules {
+    if !step.changes_rules() {
         return Ok(());
     }
     let was_deployed = deployed(before);
@@ -178,6 +180,7 @@ fn protections_are_no_worse(step: &Step, before: &Observed, after: &Observed) ->
         let fields = old.as_object().into_iter().flatten();
         let mut keys = fields
             .filter(|(key, value)| *key != "keep_last" || **value != 0)
+            .filter(|(key, value)| *key != "allow" || **value != serde_json::json!([EXPIRED]))
             .map(|(key, _)| key);
         none(
             "strict passed a dropped field",

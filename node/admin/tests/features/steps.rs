@@ -5,10 +5,22 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use crate::content::{IMAGES, KEYS, REPOSITORIES, TAGS};
+use crate::unattended::ACCOUNTS;
 
 const OPENING_PUSHES: usize = 4;
 const STEPS: usize = 16;
 const PATTERNS: [&str; 3] = ["shop/*", "prod/*", "*"];
+/// An allowance that ended before the fixture's clock starts.
+pub(crate) const EXPIRED: &str = "CVE-1=2029-01-01";
+
+/// The options of `webhook add --replace`.
+#[derive(Clone, Debug)]
+pub(crate) struct Hook {
+    pub(crate) action: &'static str,
+    pub(crate) format: &'static str,
+    pub(crate) repositories: Option<&'static str>,
+    pub(crate) has_header: bool,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Actor {
@@ -33,13 +45,30 @@ pub(crate) enum Step {
         image: usize,
         is_vulnerable: bool,
     },
+    /// The scanner scans an image with its current database.
+    ScanWithDatabase(&'static str, usize),
+    /// The scanner gets a new database, which knows a vulnerability in this image.
+    NewDatabase(usize),
     Apply(Actor, String),
+    /// `imageset apply` replaces the set `deployed` with this image.
+    Deploy(String),
+    Disable(&'static str),
+    Enable(&'static str),
+    /// The administrator `robot:root` is removed.
+    RemoveRoot,
+    /// `robot:root` makes a token for `robot:ci`.
+    MakeToken,
+    /// The robot `ci` gets the role `push` on this pattern.
+    GrantToCi(&'static str),
+    Webhook(Hook),
     /// The resource at this position among those that the actor sees.
     Remove(Actor, usize),
     /// The administrator saves the output of `get`.
     Export,
     /// The administrator applies that file.
     Reapply,
+    /// The administrator applies that file with `--prune`.
+    Prune,
     Release(String, String),
     /// Of the last release.
     RollBack,
@@ -55,6 +84,15 @@ pub(crate) enum Step {
     Collect,
     /// Two hours pass.
     Wait,
+}
+
+impl Step {
+    pub(crate) fn changes_rules(&self) -> bool {
+        matches!(
+            self,
+            Step::Apply(..) | Step::Deploy(_) | Step::Reapply | Step::Prune | Step::Remove(..)
+        )
+    }
 }
 
 struct Dice(StdRng);
@@ -106,7 +144,11 @@ impl Dice {
             Actor::Owner => PATTERNS[0],
         };
         let tags = self.pick(&["*", "v*", "live"]);
-        let exempt = ["robot:signer"];
+        let exempt = [if self.one_in(6) {
+            "user:signer"
+        } else {
+            "robot:signer"
+        }];
         let (kind, mut entry) = match self.below(7) {
             0 => ("immutable", json!({ "tags": tags })),
             1 | 2 => (
@@ -116,7 +158,7 @@ impl Dice {
             3 => ("retention", json!({ "untagged": "1h" })),
             4 => (
                 "scan",
-                json!({ "block": "high", "exempt": exempt, "allow": self.pick(&[None, Some("CVE-1=2099-01-01")]), "every": self.pick(&[None, Some("24h")]) }),
+                json!({ "block": "high", "exempt": exempt, "allow": self.pick(&[None, Some("CVE-1=2099-01-01"), Some(EXPIRED)]), "every": self.pick(&[None, Some("1h")]) }),
             ),
             _ => {
                 let keys = self.pick(&[&[0][..], &[1], &[0, 1]]).iter();
@@ -189,10 +231,65 @@ impl Dice {
         Step::Apply(actor, document.to_string())
     }
 
+    fn hook(&mut self) -> Step {
+        Step::Webhook(Hook {
+            action: self.pick(&["manifest.push", "tag.*", "grant.*", "scan.completed"]),
+            format: self.pick(&["docker", "cloudevents"]),
+            repositories: self.pick(&[None, None, Some("shop/*")]),
+            has_header: self.one_in(2),
+        })
+    }
+
+    fn account_step(&mut self) -> Step {
+        match self.below(8) {
+            0..=2 => Step::Disable(self.pick(&ACCOUNTS)),
+            3 | 4 => Step::Enable(self.pick(&ACCOUNTS)),
+            5 => Step::RemoveRoot,
+            6 => Step::MakeToken,
+            _ => Step::GrantToCi(self.pick(&PATTERNS)),
+        }
+    }
+
+    /// Returns a few steps that concern the same object. Single steps would rarely meet in this order.
+    fn episode(&mut self) -> Vec<Step> {
+        let scan_rule = |more: Value| {
+            let mut rule =
+                json!({ "repositories": "prod/*", "block": "high", "exempt": "robot:signer" });
+            rule.as_object_mut()
+                .unwrap()
+                .extend(more.as_object().unwrap().clone());
+            Step::Apply(Actor::Admin, json!({ "scan": [rule] }).to_string())
+        };
+        let (image, tag) = (self.below(3), self.pick(&TAGS));
+        match self.below(6) {
+            0 => vec![Step::Export, self.account_step(), Step::Prune],
+            1 => vec![Step::MakeToken, self.account_step(), self.account_step()],
+            2 => vec![self.hook(), self.hook()],
+            3 => vec![
+                Step::Push("shop/web", tag, image),
+                Step::Deploy(format!("shop/web:{tag}")),
+                Step::Export,
+                Step::Deploy(self.reference()),
+                Step::Reapply,
+            ],
+            4 => vec![scan_rule(json!({ "allow": EXPIRED })), scan_rule(json!({}))],
+            _ => vec![
+                Step::Push("shop/web", tag, image),
+                Step::ScanWithDatabase("shop/web", image),
+                scan_rule(json!({})),
+                Step::NewDatabase(self.pick(&[image, image, (image + 1) % 3])),
+                Step::Release(
+                    format!("shop/web:{tag}"),
+                    format!("prod/api:{}", self.pick(&TAGS)),
+                ),
+            ],
+        }
+    }
+
     fn step(&mut self) -> Step {
         let repository = self.repository();
         let image = self.image();
-        match self.below(40) {
+        match self.below(47) {
             0..=2 => self.push(),
             3..=6 => Step::Sign {
                 repository,
@@ -200,11 +297,7 @@ impl Dice {
                 key: self.below(2),
                 is_referrer: self.one_in(2),
             },
-            7 => Step::Scan {
-                repository,
-                image: image % 3,
-                is_vulnerable: self.one_in(2),
-            },
+            7 => Step::ScanWithDatabase(repository, image % 3),
             8 | 9 => Step::Remove(self.actor(), self.below(100)),
             10 => Step::Export,
             11 => Step::Reapply,
@@ -224,6 +317,11 @@ impl Dice {
             23 => Step::RestoreTag(repository, self.pick(&TAGS)),
             24 => Step::DeleteUntagged,
             25 => Step::Rewind,
+            26 => Step::NewDatabase(image % 3),
+            27 => Step::Prune,
+            28 => Step::Deploy(self.reference()),
+            29 => self.hook(),
+            30..=32 => self.account_step(),
             _ => self.document(),
         }
     }
@@ -246,6 +344,12 @@ pub(crate) fn draw(seed: u64) -> Vec<Step> {
             });
         }
     }
-    steps.extend((0..STEPS).map(|_| dice.step()));
+    let episode_at = dice.below(STEPS);
+    for at in 0..STEPS {
+        if at == episode_at {
+            steps.extend(dice.episode());
+        }
+        steps.push(dice.step());
+    }
     steps
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use access::{Access, AccessOptions, Credentials, Session};
 use admin::catalog::Catalog;
-use admin::{Admin, AdminError, Governance, Principal, Review, ReviewOptions, Reviewed as _};
+use admin::{Admin, Governance, Principal};
 use fixture::Fixture;
 use metadata::command::{CollectManifests, Command, Precondition};
 use metadata::ids::{LogIndex, NodeId};
@@ -17,20 +17,22 @@ use metadata::policy::{ScanResults, image_name};
 use metadata::{query, resource};
 use oci::{Reference, RepositoryName, Tag};
 use policy::Policies;
-use proto::admin::{ApplyRequest, Plan, RewindRequest};
+use proto::admin::{ApplyRequest, Plan};
 use proto::resource::{Finding, ScanResult, Severity};
 use registry::{Caller, Chunk, Registry, RegistryError};
 use serde_json::{Map, Value, json};
 
 use crate::content::{self, Content, IMAGES};
 use crate::counting::CountingLog;
+use crate::scanner::{self, Scanner};
 use crate::steps::{Actor, Step};
 
 pub(crate) const OPERATOR: &Principal = &Principal::Operator;
-const ROBOTS: [&str; 5] = ["ann", "bob", "deploy", "reader", "signer"];
+const ROBOTS: [&str; 7] = ["ann", "bob", "ci", "deploy", "reader", "root", "signer"];
 const ACCOUNTS: &str = "grant = [
     { subject = 'robot:ann', role = 'owner', repositories = 'shop/*' },
     { subject = 'robot:reader', role = 'push', repositories = '*' },
+    { subject = 'robot:root', role = 'admin', repositories = '*' },
 ]";
 
 struct Alone;
@@ -53,11 +55,16 @@ pub(crate) struct World {
     pub(crate) registry: Arc<Registry>,
     pub(crate) cache: Arc<mirror::cache::Cache>,
     pub(crate) policies: Arc<Policies>,
-    access: Arc<Access>,
+    pub(crate) access: Arc<Access>,
     pub(crate) catalog: Catalog,
-    tokens: BTreeMap<&'static str, String>,
-    exported: Option<String>,
-    releases: usize,
+    pub(crate) scanner: Scanner,
+    pub(crate) tokens: BTreeMap<&'static str, String>,
+    /// The latest token that `robot:root` has made for `robot:ci`.
+    pub(crate) token_by_root: Option<String>,
+    /// The revision at which `imageset apply` last wrote the set `deployed`.
+    pub(crate) deployed_at: Option<u64>,
+    pub(crate) exported: Option<String>,
+    pub(crate) releases: usize,
     /// The lookups and scanned keys of the services `admin` and `policy`.
     pub(crate) steps: Arc<AtomicU64>,
 }
@@ -107,15 +114,24 @@ impl World {
         World::with_scanner(fixture, None).await
     }
 
+    /// Starts a node whose scans are made by [`World::scanner`].
+    pub(crate) async fn scanning() -> World {
+        World::with_scanner(Fixture::default(), Some(scanner::options())).await
+    }
+
     pub(crate) async fn with_scanner(
         fixture: Fixture,
         scanner: Option<policy::scan::ScannerOptions>,
     ) -> World {
         let steps = Arc::default();
-        let log: Arc<dyn MetadataLog> = Arc::new(CountingLog {
-            log: fixture.log(),
-            steps: Arc::clone(&steps),
-        });
+        let counting = |leads| -> Arc<dyn MetadataLog> {
+            Arc::new(CountingLog {
+                log: fixture.log(),
+                steps: Arc::clone(&steps),
+                leads,
+            })
+        };
+        let log = counting(true);
         let work = &fixture.work;
         let vault = fixture.vault.clone();
         let access = Access::new(
@@ -125,15 +141,15 @@ impl World {
             work.clock().clone(),
         );
         let access = Arc::new(access.unwrap());
-        let admin = Admin::start(log.clone(), access.clone(), Arc::new(Alone), work.clone());
+        let admin = Admin::start(log, access.clone(), Arc::new(Alone), work.clone());
         let registry = fixture.registry();
         let cache = fixture.cache(&registry);
         let local = mirror::Local {
-            log,
+            // The real scan job must not run, because the steps store the results.
+            log: counting(false),
             registry: registry.clone(),
             subject: String::new(),
         };
-        // The steps store the results.
         let options = policy::Options {
             retention_interval: Duration::ZERO,
             pull_interval: Duration::from_secs(3600),
@@ -148,6 +164,9 @@ impl World {
                 cache.clone(),
                 policies.clone(),
             ),
+            scanner: Scanner::start(&fixture),
+            token_by_root: None,
+            deployed_at: None,
             cache,
             fixture,
             admin,
@@ -192,7 +211,7 @@ impl World {
             .unwrap()
     }
 
-    async fn principal(&self, actor: Actor) -> Principal {
+    pub(crate) async fn principal(&self, actor: Actor) -> Principal {
         match actor {
             Actor::Admin => Principal::Operator,
             Actor::Owner => Principal::Client(self.session(Some("ann")).await),
@@ -285,7 +304,8 @@ impl World {
     }
 
     async fn export(&self) -> String {
-        let mut document = Map::new();
+        // The empty list lets `--prune` compare disabled accounts.
+        let mut document = Map::from_iter([("disabled".to_owned(), json!([]))]);
         let all = self.governance.get(OPERATOR, &[]).await.unwrap();
         for one in all.into_iter().filter(|one| one.is_applicable) {
             let entries = document.entry(one.kind).or_insert_with(|| json!([]));
@@ -319,6 +339,15 @@ impl World {
                 self.store_scan(repository, image, is_vulnerable);
                 Ok(())
             }
+            Step::ScanWithDatabase(repository, image) => {
+                self.scanner.scan(&name(repository), IMAGES[image].digest);
+                Ok(())
+            }
+            Step::NewDatabase(image) => {
+                self.scanner.update(IMAGES[image].digest);
+                Ok(())
+            }
+            Step::MakeToken => return self.make_token().await,
             Step::Export => {
                 self.exported = Some(self.export().await);
                 Ok(())
@@ -340,126 +369,18 @@ impl World {
         }
     }
 
-    /// A dry run, and then the change under the plan's ID. It is strict unless the plan has warned.
-    async fn take_planned(&mut self, step: &Step) -> Outcome {
-        self.releases += usize::from(matches!(step, Step::Release(..)));
-        let dry_run = Review::new(ReviewOptions {
-            dry_run: true,
-            ..ReviewOptions::default()
-        });
-        let refusal = self.change(step, &dry_run).await.unwrap_err();
-        let Some(plan) = dry_run.plan() else {
-            let is_fault = matches!(
-                refusal,
-                AdminError::Internal(_) | AdminError::Unavailable(_)
-            );
-            assert!(!is_fault, "{step:?}: {refusal}");
+    async fn make_token(&mut self) -> Outcome {
+        if !self.observe_accounts().await.can_log_in.contains("root") {
+            return Outcome::Refused;
+        }
+        let root = Principal::Client(self.session(Some("root")).await);
+        let made = self
+            .admin
+            .create_token(&root, "robot:ci", None, String::new());
+        let Ok(made) = made.await else {
             return Outcome::Refused;
         };
-        let review = Review::new(ReviewOptions {
-            strict: plan.warnings.is_empty(),
-            plan_id: plan.id.clone(),
-            ..ReviewOptions::default()
-        });
-        let made = self.change(step, &review).await;
-        assert!(
-            made.is_ok(),
-            "{step:?}: {made:?}, {plan:?}, {:?}",
-            review.plan()
-        );
-        Outcome::Changed(plan)
+        self.token_by_root = Some(made.token);
+        Outcome::Done
     }
-
-    async fn change(&self, step: &Step, review: &Review) -> admin::Result<()> {
-        let governance = self.governance.reviewed(review);
-        let release = format!("r{}", self.releases);
-        match step {
-            Step::Apply(actor, document) => {
-                let who = self.principal(*actor).await;
-                governance.apply(&who, &request(document)).await.map(drop)
-            }
-            Step::Reapply => {
-                let document = self.exported.as_ref().ok_or_else(nothing)?;
-                governance
-                    .apply(OPERATOR, &request(document))
-                    .await
-                    .map(drop)
-            }
-            Step::Remove(actor, at) => {
-                let who = self.principal(*actor).await;
-                let kinds = [
-                    "immutable",
-                    "retention",
-                    "scan",
-                    "signature",
-                    "quota",
-                    "imageset",
-                ];
-                let all = governance.get(&who, &kinds.map(str::to_owned)).await?;
-                let one = all.get(at % all.len().max(1)).ok_or_else(nothing)?;
-                governance
-                    .remove(&who, &one.kind, &one.name)
-                    .await
-                    .map(drop)
-            }
-            Step::Release(source, target) => {
-                let file =
-                    json!({ "name": release, "tag": [{ "source": source, "target": target }] });
-                let request = request(&file.to_string());
-                governance.apply_release(OPERATOR, &request).await.map(drop)
-            }
-            Step::RollBack => governance
-                .roll_back_release(OPERATOR, &release)
-                .await
-                .map(drop),
-            Step::Rewind => {
-                let request = RewindRequest {
-                    repositories: "*".to_owned(),
-                    to: "2030-01-01T01:00:00Z".to_owned(),
-                    ..RewindRequest::default()
-                };
-                governance.rewind(OPERATOR, &request).await.map(drop)
-            }
-            Step::Retain(actor) => {
-                let who = self.principal(*actor).await;
-                governance.retain(&who, "", false).await.map(drop)
-            }
-            _ => self.change_content(step, review).await,
-        }
-    }
-
-    async fn change_content(&self, step: &Step, review: &Review) -> admin::Result<()> {
-        let catalog = self.catalog.reviewed(review);
-        match step {
-            Step::DeleteTag(repository, tag) => catalog.delete_tag(OPERATOR, repository, tag).await,
-            Step::DeleteImage(repository, image) => {
-                let digest = IMAGES[*image].digest.to_string();
-                catalog.delete_image(OPERATOR, repository, &digest).await
-            }
-            Step::DeleteReferrer(repository, image) => {
-                let view = self.fixture.images.log.snapshot();
-                let all =
-                    query::referrer_digests(&view, &name(repository), &IMAGES[*image].digest, 1);
-                let digest = all.unwrap().pop().ok_or_else(nothing)?.to_string();
-                catalog.delete_image(OPERATOR, repository, &digest).await
-            }
-            Step::Restore(repository, image) => {
-                let digest = IMAGES[*image].digest.to_string();
-                catalog
-                    .restore(OPERATOR, repository, &digest)
-                    .await
-                    .map(drop)
-            }
-            Step::RestoreTag(repository, tag) => catalog
-                .restore_tag(OPERATOR, repository, tag, None)
-                .await
-                .map(drop),
-            Step::DeleteUntagged => catalog.delete_untagged(OPERATOR, "*").await.map(drop),
-            _ => unreachable!("{step:?} has no plan"),
-        }
-    }
-}
-
-fn nothing() -> AdminError {
-    AdminError::NotFound("what the step needs".to_owned())
 }
