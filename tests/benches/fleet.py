@@ -1,4 +1,4 @@
-"""Forty edges in a region each, large pulls over TLS, and pulls beside plans of 10,000 teams."""
+"""Forty edges in a region each, large pulls over TLS, pulls beside plans of 10,000 teams, and rescans."""
 
 import contextlib
 import json
@@ -17,11 +17,14 @@ from benches.tending import argosy, ask, say
 from harness.cluster import wait_for
 from harness.engine import NAME, isolated_machine
 from harness.fleet import Fleet, Member
+from harness.probes import admin, wait_for_level
 from harness.registry import in_parallel
 from harness.remotes import client
 from harness.shell import run
+from harness.thin_link import far_edge
 
 EDGES, IDLE_SECONDS, TEAMS = 40, 30, 10_000
+RESCANS = 20
 
 
 def sockets(node: Member) -> tuple[int, int]:
@@ -131,4 +134,41 @@ def beside_plans(bench: Any) -> None:
         )
 
 
-PARTS: dict[str, Callable[[Any], None]] = {"fleet": fleet, "tls": tls, "beside-plans": beside_plans}
+def rescans(bench: Any) -> None:
+    """Counts the bytes that an edge exchanges for each rescan of an image with 1,500 findings, beyond its idle traffic."""
+    os.environ["ARGOSY_BIN_DIR"] = bench.options.binaries
+    findings = [
+        {"VulnerabilityID": f"CVE-2026-{number}", "PkgName": "lib", "Severity": "LOW", "Title": os.urandom(50).hex()}
+        for number in range(1500)
+    ]
+    with tempfile.TemporaryDirectory(dir=bench.options.dir) as home:
+        report, scanner = Path(home, "report.json"), Path(home, "scanner")
+        report.write_text(json.dumps({"SchemaVersion": 2, "Results": [{"Vulnerabilities": findings}]}))
+        scanner.write_text(f'#!/bin/sh\ncp "{report}" report.json\necho {{}} > sbom.json\n')
+        scanner.chmod(0o755)
+        with far_edge(f'[scan]\ntrivy = "{scanner}"\n') as (hub, _, link):
+            wait_for_level(hub, 7)
+            hub.registry().image("bench/app", "v1")
+
+            def carried(work: Callable[[], object]) -> tuple[int, float]:
+                before, began = link.carried, time.monotonic()
+                work()
+                time.sleep(3)
+                return link.carried - before, time.monotonic() - began
+
+            def scan(count: int) -> list[Any]:
+                return [admin(hub, "scan", "run", "bench/app:v1") for _ in range(count)]
+
+            first, _ = carried(lambda: scan(1))
+            busy, seconds = carried(lambda: scan(RESCANS))
+            quiet, quiet_seconds = carried(lambda: time.sleep(seconds - 3))
+            each = (busy - quiet * seconds / quiet_seconds) / RESCANS
+            say("an edge's link", f"{first:,} bytes for the first scan, and {each:,.0f} for an unchanged rescan")
+
+
+PARTS: dict[str, Callable[[Any], None]] = {
+    "fleet": fleet,
+    "tls": tls,
+    "beside-plans": beside_plans,
+    "rescans": rescans,
+}
