@@ -58,8 +58,8 @@ pub(crate) async fn submit_or_try<R: Wire>(
     Ok((reply, plan.filter(|_| change.review.dry_run)))
 }
 
-/// Sends a release until the node no longer waits for a scan of its images. Such a node responds `Aborted`, and has changed
-/// nothing.
+/// Repeats a release request while the node is waiting for a scan of the release's images. In that case the node responds
+/// with `Aborted` and has changed nothing.
 pub(crate) async fn await_scans<T>(
     send: impl AsyncFn() -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
@@ -68,7 +68,7 @@ pub(crate) async fn await_scans<T>(
         match send().await {
             Err(CommandError::Busy(_)) if Instant::now() < deadline => {
                 if !std::mem::replace(&mut has_told, true) {
-                    output::remark("note", "waiting for the scan that the rules require first");
+                    output::remark("note", "waiting for the scan that a scan rule requires");
                 }
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }

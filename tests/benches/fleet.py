@@ -1,4 +1,4 @@
-"""Forty edges in a region each, large pulls over TLS, pulls beside plans of 10,000 teams, and rescans."""
+"""Measures forty edges in separate regions, large pulls over TLS, pulls during plans for 10,000 teams, and rescans."""
 
 import contextlib
 import json

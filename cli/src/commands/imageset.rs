@@ -228,8 +228,8 @@ async fn wait(
     };
     loop {
         if is_over(&status(false).await?) {
-            // The states of the images are expensive, so they are read only at the end. An edge may have changed its
-            // state between the two reads, and the status that is returned must decide.
+            // Reading the state of every image is expensive, so it is done only at the end. An edge may change its state
+            // between the two reads, so the second status is checked too.
             let set = status(true).await?;
             if is_over(&set) {
                 return Ok(set);

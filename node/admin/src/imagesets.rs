@@ -158,7 +158,8 @@ fn add_upstreams(
     Ok(())
 }
 
-/// Makes `changes` write each of its image sets, marked as written by `imageset apply`.
+/// Adds a write to `changes` for each image set in the request, even an unchanged one, and marks the set as written by
+/// `imageset apply`.
 fn renew(view: &dyn MetadataView, changes: &mut Changes) -> Result<()> {
     for listed in changes
         .listed

@@ -44,7 +44,8 @@ pub const BY_RETENTION: &str = "by retention";
 /// The action of the event that warns of a nearly full quota. Its target is the quota's repository pattern.
 pub const QUOTA_WARNING: &str = "quota.warning";
 
-/// The action of the event for tags that could be pulled, and that a scan rule now refuses. Its target is the repository.
+/// The action of the event which reports that a scan rule now refuses tags that could be pulled before. The event's
+/// target is the repository.
 pub const SCAN_REFUSAL: &str = "scan.refuse";
 
 /// A pseudo-action for filters: it matches every event for which [`updated_tags`] returns a tag. No stored event has

@@ -99,7 +99,7 @@ pub const UNFIXED_LEVEL: u32 = 7;
 /// From this level on, a recorded event can name an image and its tags.
 pub const REFUSAL_EVENTS_LEVEL: u32 = 7;
 
-/// From this level on, a push that may only create tags may move the tags of signatures and other attachments.
+/// From this level on, a client with the role `create` may move the tags of signatures and other attachments.
 pub(crate) const ATTACHMENT_TAGS_LEVEL: u32 = 7;
 
 crate::plain_kind! {

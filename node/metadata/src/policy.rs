@@ -210,8 +210,8 @@ pub(crate) fn immutable_rules<'r>(
     })
 }
 
-/// Returns true if the role `create` may move `tag`. It may move the same tags that immutability
-/// rules leave out, because each new signature or attestation moves them.
+/// Returns true if a client with the role `create` may move `tag`. This is allowed for the tags of attachments, because
+/// each new signature or attestation moves such a tag. Immutability rules skip the same tags.
 pub fn may_move_on_create(view: &dyn MetadataView, tag: &Tag) -> Result<bool, ViewError> {
     Ok(tag.attachment().is_some() && feature_level::is_active(view, ATTACHMENT_TAGS_LEVEL)?)
 }

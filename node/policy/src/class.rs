@@ -124,9 +124,9 @@ fn is_typed_as_image(manifest: &Manifest) -> bool {
         || config.starts_with("application/vnd.docker.")
 }
 
-/// Returns true if the media types are those of a machine-learning model. This only chooses the words of a refusal, and
-/// exempts nothing: runtimes that pull lazily find a layer's files from its end, so its first bytes cannot show that it is
-/// harmless.
+/// Returns true if the media types are those of a machine-learning model. The result only affects the text of a refusal,
+/// and does not exempt the manifest from any rule. A runtime that pulls lazily reads a layer's file index from the end of
+/// the layer, so the layer's first bytes cannot prove that it is harmless.
 pub(crate) fn claims_to_be_model(manifest: &Manifest) -> bool {
     let mut types = manifest.blobs().map(|blob| blob.media_type.as_str());
     types.any(|name| name.contains(".model") || name.starts_with("application/vnd.docker.ai."))

@@ -39,7 +39,7 @@ fn obstacle(webhook: &Webhook, pattern: &str) -> Option<&'static str> {
         )
     } else if !names_repositories && !webhook.repositories.is_empty() {
         Some(
-            "a webhook that is limited to repositories does not get the events of the whole cluster",
+            "a webhook that is limited to repositories does not get cluster-wide events",
         )
     } else {
         None

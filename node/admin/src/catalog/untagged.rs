@@ -101,8 +101,9 @@ fn unsigned_platforms(view: &dyn MetadataView, doomed: &Doomed) -> Result<Pulls>
     Pulls::without(view, gone)
 }
 
-/// Returns true if the image or one of its platforms was pulled in the last week. Pulls by tag count too, because a deployment often pins a
-/// digest while the image is still tagged. An image that has only had HEAD requests, as during a push, is not in use.
+/// Returns true if the image or one of its platforms was pulled in the last week. Pulls by tag count too, because a
+/// deployment often pins a digest while the image is still tagged. An image that has only had HEAD requests, as during a
+/// push, is not in use.
 fn is_in_use(pulls: &[LastPull], now_ms: u64) -> bool {
     pulls
         .iter()

@@ -85,7 +85,8 @@ impl Compared for Routes {
         })))
     }
 
-    // A client without a route downloads from the node that it asked, so no change makes an image unavailable.
+    // Without a route, a client downloads from the node that received its request, so changing a route never makes an
+    // image unavailable.
     fn losses(_: &Changed<'_, pb::Route>) -> Result<Phrases> {
         Ok(Vec::new())
     }
@@ -138,8 +139,8 @@ impl Compared for ImageSets {
                 .filter(|image| after.images.binary_search(image).is_err());
             phrases.extend(some_images(&Vec::from_iter(dropped.cloned())).map(|images| {
                 format!(
-                    "no longer keeps {images}; `imageset apply` wrote its current list, which may be newer than the \
-                     file, so consider leaving the set out of the file"
+                    "no longer keeps {images}. The set was last written by `imageset apply`, so it may be newer than the \
+                     file; consider removing the set from the file"
                 )
             }));
         }
@@ -195,7 +196,7 @@ impl Compared for Rules {
         let has_prefix = |pattern: &String| oci::globs_overlap(pattern, &stripped);
         if !rule.strip_prefix.is_empty() && !rule.repositories.iter().any(has_prefix) {
             phrases.push(format!(
-                "strips the prefix {}, which none of its repositories can have",
+                "strips the prefix {}, but none of its repository patterns matches a name with that prefix",
                 rule.strip_prefix
             ));
         }

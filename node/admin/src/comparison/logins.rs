@@ -1,4 +1,4 @@
-//! Compares who can log in. Several kinds decide that together, so [`compare`] looks at whole accounts.
+//! Compares who can log in. That depends on several kinds of resource, so [`compare`] examines each account as a whole.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +21,8 @@ use crate::Result;
 /// The maximum number of tokens that one warning names.
 const TOKENS_NAMED: usize = 10;
 
-// `compare` covers the accounts that these kinds name. Unlocking a user, unbinding an identity and revoking a token are
-// commands of their own, which no document can cause.
+// `compare` checks the accounts that these kinds refer to. Unlocking a user, unbinding an identity and revoking a token
+// need no warning, because each has its own command and no document can do it.
 without_remarks!(Users, Disabled, Locks, SsoIdentities, Tokens);
 
 impl Compared for Robots {
@@ -74,7 +74,7 @@ impl Compared for PasswordPolicy {
     }
 }
 
-/// What an account can do in one state.
+/// Whether an account is local, disabled or an administrator, in one of the two states.
 #[derive(Clone, Copy)]
 struct Standing {
     is_local: bool,
@@ -101,8 +101,8 @@ impl Standing {
     }
 }
 
-/// Returns the accounts whose standing the change may alter. The flag is true for a user of an external login source who is
-/// removed, which the standing does not show.
+/// Returns the accounts whose [`Standing`] the change may alter. An account maps to true if the change removes a user of
+/// an external login source, because [`Standing`] does not show that removal.
 fn accounts(view: &dyn MetadataView, change: &ChangeResources) -> Result<BTreeMap<Subject, bool>> {
     let mut accounts = BTreeMap::new();
     for put in &change.puts {
@@ -139,7 +139,8 @@ fn accounts(view: &dyn MetadataView, change: &ChangeResources) -> Result<BTreeMa
     Ok(accounts)
 }
 
-/// Returns warnings about accounts that a document enables, and about tokens that outlive their maker's access.
+/// Returns warnings about accounts that a document enables, and about tokens that keep working after their creator loses
+/// access.
 pub(super) fn compare(
     comparison: &Comparison<'_>,
     change: &ChangeResources,
@@ -153,7 +154,7 @@ pub(super) fn compare(
         );
         if was.is_disabled && !is.is_disabled && comparison.intent.is_document {
             warnings.push(format!(
-                "this enables {account}, which is disabled now; to keep it disabled, add it to the file's `disabled` entries"
+                "this enables {account}, which is currently disabled; to keep it disabled, add it to `disabled` in the file"
             ));
         } else if is_removed || is.is_lower_than(was) {
             leavers.insert(account.to_string());
@@ -165,8 +166,8 @@ pub(super) fn compare(
     Ok(warnings)
 }
 
-/// Returns a warning for each of the `makers` who has made tokens for other accounts that still work after the change. The
-/// maker may have kept a copy of their secrets.
+/// Returns a warning for each account in `makers` that created tokens for other accounts, if those tokens still work
+/// after the change. The creator may have kept a copy of the tokens' secrets.
 fn surviving_tokens(comparison: &Comparison<'_>, makers: &BTreeSet<String>) -> Result<Vec<String>> {
     let (after, mut made) = (comparison.states[1], BTreeMap::<String, Vec<String>>::new());
     for token in resource::list::<Tokens>(after, "", None, usize::MAX)? {
@@ -196,7 +197,8 @@ fn surviving_tokens(comparison: &Comparison<'_>, makers: &BTreeSet<String>) -> R
     }
     let warning = |(maker, tokens): (String, Vec<String>)| {
         format!(
-            "{maker} made {} for other accounts, which will keep working: {}{}. Revoke them with `clusterctl token revoke`",
+            "{maker} made {} for other accounts. These tokens will keep working: {}{}. Revoke them with \
+             `clusterctl token revoke`",
             counted(tokens.len(), "token"),
             tokens[..tokens.len().min(TOKENS_NAMED)].join(", "),
             if tokens.len() > TOKENS_NAMED {

@@ -29,9 +29,9 @@ use crate::teams::Authority;
 const WITHOUT_ENTRY: [&str; 18] = [
     // `logins` compares the account that this kind names.
     "user-removal",
-    // A secret is compared by the operation that stores it, because a plan must not read secrets of other resources.
+    // The operation that stores a secret compares it, because a plan must not read the secrets of other resources.
     "secret",
-    // Only an operation without a plan changes these kinds, and the change is that operation's whole purpose.
+    // Each of these kinds is changed only by its own command, which has no plan and does nothing else.
     "auth",
     "audit-retention",
     "autopilot",
@@ -71,7 +71,7 @@ pub(crate) struct Field {
     pub(crate) key: String,
 }
 
-/// The parts of a request's purpose that the states do not show.
+/// Facts about the request that affect its warnings, and that the two states do not show.
 #[derive(Default)]
 pub(crate) struct Intent {
     /// True for `apply`. A document may be older than the state, so it can undo a command without its author knowing.
@@ -83,7 +83,7 @@ pub(crate) struct Intent {
     pub(crate) notes_dropped_fields: bool,
 }
 
-/// The two states of a change, and what else its warnings depend on.
+/// The states before and after a change, and the other inputs that its warnings depend on.
 pub(crate) struct Comparison<'a> {
     /// The states before and after the change.
     pub(crate) states: [&'a dyn MetadataView; 2],
@@ -126,13 +126,13 @@ impl<'a, B> Changed<'a, B> {
 /// Phrases about a resource. The caller prefixes each with the resource's kind and name.
 pub(crate) type Phrases = Vec<String>;
 
-/// What the changes to a kind of resource mean. The methods have no defaults, so that a new kind cannot be silent by
-/// accident.
+/// Produces the warnings for one kind of resource. The methods have no default implementations, so that the author of a
+/// new kind cannot forget its warnings.
 pub(crate) trait Compared: Kind {
-    /// Returns the parts of a resource that cannot work, or that are unsafe, in one state.
+    /// Returns a phrase for each setting of the resource that cannot work or is unsafe in the given state.
     fn faults(entry: &Entry<'_, Self::Body>) -> Result<Phrases>;
 
-    /// Returns the protection that a change weakens, and the harm that it does beyond its purpose.
+    /// Returns a phrase for each protection that the change weakens, and for each harmful side effect.
     fn losses(changed: &Changed<'_, Self::Body>) -> Result<Phrases>;
 }
 
@@ -190,7 +190,8 @@ impl Comparison<'_> {
         Ok(Remarks { warnings, notes })
     }
 
-    /// Compares the logins and the permissions of the accounts that the change concerns. Several kinds decide these together.
+    /// Adds warnings about the logins and permissions of the accounts that the change affects. These depend on several
+    /// kinds of resource, so they cannot be compared one resource at a time.
     pub(crate) fn note_accounts(
         &self,
         change: &ChangeResources,

@@ -1,4 +1,4 @@
-//! Finds repository patterns that are valid, but can never match or were probably meant differently.
+//! Finds repository patterns that are syntactically valid, but can never match or are probably mistakes.
 
 use metadata::pattern::RepositoryPattern;
 use metadata::query;
@@ -8,7 +8,7 @@ use super::Phrases;
 use crate::{Result, plan};
 
 /// Returns a phrase if the pattern matches no repository and looks like a mistake, such as `team` instead of `team/*`.
-/// A pattern that is only unused so far gets none.
+/// Returns `None` for a plausible pattern whose repositories do not exist yet.
 pub(super) fn lacks_star(view: &dyn MetadataView, pattern: &str) -> Result<Option<String>> {
     let first = |text: &str| {
         let patterns = Vec::from_iter(RepositoryPattern::parse(text));
@@ -29,7 +29,7 @@ pub(super) fn lacks_star(view: &dyn MetadataView, pattern: &str) -> Result<Optio
 pub(super) fn impossible(pattern: &str) -> Option<String> {
     let example = pattern.replace('*', "x");
     oci::RepositoryName::parse(&example).is_err().then(|| {
-        format!("can never match a repository by {pattern}, because no valid name has that form")
+        format!("has the pattern {pattern}, which can never match a valid repository name")
     })
 }
 

@@ -17,7 +17,8 @@ use crate::{Result, teams, tokens, typos};
 impl Compared for Grants {
     fn faults(entry: &Entry<'_, pb::Grant>) -> Result<Phrases> {
         let mistaken = patterns::lacks_star(entry.view, &entry.body.repositories)?;
-        // `typos` explains an administrator's impossible pattern, but does not examine the grants of owners.
+        // `typos` already warns if an administrator's grant has a pattern that can never match, but it skips the grants
+        // that owners create.
         let impossible =
             || patterns::impossible(&entry.body.repositories).filter(|_| entry.body.by_owner);
         let fault = mistaken

@@ -209,7 +209,7 @@ fn exempt_faults<B>(entry: &Entry<'_, B>, exempt: &[String]) -> Result<Phrases> 
             Ok(account) if account.created(view)?.is_some() => None,
             Ok(Subject::User(name)) if Subject::Robot(name.clone()).created(view)?.is_some() => {
                 Some(format!(
-                    "which is no local account; for the robot, write robot:{name}"
+                    "which is not a local account; if you mean the robot, write robot:{name}"
                 ))
             }
             Ok(Subject::User(_)) if !logins.sources().is_empty() => None,
@@ -221,14 +221,14 @@ fn exempt_faults<B>(entry: &Entry<'_, B>, exempt: &[String]) -> Result<Phrases> 
     Ok(phrases)
 }
 
-/// Returns a phrase if a rule exempts one more subject. The first subjects do not count, because they replace the
-/// exemption by User-Agent, which anybody who may push can use.
+/// Returns a phrase if a rule exempts an additional subject. Returns `None` if the list was empty before: the new list
+/// then replaces the exemption by User-Agent, which anybody with push access could use.
 fn exempts_more(before: &[String], after: &[String]) -> Option<String> {
     let added = first_added(before, after).filter(|_| !before.is_empty())?;
-    Some(format!("now lets {added} pull the images that it refuses"))
+    Some(format!("now lets {added} pull the images that the rule refuses"))
 }
 
-/// Returns true if no scanner reports an ID of this form. IDs are compared as a whole, so they have no wildcards.
+/// Returns true if `id` cannot be the ID of a finding. IDs must match in full, so an ID with a wildcard is malformed too.
 fn is_malformed_id(id: &str) -> bool {
     let is_plain =
         |character: char| character.is_ascii_alphanumeric() || "-:._/".contains(character);
@@ -252,7 +252,7 @@ impl Compared for Scans {
         for AllowedFinding { id, until_unix_ms } in &rule.allowed {
             if is_malformed_id(id) {
                 phrases.push(format!(
-                    "allows {id}, which can match no finding; give a whole ID, such as CVE-2026-1234"
+                    "allows {id}, which is not a valid finding ID; give a complete ID, such as CVE-2026-1234"
                 ));
             } else if *until_unix_ms <= entry.comparison.now_ms {
                 phrases.push(format!("has an allowance for {id} that has expired"));
@@ -316,7 +316,7 @@ fn allows_more(before: &ScanRule, after: &ScanRule, now_ms: u64) -> Phrases {
             .map(|id| format!("has a new or longer allowance for {id}")),
     );
     if after.ignores_unfixed && !before.ignores_unfixed {
-        phrases.push("no longer blocks findings that have no fix".to_owned());
+        phrases.push("no longer blocks images because of findings that have no fix".to_owned());
     }
     phrases
 }

@@ -23,7 +23,8 @@ pub(super) enum Handling {
 /// A resource kind that can be represented as an entry in a document.
 pub(super) trait Described: Delegated + Compared {
     const HANDLING: Handling = Handling::ApplyAndRemove;
-    /// The fields whose removal [`Compared::losses`] judges. They get no generic warning about dropped fields.
+    /// [`Compared::losses`] decides whether the removal of these fields needs a warning, so they get no generic warning
+    /// about dropped fields.
     const WARNS_OF: &[&str] = &[];
 
     fn read(_: &mut Fields) -> Parsed<(String, Self::Body)> {

@@ -122,7 +122,8 @@ const CODECS: [Codec; 23] = [
     codec::<webhook::AllowedHosts>(),
 ];
 
-// A kind that people can change must say what its changes mean. `Described` requires that of every codec.
+// Checks at compile time that every kind of resource either has a codec, and therefore implements `Compared`, or is
+// exempt in `comparison`.
 const _: () = {
     let mut kinds = metadata::kinds::KINDS;
     while let [kind, others @ ..] = kinds {

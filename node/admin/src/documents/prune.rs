@@ -69,7 +69,8 @@ pub(super) fn prune<K: Described>(
     Ok((counted.count() - pruned, pruned))
 }
 
-/// Returns true if the caller's `--prune` would delete a resource of this kind, given an empty list.
+/// Returns true if `--prune` would delete at least one resource of this kind when the caller's document has an empty list
+/// for the kind.
 pub(super) fn has_prunable<K: Described>(
     view: &dyn MetadataView,
     authority: &Authority,
@@ -83,8 +84,8 @@ pub(super) fn has_prunable<K: Described>(
     Ok(!first.is_empty())
 }
 
-/// Returns a note about the kinds that `--prune` leaves alone because the document does not mention them. Somebody who
-/// deletes the last entry of a kind from a file expects it to be pruned.
+/// Returns a note about the kinds that `--prune` skips because the document does not mention them. A user who deletes the
+/// last entry of a kind from a file would otherwise assume that the resource was pruned.
 pub(super) fn uncompared(
     view: &dyn MetadataView,
     authority: &Authority,

@@ -12,12 +12,12 @@ use crate::Result;
 /// The names of an owner's image set and of an administrator's retention rule that may delete the set's images.
 type Conflict = (String, String);
 
-/// How close an image of an owner's set is to its deletion by an administrator's rule.
+/// How soon an administrator's retention rule will delete an image in an owner's image set.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Risk {
     /// The next retention run keeps the image.
     Later,
-    /// The next run deletes the image, and would do so without this change, which does not write the set.
+    /// The next retention run deletes the image with or without this change, and the change does not write the image set.
     DueAnyway,
     Due,
 }
@@ -135,8 +135,9 @@ impl<'a> Expiry<'a> {
     /// Reports the conflicts between image sets and retention rules, and returns the pulls that the next retention run
     /// may break.
     ///
-    /// An existing conflict is a note rather than a warning until an image is due for deletion, and stays one if the change
-    /// has no part in that. Otherwise a set that is updated daily could never be applied with `--strict`.
+    /// A conflict that existed before the change is only a note, unless an image is due for deletion and the change
+    /// either causes that or writes the image set. Otherwise a set that is updated daily could never be applied with
+    /// `--strict`.
     pub(super) fn finish(self, policies: &Policies, planner: &mut Planner) -> Result<Pulls> {
         let [view, after] = self.states;
         for (conflict, (risk, image)) in &self.conflicts {

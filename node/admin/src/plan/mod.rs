@@ -178,7 +178,8 @@ impl Planner {
         }
     }
 
-    /// Adds a warning that the change itself may remove, so that the ID of a dry run's plan stays valid without it.
+    /// Adds a warning without hashing it into the plan's ID. Use it for a warning that a dry run has but the real change
+    /// may not have, so that both get the same ID.
     pub(crate) fn warn_outside_id(&mut self, warning: Option<String>) {
         let hasher = self.hasher.clone();
         self.warn(warning);

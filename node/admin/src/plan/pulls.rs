@@ -324,7 +324,7 @@ impl Pulls {
             tokio::task::coop::consume_budget().await;
         }
         warn_of_refused(refused, self.is_forecast, unchecked, planner);
-        // A real release scans first and then lacks this warning, which its dry run had.
+        // A real release scans its images first, so it does not have this warning even if its dry run did.
         planner.warn_outside_id(stale_warning(passed, states[1], deadline).await);
         if is_late {
             // After a timeout, leave the results out of the plan's ID. The number of finished checks varies between
@@ -335,7 +335,8 @@ impl Pulls {
     }
 }
 
-/// Warns of each kind of refused pull, given with its first example and its count, and of the pulls that were not checked.
+/// Adds a warning for each kind of refused pull, and one for the pulls that were not checked. `refused` holds the first
+/// example and the count of each kind.
 fn warn_of_refused(
     refused: BTreeMap<Refused, (String, u64)>,
     is_forecast: bool,
@@ -358,8 +359,8 @@ fn warn_of_refused(
     }
 }
 
-/// Returns a warning if tags are pointed to images whose scan results their repositories will soon replace. An image counts
-/// too if that cannot be determined in time.
+/// Returns a warning if the change points tags to images whose scan results are stale. If the check of an image fails or
+/// misses the deadline, its result is treated as stale.
 async fn stale_warning(passed: Vec<&Check>, after: &Policies, deadline: Instant) -> Option<String> {
     let mut stale = Vec::new();
     for check in passed {

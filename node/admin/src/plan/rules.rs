@@ -183,8 +183,8 @@ fn note_immutability(
     })
 }
 
-/// Warns of each pattern of a rule that matches nothing. A pattern that the stored rule has too gets only a note, because the
-/// change does not make it worse.
+/// Adds a warning for each pattern of a rule that matches nothing. If the rule already had that pattern before the
+/// change, it adds only a note, because the change does not make the problem worse.
 fn note_unmatched(
     [view, after]: [&dyn MetadataView; 2],
     (kind, rule): (&str, &str),

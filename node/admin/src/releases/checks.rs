@@ -21,8 +21,8 @@ impl Governance {
             .look(|view| Ok(policy::Rules::load(view, name)?.block_findings()))
     }
 
-    /// Has the released images scanned if a blocking rule would otherwise judge them on a stale result, or on none. Returns
-    /// a warning for each scan that fails.
+    /// Requests a scan of each released image that a blocking scan rule covers and whose result is stale or missing, and
+    /// waits for those scans. Returns a warning for each scan that fails.
     pub(super) async fn scan_first(
         &self,
         released: &[(RepositoryName, Digest, RepositoryName)],
@@ -39,7 +39,7 @@ impl Governance {
         let (began, mut warnings) = (runtime::now(), Vec::new());
         loop {
             for one @ (from, digest, judge) in std::mem::take(&mut waiting) {
-                // A scan is no part of the change, so it may run before the plan is accepted.
+                // A scan is not part of the change, so it may run before the plan is accepted.
                 let refresh =
                     DryRun::exempt(Box::pin(self.policies.refresh_scans(from, digest, judge)))
                         .await?;
@@ -47,7 +47,7 @@ impl Governance {
                     waiting.push(one);
                 } else if let Some(error) = refresh.error {
                     warnings.push(format!(
-                        "the scan of {from}@{digest} failed, so it has no current result: {error}"
+                        "the scan of {from}@{digest} failed, so the image has no current scan result: {error}"
                     ));
                 }
             }
@@ -56,7 +56,7 @@ impl Governance {
             };
             if began.age() >= SCAN_WAIT || self.admin.work.is_closing() {
                 return Err(AdminError::Pending(format!(
-                    "nothing has changed yet, because {from}@{digest} is being scanned first; repeat the request"
+                    "the scan of {from}@{digest} has not finished, so nothing was changed; repeat the request"
                 )));
             }
             tokio::time::sleep(SCAN_POLL_INTERVAL).await;

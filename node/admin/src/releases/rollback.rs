@@ -26,8 +26,8 @@ pub(super) fn lasting_tags(view: &dyn MetadataView, release: &Release) -> Result
 }
 
 impl Governance {
-    /// Resets the tags of a release to their previous digests, and returns the release with those tags. Fails if any of them
-    /// has changed since the release. Immutable tags that the release created stay.
+    /// Resets the tags of a release to their previous digests. Immutable tags that the release created are kept, and the
+    /// returned release omits them. Fails if any other tag has changed since the release.
     #[crate::boxed]
     pub async fn roll_back_release(
         &self,
@@ -56,8 +56,8 @@ impl Governance {
         }
         let rolled_back = self.publish(principal, &name, false, |draft| {
             let stored = records::find(draft.view, principal, &name, team)?;
-            // A new immutable tag, such as a version, must not keep the other tags from going back. If there are no others,
-            // the attempt to delete it gives the error.
+            // Skip the immutable tags that the release created, such as a version, so that the other tags can be rolled
+            // back. If there are no other tags, skip nothing, so that the rollback fails with the immutability error.
             let mut lasting = lasting_tags(draft.view, &stored.body)?;
             if lasting.len() == stored.body.tags.len() {
                 lasting.clear();
@@ -65,7 +65,7 @@ impl Governance {
             draft.warnings.extend(
                 lasting
                     .iter()
-                    .map(|tag| format!("{tag} stays, because it is immutable")),
+                    .map(|tag| format!("the rollback keeps {tag}, because that tag is immutable")),
             );
             let tags = stored.body.tags.iter();
             for one in tags.filter(|one| !lasting.contains(&image(one))) {
@@ -96,7 +96,7 @@ impl Governance {
         Ok(rolled_back)
     }
 
-    /// Adds the reverse of one released tag to the draft. Returns the reason if the tag cannot go back.
+    /// Adds the rollback of one tag to the draft. Returns the reason if the tag cannot be rolled back.
     fn take_back(
         &self,
         principal: &Principal,

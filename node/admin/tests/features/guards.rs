@@ -1,4 +1,4 @@
-//! The warnings that protect unattended jobs, and the ordinary changes that must pass beside them.
+//! Tests the warnings that protect unattended jobs, and checks that similar but harmless changes get no warning.
 
 use admin::{Review, ReviewOptions, Reviewed as _};
 use proto::admin::{ApplyRequest, Plan};
@@ -12,7 +12,7 @@ use crate::world::{OPERATOR, Outcome, World, request};
 
 const LIVE: &str = "CVE-1=2099-01-01";
 
-/// Takes the steps after `shop/web:v1` was pushed and scanned. Returns the plan of the last step that has one.
+/// Pushes and scans `shop/web:v1`, and then runs the steps. Returns the plan of the last step that has a plan.
 async fn take(steps: &[Step]) -> (World, Plan) {
     let (mut world, mut last) = (World::scanning().await, Plan::default());
     let opening = [
@@ -189,7 +189,7 @@ async fn a_name_that_cannot_match_is_warned_of_only_when_it_is_new() {
         (vec![scan(&json!({ "allow": EXPIRED }))], "has expired"),
         (
             vec![scan(&json!({ "allow": "CVE-2026-*=2099-01-01" }))],
-            "can match no finding",
+            "is not a valid finding ID",
         ),
         (
             vec![scan(&json!({ "allow": "GHSA-ab12-cd34-ef56=2099-01-01" }))],

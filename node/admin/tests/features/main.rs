@@ -1,5 +1,6 @@
-//! Features against each other: generated sequences of pushes, signatures, rules, accounts, grants, webhooks, sets, files, scans,
-//! releases, retention runs and collections, each step judged by real requests. `FEATURE_SEEDS=1000..11000` runs other sequences.
+//! Tests how features interact. It generates sequences of pushes, signatures, rules, accounts, grants, webhooks, image
+//! sets, files, scans, releases, retention runs and garbage collections, and verifies each step with real requests.
+//! `FEATURE_SEEDS=1000..11000` runs other sequences.
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 

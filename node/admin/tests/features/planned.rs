@@ -11,7 +11,8 @@ use crate::steps::Step;
 use crate::world::{OPERATOR, Outcome, World, name, request};
 
 impl World {
-    /// Starts a release that its plan ID stops. The scans that it requests are then not mistaken for effects of the real release.
+    /// Submits the release with a wrong plan ID, so that it requests its scans and then fails. Those scans are then not
+    /// mistaken for effects of the real release.
     pub(crate) async fn let_release_scan(&mut self, step: &Step) {
         let review = Review::new(ReviewOptions {
             plan_id: "0".to_owned(),

@@ -67,7 +67,7 @@ pub(crate) enum Step {
     Export,
     /// The administrator applies that file.
     Reapply,
-    /// The administrator applies that file with `--prune`.
+    /// The administrator applies the file that `Export` saved, with `--prune`.
     Prune,
     Release(String, String),
     /// Of the last release.
@@ -250,7 +250,8 @@ impl Dice {
         }
     }
 
-    /// Returns a few steps that concern the same object. Single steps would rarely meet in this order.
+    /// Returns a few steps that concern the same object. Steps that are chosen independently would rarely occur in this
+    /// order.
     fn episode(&mut self) -> Vec<Step> {
         let scan_rule = |more: Value| {
             let mut rule =

@@ -67,8 +67,8 @@ impl World {
         seen
     }
 
-    /// Runs the scans that are due for the tags that a step has set, as the leader would a moment later. Returns true if there
-    /// were any.
+    /// Runs the scans that are due for the tags that a step has set, as the leader would a moment later. Returns true if
+    /// there were any.
     pub(crate) async fn scan_new_tags(&self, before: &Observed, after: &Observed) -> bool {
         let mut has_scanned = false;
         for (image, digest) in &after.tags {
@@ -89,14 +89,14 @@ impl World {
     }
 }
 
-/// Checks that the tags that a strict step has set can still be pulled after the scans of their repository.
+/// Checks that the tags that a step set under `--strict` can still be pulled after their repository has scanned them.
 pub(crate) fn new_tags_stay_pullable([before, after, scanned]: [&Observed; 3]) -> Verdict {
     let new = after
         .tags
         .iter()
         .filter(|(tag, digest)| before.tags.get(*tag) != Some(digest));
     none(
-        "strict passed a tag that its repository's scan refuses",
+        "--strict accepted a tag that is refused after its repository's scan",
         new.filter(|(tag, _)| scanned.pulls.get(*tag) == Some(&false)),
     )
 }
@@ -134,16 +134,16 @@ pub(crate) fn nothing_is_worse(step: &Step, before: &Observed, after: &Observed)
     }
     let has_left = was.can_log_in.contains("root") && !is.can_log_in.contains("root");
     none(
-        "strict passed a token that outlives its maker's account",
+        "--strict gave no warning about a token that still works after its creator lost access",
         (has_left && is.has_token_by_root).then_some(step),
     )?;
     if let Step::Webhook(hook) = step {
         none(
-            "strict passed a webhook that gets no event",
+            "--strict accepted a webhook that gets no event",
             (!hook.can_match() && before.hook_is_not(hook)).then_some(hook),
         )?;
         none(
-            "strict passed a webhook that lost its header",
+            "--strict accepted a webhook that lost its header",
             (was.sends_header && !is.sends_header).then_some(hook),
         )?;
     }
@@ -154,12 +154,12 @@ pub(crate) fn nothing_is_worse(step: &Step, before: &Observed, after: &Observed)
         .pulls
         .iter()
         .filter(|(image, is_served)| **is_served && before.pulls.get(*image) == Some(&false));
-    none("strict passed rules that refuse less", opened)?;
+    none("--strict accepted weaker pull rules", opened)?;
     let unmatched = after.resources.iter().filter(|(key, rule)| {
         let [old, new] = [before.resources.get(key), Some(*rule)].map(|rule| items(rule, "exempt"));
         new.difference(&old).any(|subject| subject == "user:signer")
     });
-    none("strict passed an exemption that names nobody", unmatched)
+    none("--strict accepted an unknown exempt subject", unmatched)
 }
 
 impl Observed {
@@ -187,7 +187,7 @@ fn only_drops_expired_allowance(before: &Observed, after: &Observed) -> bool {
     tidied == after.resources && tidied != before.resources
 }
 
-/// Returns true if the observed outcome shows that the step is an ordinary change, of which nothing needs a warning.
+/// Returns true if the observed outcome shows that the step is an ordinary change that needs no warning.
 fn is_ordinary(step: &Step, before: &Observed, after: &Observed) -> bool {
     let (was, is) = (&before.accounts, &after.accounts);
     let has_rule = |kind: &str| after.resources.keys().any(|key| key.0 == kind);
@@ -212,7 +212,7 @@ fn is_ordinary(step: &Step, before: &Observed, after: &Observed) -> bool {
     }
 }
 
-/// The opposite oracle: a job that runs with `--strict` must not be stopped by an ordinary change.
+/// Checks for needless warnings: an ordinary change must not stop a job that runs with `--strict`.
 pub(crate) fn ordinary_changes_pass(
     step: &Step,
     plan: &Plan,

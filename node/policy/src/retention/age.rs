@@ -40,7 +40,7 @@ pub(super) struct Aged {
 }
 
 impl Aged {
-    /// `last` is the tag's last change, and the stamp of the change that it repeats (see [`first_set`]).
+    /// `last` holds the tag's last change and the time that [`first_set`] returned for that change.
     fn new(tag: Tag, record: TagRecord, last: Option<(TagChange, Stamp)>, now_ms: u64) -> Aged {
         let now = Stamp {
             unix_ms: now_ms,
@@ -88,10 +88,11 @@ fn stamp(change: &TagChange) -> Stamp {
     }
 }
 
-/// Returns the time of the change from which a rewind took the tag's age, or that of `last` if there is none.
+/// If `last` is a rewind, returns the time of the earlier change whose digest it restored. Otherwise returns the time of
+/// `last`.
 ///
-/// Only the wall clock separates a rewind from the time that it records, and that clock may have been wrong. The earlier
-/// change has a log time too.
+/// A rewind records only the wall-clock time of the earlier change, and that clock may have been wrong. The earlier
+/// change also has a log time, which gives a reliable age.
 fn first_set(last: &TagChange, history: &[TagChange]) -> Stamp {
     let is_repeated = |earlier: &&TagChange| {
         earlier.digest == last.digest

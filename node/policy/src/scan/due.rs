@@ -20,7 +20,8 @@ use crate::{Policies, Pull};
 
 /// The interval between passes. If a rule has a shorter interval, that one is used.
 const PASS_INTERVAL_MS: u64 = 300_000;
-/// While first scans are queued, the next pass waits at least this many times as long as the last pass took.
+/// While unscanned images are queued, the time between the starts of two passes is at least this many times the duration
+/// of the last pass.
 const PASS_REST: u32 = 10;
 /// The number of manifests that one step of a pass examines.
 const STEP: usize = 64;
@@ -141,7 +142,8 @@ impl Policies {
             *known != rules || (due.found.rescans.is_empty() && is_time)
         });
         if is_needed {
-            // The first scans that are still queued keep their deadline, so that a late backlog stays visible.
+            // If unscanned images are still queued, keep their deadline, so that an overdue backlog is still reported as
+            // overdue.
             let is_same = due.began.as_ref().is_some_and(|(known, _)| *known == rules);
             let is_unfinished = is_same && !due.found.unscanned.is_empty();
             due.found = Found {

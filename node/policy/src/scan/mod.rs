@@ -128,8 +128,8 @@ pub(crate) fn refusal(
         let mut reason = objection(&rule.body, &result, now_ms)?;
         if is_unscannable_model {
             reason += &format!(
-                ". It seems to be a machine-learning model, but its config would let a runtime start it. To serve it, \
-                 replace the scan rule {} with rules whose patterns leave out {}",
+                ". The image looks like a machine-learning model, but scan rules apply to it because its config would \
+                 let a runtime start it. To serve it, replace the scan rule {} with rules that do not cover {}",
                 rule.name, pull.repository
             );
         }

@@ -175,8 +175,8 @@ impl Policies {
         self.enqueue(repository, requests.collect()).await
     }
 
-    /// Queues a scan for each platform of the image that has no current, successful result. The image then goes ahead of
-    /// those that nobody waits for.
+    /// Queues a scan for each platform of the image that has no current, successful result. Requested scans run before
+    /// those of newly pushed images and of the periodic pass.
     pub async fn ensure_scan(&self, repository: &RepositoryName, digest: Digest) -> Result<()> {
         let mut wanted = Vec::new();
         for image in self.images(repository, digest).await? {

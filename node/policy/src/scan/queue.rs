@@ -14,7 +14,7 @@ use super::Requests;
 use super::due::{DueImages, Image};
 use crate::Policies;
 
-/// While rescans are due, at least one of this many scans is a rescan.
+/// While rescans are due, at least one in every `RESCAN_SHARE` scans is a rescan.
 const RESCAN_SHARE: u32 = 4;
 /// The number of requests or events that are read at once.
 pub(super) const BATCH: usize = 64;
@@ -57,7 +57,8 @@ impl Policies {
         queue: &mut Queue,
         taken: &BTreeSet<Image>,
     ) -> Result<Option<Image>> {
-        // Fix the cursor before the first pass, which finds only the images that were pushed before it.
+        // Set the event cursor before the first pass begins. The pass finds the images that were pushed earlier, and the
+        // events cover those that are pushed later.
         if queue.events.is_none() {
             queue.events = Some(self.local.look(event::chain)?.last);
         }
@@ -83,8 +84,8 @@ impl Policies {
         self.next_rescan(&mut queue.due).await
     }
 
-    /// Returns the image of the oldest request. It reads all requests, because they are stored by digest and a limit would let
-    /// new requests with lower digests starve an old one. That costs far less than the scan that follows.
+    /// Returns the image of the oldest request. It reads all requests, because they are stored by digest and a limit
+    /// would let new requests with lower digests starve an old one. That costs far less than the scan that follows.
     async fn next_requested(&self, taken: &BTreeSet<Image>) -> Result<Option<Image>> {
         let taken = taken.clone();
         let oldest = move |view: &dyn MetadataView| {

@@ -1,6 +1,7 @@
 //! Writes an event when a scan or an expired allowance makes a rule refuse tags that could be pulled until then.
 //!
-//! Events are written before the progress that they belong to, so that a change of leader can repeat one but not lose it.
+//! Each event is written before the scan result or the job's progress is stored. A leader change can therefore duplicate
+//! an event, but cannot lose it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -49,8 +50,9 @@ fn reason(rules: &Rules, result: &ScanResult, now_ms: u64) -> Option<String> {
     })
 }
 
-/// Returns true if the rules refuse the image only because its rescans have failed for too long, and did not yet do so at
-/// the last attempt. No scan and no allowance marks that moment, so the next failed attempt reports it.
+/// Returns true if the image's result has expired since the last scan attempt, because its rescans keep failing, and the
+/// rules have no other reason to refuse the image. Nothing runs at the moment when a result expires, so the next failed
+/// attempt writes the event.
 fn has_lapsed(rules: &Rules, old: &ScanResult, now_ms: u64) -> bool {
     let without_failure = || ScanResult {
         error: String::new(),
@@ -116,8 +118,8 @@ impl Policies {
         local.propose(Command::RecordEvent(event)).await.map(drop)
     }
 
-    /// Writes an event for each tagged image that `new` makes unpullable. Call it before the result is stored. A successful
-    /// scan also concerns the repositories that borrow it.
+    /// Writes an event for each tagged image that can no longer be pulled because of the result `new`. Call it before
+    /// that result is stored. If the scan succeeded, this includes the other repositories that borrow the result.
     pub(super) async fn announce_result(
         &self,
         scanned_in: &RepositoryName,
@@ -252,7 +254,7 @@ impl Policies {
             }
         }
         if count > IMAGES_MAX {
-            let detail = format!("an expired allowance blocks {count} tagged images in all");
+            let detail = format!("an allowance has expired, so the scan rules now block {count} tagged images in total");
             self.record_refusal(name, None, detail).await?;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Finds the scan results that a repository would soon replace, so that a release does not pass on one of them.
+//! Finds stale scan results, so that a release is not approved because of a result that the next scan may overturn.
 
 use metadata::policy::image_name;
 use metadata::view::MetadataView;
@@ -12,8 +12,8 @@ use super::results::own_result;
 use super::{DAY_MS, Database, Read, Requests, result};
 use crate::Policies;
 
-/// A release accepts the outcome of a scan that ended this recently, even a failure, instead of requesting another. It would
-/// otherwise repeat a failing scan forever.
+/// If a scan ended less than this long ago, a release uses its outcome, even a failure, and does not request another
+/// scan. Otherwise the release would repeat a failing scan forever.
 const RECENT_MS: u64 = 60_000;
 
 /// The progress of the scans that a release needs.
@@ -45,8 +45,8 @@ impl Policies {
         )
     }
 
-    /// Returns true if the result that `repository` uses for one platform is overdue under its rules, or is borrowed from a scan
-    /// with an older database. Returns `None` if there is no result.
+    /// Returns true if the result that `repository` uses for one platform is overdue under its rules, or is borrowed from
+    /// a scan with an older database. Returns `None` if there is no result.
     fn is_stale(&self, repository: &RepositoryName, image: &Digest) -> Result<Option<bool>> {
         let interval_ms = shortest_interval_ms(&self.rules(repository)?.scans);
         self.local.look(|view| {
@@ -64,8 +64,8 @@ impl Policies {
         })
     }
 
-    /// Returns true if the repository serves an image, or a platform of an index, on a result that its own scan will soon
-    /// replace with a possibly different one.
+    /// Returns true if the scan result that the repository uses for the image, or for any platform of an index, is stale.
+    /// The repository's next scan may then give a different result.
     pub async fn rests_on_stale_scan(
         &self,
         repository: &RepositoryName,
@@ -79,8 +79,8 @@ impl Policies {
         Ok(false)
     }
 
-    /// Requests a scan of each platform of an image in `source` for which `target` has a stale result, or none. Call it again
-    /// until no scan is pending.
+    /// Requests a scan of each platform of the image `digest` in `source`, if the result that `target` would use is stale
+    /// or missing. Call it again until no scan is pending.
     pub async fn refresh_scans(
         &self,
         source: &RepositoryName,
@@ -92,7 +92,8 @@ impl Policies {
             if self.is_stale(target, &image)? == Some(false) {
                 continue;
             }
-            // The target prefers its own result to any other, so only a scan there can replace that.
+            // If the target already has the image, scan it there, because a repository's own result takes precedence over
+            // a borrowed one.
             let (holder, is_requested, last) = self.local.look(|view| {
                 let is_in_target = query::manifest(view, target, &image)?.is_some();
                 let holder = if is_in_target { target } else { source };
@@ -101,7 +102,8 @@ impl Policies {
             })?;
             match last.filter(|last| !is_requested && self.is_recent(last)) {
                 Some(last) if !last.error.is_empty() => refresh.error = Some(last.error),
-                // The target cannot use this result, for example because it still has that of a deleted image.
+                // A current scan has just succeeded, but the target does not use its result, for example because the
+                // target still has its own result from before the image was deleted there. Another scan would not help.
                 Some(last)
                     if !self
                         .local

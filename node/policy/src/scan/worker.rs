@@ -29,7 +29,7 @@ use crate::Policies;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const ROUND_RETRY: Duration = Duration::from_secs(5);
-/// The maximum number of scans in one round, for each scan that may run at once. Failures are reported after each round.
+/// A round runs at most this many scans for each parallel scan slot. Failures are reported after each round.
 const ROUND_SCANS: usize = 4;
 const REFERRERS_MAX: usize = 1000;
 /// The number of reports that a scan attaches: the findings and the SBOM.
@@ -147,7 +147,8 @@ impl Policies {
         {
             self.scan(None, image).await?;
         }
-        // A team's rule must not fail the health check of the whole cluster. Its owner is warned when they save it.
+        // An owner's scan rule must not make the whole cluster's health check fail. The owner is warned about the missing
+        // scanner when they save the rule.
         let first_of_admin = |view: &dyn MetadataView| {
             resource::select::<Scans, _>(view, None, 1, |rule| (!rule.body.by_owner).then_some(()))
         };

@@ -251,7 +251,8 @@ impl Registry {
     /// Returns false if `node` has not responded to recent pings. Returns true for a node that this node does not ping;
     /// [`metadata::edges::silent`] covers those.
     pub fn has_contact(&self, node: NodeId) -> bool {
-        // A node that this node has only begun to ping has no offer yet, and is silent only since that first ping.
+        // If this node has only just begun to ping `node`, no ping response has arrived yet. In that case, measure the
+        // silence from the first ping.
         let offered = self.replication.downloads(node).map(|(_, silence)| silence);
         let silence = offered.or_else(|| Some(self.peers.contact(node)?.silence()));
         node == self.log.node_id()

@@ -131,7 +131,8 @@ impl Cluster {
         let options = BlobOptions {
             inline_limit_bytes: SMALL_BYTES,
             batch_bytes: 1024,
-            // By default there is no trash on a disk that is nearly full, which the machine's disk may be.
+            // By default the trash is disabled when the disk is nearly full, and the test machine's disk may be nearly
+            // full.
             trash_min_free_bytes: Some(0),
             ..options
         };

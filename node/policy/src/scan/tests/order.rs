@@ -1,4 +1,4 @@
-//! The order of scans, the back-off after failures, and what a rescan writes.
+//! Tests the order of scans, the back-off after failures, and what a rescan writes to the log.
 
 use super::super::pending::next_scan_ms;
 use super::super::results::{own_result, store_command};

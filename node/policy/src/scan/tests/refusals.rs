@@ -1,4 +1,4 @@
-//! What a rule refuses, and the events when it begins to.
+//! Tests which images a scan rule refuses, and the events that are written when it begins to refuse them.
 
 use metadata::event;
 use oci::Tag;
@@ -77,7 +77,7 @@ async fn a_tag_gets_one_event_when_a_scan_makes_it_refused() {
     }
     assert_eq!(refused(&site), ["prod:index"]);
 
-    // An image that waits for its first scan could never be pulled.
+    // This image was never pullable, because it was waiting for its first scan.
     let new = site.push("prod", 2).await.digest;
     tag(&site, "prod", new, "new").await;
     store(&site, "prod", new, affected(&site)).await;
