@@ -66,6 +66,9 @@ pub(crate) enum CommandError {
     /// A node could not do it now.
     #[error("{0}")]
     Unavailable(String),
+    /// The node waits for work that is still running, and has changed nothing.
+    #[error("{0}")]
+    Pending(String),
     /// Somebody else changes the same at this moment.
     #[error("{0}")]
     Busy(String),
@@ -94,6 +97,7 @@ impl CommandError {
             | CommandError::Full(_)
             | CommandError::NodeRemoved(_)
             | CommandError::Busy(_)
+            | CommandError::Pending(_)
             | CommandError::Denied(_)
             | CommandError::NoPlans
             | CommandError::DryRun => false,
@@ -109,6 +113,7 @@ impl CommandError {
             | CommandError::Unavailable(_)
             | CommandError::NodeRemoved(_)
             | CommandError::Busy(_)
+            | CommandError::Pending(_)
             | CommandError::NoPlans
             | CommandError::Denied(_) => 1,
             CommandError::DryRun => 0,
@@ -124,6 +129,7 @@ impl From<tonic::Status> for CommandError {
         let code = status.metadata().get(error_code::KEY);
         match code.and_then(|code| code.to_str().ok()) {
             Some(error_code::NODE_REMOVED) => return CommandError::NodeRemoved(message),
+            Some(error_code::PENDING) => return CommandError::Pending(message),
             Some(server::UNREACHABLE) => return CommandError::Unreachable(message),
             _ => {}
         }

@@ -58,15 +58,14 @@ pub(crate) async fn submit_or_try<R: Wire>(
     Ok((reply, plan.filter(|_| change.review.dry_run)))
 }
 
-/// Repeats a release request while the node is waiting for a scan of the release's images. In that case the node responds
-/// with `Aborted` and has changed nothing.
+/// Repeats a release request while the node is waiting for a scan of the release's images.
 pub(crate) async fn await_scans<T>(
     send: impl AsyncFn() -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
     let (deadline, mut has_told) = (Instant::now() + SCANS_TIMEOUT, false);
     loop {
         match send().await {
-            Err(CommandError::Busy(_)) if Instant::now() < deadline => {
+            Err(CommandError::Pending(_)) if Instant::now() < deadline => {
                 if !std::mem::replace(&mut has_told, true) {
                     output::remark("note", "waiting for the scan that a scan rule requires");
                 }

@@ -15,6 +15,8 @@ pub mod error_code {
     pub const KEY: &str = "argosy-error-code";
     /// The request names a node that was removed from the cluster. Sent with `FAILED_PRECONDITION`.
     pub const NODE_REMOVED: &str = "NODE_REMOVED";
+    /// The operation waits for work that is still running, such as a scan, and has changed nothing. Sent with `ABORTED`.
+    pub const PENDING: &str = "PENDING";
 }
 
 /// Wraps the code generated for package `argosy.<topic>.v1`. The nesting follows the package, because

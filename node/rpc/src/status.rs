@@ -28,7 +28,8 @@ pub fn of_admin(error: AdminError) -> Status {
         AdminError::Precondition(_) | AdminError::Held(_) => Status::failed_precondition(message),
         AdminError::Corrupt(_) => Status::data_loss(message),
         AdminError::NoSpace(_) | AdminError::Throttled(_) => Status::resource_exhausted(message),
-        AdminError::Conflict | AdminError::Pending(_) => Status::aborted(message),
+        AdminError::Conflict => Status::aborted(message),
+        AdminError::Pending(_) => with_code(Status::aborted(message), error_code::PENDING),
         AdminError::Unavailable(_) => Status::unavailable(message),
         AdminError::Internal(_) => Status::internal(message),
     }
@@ -66,7 +67,10 @@ pub fn of_membership(error: &MembershipError) -> Status {
         | MembershipError::TooFewVoters { .. }
         | MembershipError::NoMajority { .. }
         | MembershipError::CopiesLeft { .. } => Status::failed_precondition(message),
-        MembershipError::Removed { .. } => node_removed(message),
+        MembershipError::Removed { .. } => with_code(
+            Status::failed_precondition(message),
+            error_code::NODE_REMOVED,
+        ),
         MembershipError::Refused(rejection) => of_rejection(rejection, message),
         MembershipError::Log(error) => of_log(error, message),
         MembershipError::View(error) => of_view(error),
@@ -80,9 +84,8 @@ pub fn of_membership(error: &MembershipError) -> Status {
     }
 }
 
-fn node_removed(message: String) -> Status {
-    let mut status = Status::failed_precondition(message);
-    let code = MetadataValue::from_static(error_code::NODE_REMOVED);
+fn with_code(mut status: Status, code: &'static str) -> Status {
+    let code = MetadataValue::from_static(code);
     status.metadata_mut().insert(error_code::KEY, code);
     status
 }
@@ -206,7 +209,10 @@ pub fn of_rejection(rejection: &Rejection, message: String) -> Status {
         Rejection::Immutable { .. } | Rejection::QuotaExceeded { .. } => {
             Status::failed_precondition(registry::error::describe(rejection))
         }
-        Rejection::NodeRemoved(_) => node_removed(message),
+        Rejection::NodeRemoved(_) => with_code(
+            Status::failed_precondition(message),
+            error_code::NODE_REMOVED,
+        ),
         Rejection::TokenExpired | Rejection::TokenUsed { .. } => Status::permission_denied(message),
         Rejection::StaleEpoch { .. }
         | Rejection::StaleRules { .. }

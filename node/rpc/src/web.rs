@@ -67,10 +67,16 @@ impl WebCalls {
                 tracing::error!(error = status.message(), "failed to serve a call");
                 Status::internal("an internal error occurred")
             }
-            Err(status) => Status::new(
-                status.code(),
-                String::from_iter(status.message().chars().take(MESSAGE_MAX_CHARS)),
-            ),
+            Err(status) => {
+                let message = status.message().chars().take(MESSAGE_MAX_CHARS);
+                let mut shortened = Status::new(status.code(), String::from_iter(message));
+                if let Some(code) = status.metadata().get(proto::error_code::KEY) {
+                    shortened
+                        .metadata_mut()
+                        .insert(proto::error_code::KEY, code.clone());
+                }
+                shortened
+            }
         };
         let refusal = matches!(
             status.code(),

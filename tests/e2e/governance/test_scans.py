@@ -262,7 +262,11 @@ def test_a_release_outwaits_a_scan_that_is_longer_than_one_request():
         push_database(registry, "stand-in", "libold")
         push_debian(registry, "staging/app", "v1", debian_with("libnew"))
         admin(node, "scan", "set", "prod/*", "--block", "high")
-        promoted = attempt(node, "tag", "copy", "staging/app:v1", "prod/app:live", "--strict")
+        token = admin(node, "robot", "add", "ci")["token"]
+        admin(node, "grant", "add", "robot:ci", "push", "*")
+        add_user(node, "root", "admin")
+        admin(node, "auth", "enable")
+        promoted = remote(node.url, token, "tag", "copy", "staging/app:v1", "prod/app:live", "--strict")
         assert (promoted.returncode, "waiting for the scan" in promoted.stderr) == (0, True), promoted.stderr
 
 

@@ -13,7 +13,7 @@ use crate::{AdminError, Governance, Result};
 /// How long one request waits for scans. It stays below the timeouts of clients and load balancers, and `clusterctl` repeats
 /// the request.
 const SCAN_WAIT: Duration = Duration::from_secs(15);
-const SCAN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const SCAN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Governance {
     fn blocks_findings(&self, name: &RepositoryName) -> Result<bool> {
@@ -27,36 +27,30 @@ impl Governance {
         &self,
         released: &[(RepositoryName, Digest, RepositoryName)],
     ) -> Result<Vec<String>> {
-        let mut waiting = Vec::new();
+        let mut judged = Vec::new();
         for (from, digest, to) in released.iter().filter(|_| self.policies.has_scanner()) {
             for judge in BTreeSet::from([from, to]) {
-                waiting.extend(
+                judged.extend(
                     self.blocks_findings(judge)?
                         .then_some((from, *digest, judge)),
                 );
             }
         }
-        let (began, mut warnings) = (runtime::now(), Vec::new());
+        let began = runtime::now();
         loop {
-            for one @ (from, digest, judge) in std::mem::take(&mut waiting) {
-                // A scan is not part of the change, so it may run before the plan is accepted.
-                let refresh =
-                    DryRun::exempt(Box::pin(self.policies.refresh_scans(from, digest, judge)))
-                        .await?;
-                if refresh.is_pending {
-                    waiting.push(one);
-                } else if let Some(error) = refresh.error {
-                    warnings.push(format!(
-                        "the scan of {from}@{digest} failed, so the image has no current scan result: {error}"
-                    ));
-                }
-            }
-            let Some((from, digest, _)) = waiting.first() else {
-                return Ok(warnings);
+            // A scan is not part of the change, so it may run before the plan is accepted.
+            let refresh = DryRun::exempt(Box::pin(self.policies.refresh_scans(&judged))).await?;
+            let Some(pending) = refresh.pending else {
+                let warning = |(image, error)| {
+                    format!(
+                        "the scan of {image} failed, so the image has no current scan result: {error}"
+                    )
+                };
+                return Ok(refresh.failures.into_iter().map(warning).collect());
             };
             if began.age() >= SCAN_WAIT || self.admin.work.is_closing() {
                 return Err(AdminError::Pending(format!(
-                    "the scan of {from}@{digest} has not finished, so nothing was changed; repeat the request"
+                    "the scan of {pending} has not finished, so nothing was changed; repeat the request"
                 )));
             }
             tokio::time::sleep(SCAN_POLL_INTERVAL).await;

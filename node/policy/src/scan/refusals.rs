@@ -39,6 +39,14 @@ metadata::plain_kind! {
     Expiry(ScanExpiry) = "scan-expiry", const IS_BOOKKEEPING: bool = true;
 }
 
+/// What the job that looks for expired allowances remembers from its last run, so that most runs need not read the rules.
+#[derive(Clone, Copy)]
+pub(super) struct LastCheck {
+    rules_revision: LogIndex,
+    unix_ms: u64,
+    next_expiry_ms: u64,
+}
+
 /// Returns the reason why the rules refuse an image with this result at the given time.
 fn reason(rules: &Rules, result: &ScanResult, now_ms: u64) -> Option<String> {
     rules.scans.iter().find_map(|rule| {
@@ -174,19 +182,22 @@ impl Policies {
             EXPIRY_INTERVAL,
         )
         .on_leader(log::leading(&self.local.log));
-        let mut idle = None;
+        let mut last = None;
         loop {
-            job.run(self.announce_expiries(&mut idle)).await;
+            job.run(self.announce_expiries(&mut last)).await;
         }
     }
 
-    /// Writes the events for the allowances that have expired since the last run. `idle` remembers the revision of the rules
-    /// and the next expiry, so that most runs need not read the rules.
-    pub(super) async fn announce_expiries(&self, idle: &mut Option<(LogIndex, u64)>) -> Result<()> {
+    /// Writes the events for the allowances that have expired since the last run, on this leader or an earlier one.
+    pub(super) async fn announce_expiries(&self, last: &mut Option<LastCheck>) -> Result<()> {
         let (revision, now_ms) = (self.local.look(resource::revision)?, self.clock.unix_ms());
-        if idle.is_some_and(|(known, next_ms)| known == revision && now_ms < next_ms)
-            || !self.records_refusals()?
+        if let Some(last) = last
+            && last.rules_revision == revision
+            && now_ms < last.next_expiry_ms
         {
+            last.unix_ms = now_ms;
+            return Ok(());
+        } else if !self.records_refusals()? {
             return Ok(());
         }
         let handled = self
@@ -196,16 +207,18 @@ impl Policies {
         let handled_ms = handled
             .map(|stored| stored.body.handled_unix_ms)
             .filter(|ms| *ms <= now_ms);
-        let since_ms = handled_ms.unwrap_or(now_ms.saturating_sub(DAY_MS));
+        let since_ms = handled_ms.max(last.map(|last| last.unix_ms));
+        let since_ms = since_ms.unwrap_or(now_ms.saturating_sub(DAY_MS));
         let rules = self
             .local
             .scan(|view| resource::list::<Scans>(view, "", None, usize::MAX))
             .await?;
-        let (mut patterns, mut next_ms) = (Vec::new(), u64::MAX);
+        let (mut patterns, mut first_ms, mut next_ms) = (Vec::new(), now_ms, u64::MAX);
         for rule in rules.iter().filter(|rule| rule.body.block.is_some()) {
             let ends = || rule.body.allowed.iter().map(|one| one.until_unix_ms);
             next_ms = ends().filter(|ms| *ms > now_ms).fold(next_ms, u64::min);
-            if ends().any(|ms| since_ms < ms && ms <= now_ms) {
+            if let Some(end_ms) = ends().filter(|ms| since_ms < *ms && *ms <= now_ms).min() {
+                first_ms = first_ms.min(end_ms);
                 patterns.extend(RepositoryPattern::parse(&rule.name));
             }
         }
@@ -214,7 +227,8 @@ impl Policies {
                 query::matching_repositories(view, &patterns, None, usize::MAX)
             };
             for name in self.local.scan(names).await? {
-                self.announce_expired_in(&name, [since_ms, now_ms]).await?;
+                self.announce_expired_in(&name, [first_ms - 1, now_ms])
+                    .await?;
             }
             let progress = ScanExpiry {
                 handled_unix_ms: now_ms,
@@ -225,7 +239,11 @@ impl Policies {
                     .await?,
             );
         }
-        *idle = Some((revision, next_ms));
+        *last = Some(LastCheck {
+            rules_revision: revision,
+            unix_ms: now_ms,
+            next_expiry_ms: next_ms,
+        });
         Ok(())
     }
 
@@ -254,7 +272,9 @@ impl Policies {
             }
         }
         if count > IMAGES_MAX {
-            let detail = format!("an allowance has expired, so the scan rules now block {count} tagged images in total");
+            let detail = format!(
+                "an allowance has expired, so the scan rules now block {count} tagged images in total"
+            );
             self.record_refusal(name, None, detail).await?;
         }
         Ok(())

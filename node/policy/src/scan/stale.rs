@@ -1,5 +1,7 @@
 //! Finds stale scan results, so that a release is not approved because of a result that the next scan may overturn.
 
+use std::collections::BTreeMap;
+
 use metadata::policy::image_name;
 use metadata::view::MetadataView;
 use metadata::{difference, query, resource};
@@ -7,6 +9,7 @@ use mirror::Result;
 use oci::{Digest, RepositoryName};
 use proto::resource::{ScanRequest, ScanResult};
 
+use super::due::Image;
 use super::pending::shortest_interval_ms;
 use super::results::own_result;
 use super::{DAY_MS, Database, Read, Requests, result};
@@ -17,12 +20,19 @@ use crate::Policies;
 const RECENT_MS: u64 = 60_000;
 
 /// The progress of the scans that a release needs.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub struct Refresh {
-    /// True if a scan is still queued or running.
-    pub is_pending: bool,
-    /// The error of a scan that has just failed.
-    pub error: Option<String>,
+    /// An image whose scan is still queued or running, as `REPOSITORY@DIGEST`.
+    pub pending: Option<String>,
+    /// The images whose scans have failed, each with the error. The list is complete only if no scan is pending.
+    pub failures: Vec<(String, String)>,
+}
+
+/// A platform image whose result is stale or missing.
+struct Wanted {
+    is_requested: bool,
+    /// The result of the last attempt in the repository where the image will be scanned.
+    last: Option<ScanResult>,
 }
 
 impl Policies {
@@ -79,39 +89,69 @@ impl Policies {
         Ok(false)
     }
 
-    /// Requests a scan of each platform of the image `digest` in `source`, if the result that `target` would use is stale
-    /// or missing. Call it again until no scan is pending.
+    /// Returns the platforms of the released images whose result is stale or missing, by the repository in which to scan
+    /// them.
+    async fn wanted_scans(
+        &self,
+        released: &[(&RepositoryName, Digest, &RepositoryName)],
+    ) -> Result<BTreeMap<Image, Wanted>> {
+        let mut wanted = BTreeMap::new();
+        for &(source, digest, target) in released {
+            for image in self.images(source, digest).await? {
+                if self.is_stale(target, &image)? == Some(false) {
+                    continue;
+                }
+                // If the target already has the image, scan it there, because a repository's own result takes precedence
+                // over a borrowed one.
+                let (holder, one) = self.local.look(|view| {
+                    let is_in_target = query::manifest(view, target, &image)?.is_some();
+                    let holder = if is_in_target { target } else { source };
+                    let request = resource::get::<Requests>(view, &image_name(holder, &image))?;
+                    let last = own_result(view, holder, &image)?;
+                    Ok((
+                        holder.clone(),
+                        Wanted {
+                            is_requested: request.is_some(),
+                            last,
+                        },
+                    ))
+                })?;
+                wanted.insert((holder, image), one);
+            }
+        }
+        Ok(wanted)
+    }
+
+    /// Requests a scan of each released platform image if the result that its target would use is stale or missing. Each
+    /// item of `released` is a source repository, a digest and a target repository. Call it again until no scan is pending.
     pub async fn refresh_scans(
         &self,
-        source: &RepositoryName,
-        digest: Digest,
-        target: &RepositoryName,
+        released: &[(&RepositoryName, Digest, &RepositoryName)],
     ) -> Result<Refresh> {
-        let mut refresh = Refresh::default();
-        for image in self.images(source, digest).await? {
-            if self.is_stale(target, &image)? == Some(false) {
-                continue;
-            }
-            // If the target already has the image, scan it there, because a repository's own result takes precedence over
-            // a borrowed one.
-            let (holder, is_requested, last) = self.local.look(|view| {
-                let is_in_target = query::manifest(view, target, &image)?.is_some();
-                let holder = if is_in_target { target } else { source };
-                let request = resource::get::<Requests>(view, &image_name(holder, &image))?;
-                Ok((holder, request.is_some(), own_result(view, holder, &image)?))
-            })?;
-            match last.filter(|last| !is_requested && self.is_recent(last)) {
-                Some(last) if !last.error.is_empty() => refresh.error = Some(last.error),
+        let (wanted, mut refresh) = (self.wanted_scans(released).await?, Refresh::default());
+        // While the release's scans are under way, a failure is not retried however long ago it was. Two slow failures
+        // would otherwise take turns forever.
+        let is_under_way = wanted.values().any(|one| {
+            one.is_requested || one.last.as_ref().is_some_and(|last| self.is_recent(last))
+        });
+        for ((name, digest), Wanted { is_requested, last }) in wanted {
+            match last.filter(|_| !is_requested && is_under_way) {
+                Some(last) if !last.error.is_empty() => {
+                    refresh
+                        .failures
+                        .push((format!("{name}@{digest}"), last.error));
+                }
                 // A current scan has just succeeded, but the target does not use its result, for example because the
                 // target still has its own result from before the image was deleted there. Another scan would not help.
                 Some(last)
-                    if !self
-                        .local
-                        .look(|view| self.has_newer_database(view, &last))? => {}
+                    if self.is_recent(&last)
+                        && !self
+                            .local
+                            .look(|view| self.has_newer_database(view, &last))? => {}
                 _ => {
-                    refresh.is_pending = true;
+                    refresh.pending = Some(format!("{name}@{digest}"));
                     if !is_requested {
-                        self.enqueue(holder, vec![(image, ScanRequest::default())])
+                        self.enqueue(&name, vec![(digest, ScanRequest::default())])
                             .await?;
                     }
                 }

@@ -136,6 +136,23 @@ async fn an_expired_allowance_makes_one_event_under_any_leader() {
     site.policies.announce_expiries(&mut idle).await.unwrap();
     site.policies.announce_expiries(&mut None).await.unwrap();
     assert_eq!(refused(&site), ["prod:allowed"]);
+
+    // An allowance that has expired before it is saved never let the tag be pulled.
+    site.fixture.jump(DAY);
+    site.policies.announce_expiries(&mut idle).await.unwrap();
+    let allowed = vec![AllowedFinding {
+        id: CVE.to_owned(),
+        until_unix_ms: site.fixture.now_ms() - 1,
+    }];
+    set_rule(
+        &site,
+        ScanRule {
+            allowed,
+            ..ScanRule::default()
+        },
+    );
+    site.policies.announce_expiries(&mut idle).await.unwrap();
+    assert_eq!(refused(&site).len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -204,5 +221,53 @@ async fn a_model_with_an_image_config_stays_refused_and_the_reason_names_the_rul
             .unwrap()
             .unwrap()
             .contains("replace the scan rule prod with")
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_does_not_repeat_slow_failures_in_turn() {
+    let (site, source, target) = (Site::new(), name("staging"), name("prod"));
+    let digests = [
+        site.push("staging", 0).await.digest,
+        site.push("staging", 1).await.digest,
+    ];
+    let released = digests.map(|digest| (&source, digest, &target));
+    for digest in digests {
+        assert!(
+            site.policies
+                .refresh_scans(&released)
+                .await
+                .unwrap()
+                .pending
+                .is_some()
+        );
+        site.fixture.jump(Duration::from_secs(300));
+        let failed = ScanResult {
+            attempted_unix_ms: site.fixture.now_ms(),
+            error: "too slow".to_owned(),
+            ..ScanResult::default()
+        };
+        store(&site, "staging", digest, failed).await;
+        site.fixture.images.apply(resource::delete::<Requests>(
+            &image_name(&source, &digest),
+            None,
+        ));
+        site.fixture
+            .jump(Duration::from_secs(if digest == digests[0] {
+                100
+            } else {
+                1
+            }));
+    }
+    let refresh = site.policies.refresh_scans(&released).await.unwrap();
+    assert_eq!((refresh.pending, refresh.failures.len()), (None, 2));
+    site.fixture.jump(Duration::from_secs(100));
+    assert!(
+        site.policies
+            .refresh_scans(&released)
+            .await
+            .unwrap()
+            .pending
+            .is_some()
     );
 }
