@@ -40,6 +40,15 @@ fn scope(patterns: &[RepositoryPattern]) -> String {
     .to_string()
 }
 
+/// Returns the repository whose readers may see the event. They may also learn why its tags are refused.
+fn repository_of(event: &Event) -> Option<oci::RepositoryName> {
+    if event.action == event::SCAN_REFUSAL {
+        oci::RepositoryName::parse(&event.target).ok()
+    } else {
+        event::repository(event)
+    }
+}
+
 impl Admin {
     /// Returns up to `limit` events after the sequence number `since`. A `since` of 0 starts at the oldest event, and
     /// `None` starts after the newest.
@@ -69,14 +78,8 @@ impl Admin {
                     principal.require(&name, Role::Pull)
                 }
             };
-            // Whoever may pull from a repository may also read why its tags are refused.
-            let repository = if event.action == event::SCAN_REFUSAL {
-                oci::RepositoryName::parse(&event.target).ok()
-            } else {
-                event::repository(event)
-            };
             is_admin
-                || repository
+                || repository_of(event)
                     .map(is_allowed)
                     .is_some_and(|allowed| allowed.is_ok())
         };

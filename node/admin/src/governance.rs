@@ -235,7 +235,7 @@ impl Governance {
                 last,
                 warnings: changes.warnings,
                 intent: Intent {
-                    is_document: !sets.is_command,
+                    is_document: !sets.is_imageset_apply,
                     // Commands send an empty list for each option that was left out.
                     cleared: if is_command {
                         BTreeSet::new()
@@ -272,13 +272,13 @@ impl Governance {
         };
         // Limit concurrent forecasts, because each one loads all tags of a repository into memory.
         let turn = FORECASTS.acquire().await.ok();
-        let governance = self.clone();
+        let (governance, caller) = (self.clone(), principal.clone());
         let noted = blocking(move || {
             let admin = &governance.admin;
             let pulls = admin.look(|view| {
                 plan::note_rules(
                     view,
-                    &governance,
+                    (&governance, &caller),
                     &prepared.resources,
                     (admin.now_ms(), is_preview),
                     &mut prepared.planner,

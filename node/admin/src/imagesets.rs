@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Default)]
 pub(crate) struct SetOptions {
     /// True for `imageset apply`, which saves the image set even if it is unchanged, so that its tags are resolved again.
-    pub(crate) is_command: bool,
+    pub(crate) is_imageset_apply: bool,
     add_upstreams: bool,
 }
 
@@ -182,7 +182,8 @@ fn renew(view: &dyn MetadataView, changes: &mut Changes) -> Result<()> {
     for put in puts.filter(|put| put.kind == ImageSets::NAME) {
         let set = ImageSet {
             is_from_command: true,
-            ..ImageSet::decode(put.body.clone()).unwrap_or_default()
+            ..ImageSet::decode(put.body.clone())
+                .map_err(|error| AdminError::Internal(error.to_string()))?
         };
         *put = resource::put_command::<ImageSets>(&put.name, set, put.expected)?;
     }
@@ -198,7 +199,7 @@ pub(crate) fn complete(
     options: SetOptions,
     changes: &mut Changes,
 ) -> Result<()> {
-    if options.is_command {
+    if options.is_imageset_apply {
         renew(view, changes)?;
     }
     let puts = Vec::from_iter(
@@ -300,7 +301,7 @@ impl Governance {
             principal,
             &document,
             SetOptions {
-                is_command: true,
+                is_imageset_apply: true,
                 add_upstreams: request.add_upstreams,
             },
         )

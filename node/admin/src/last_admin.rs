@@ -1,5 +1,5 @@
 //! Prevents logged-in administrators from removing the last administrator. Requests with operator credentials need no
-//! account, and are not restricted.
+//! account, so they only get a warning.
 
 use std::collections::BTreeSet;
 
@@ -38,13 +38,23 @@ impl Admin {
         principal: &Principal,
         plan: &mut Proposal,
     ) -> Result<()> {
-        let is_admin = principal.session().is_some() && principal.authorize().is_ok();
-        let Some(mut change) = is_admin.then(|| merged(plan)).flatten() else {
+        let Some(mut change) = principal
+            .authorize()
+            .is_ok()
+            .then(|| merged(plan))
+            .flatten()
+        else {
             return Ok(());
         };
         let after = plan::state_after(view, &change);
         let left = self.admins(view, &after)?;
         if self.admins(view, view)?.is_subset(&left) {
+            return Ok(());
+        } else if principal.session().is_none() {
+            let is_locked_out = left.is_empty() && resource::is_login_required(view)?;
+            plan.warnings.extend(is_locked_out.then(|| {
+                "this removes the last administrator, so only an operator's credentials can then administer the cluster".to_owned()
+            }));
             return Ok(());
         } else if left.is_empty() {
             return Err(AdminError::Precondition(

@@ -278,7 +278,7 @@ impl Governance {
                 .map(|one| draft.add(one))
                 .collect::<Result<_>>()?;
             let lasting = rollback::lasting_tags(draft.view, &release)?;
-            draft.notes.extend(lasting.first().map(|first| {
+            draft.notes.extend(lasting.first().map(|one| rollback::image(one)).map(|first| {
                 format!("an immutability rule covers {first}, so a rollback of this release cannot remove that tag")
             }));
             Ok((release, Some(ABSENT)))

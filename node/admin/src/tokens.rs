@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use access::kinds::{Robots, TokenUses, Tokens};
-use access::{Name, Subject, personal};
+use access::{Name, Permissions, Subject, personal};
 use metadata::command::{ChangeResources, Command};
 use metadata::resource::{self, ABSENT, Invalid, Stored};
 use metadata::view::{MetadataView, ViewError};
@@ -191,6 +191,37 @@ fn make_room(
         .map(|token| resource::delete_stored::<Tokens>(token)))
 }
 
+fn check_lifetime(lifetime: Option<Duration>) -> Result<()> {
+    if lifetime > Some(LIFETIME_MAX) {
+        return Err(Invalid(
+            "the lifetime is too long: a token can be valid for at most 100 years, unless it has no expiry at all".to_owned(),
+        )
+        .into());
+    }
+    Ok(())
+}
+
+/// Returns a warning for each of a new token's repository patterns on which its account has no role.
+fn idle_patterns(
+    view: &dyn MetadataView,
+    owner: &Subject,
+    groups: Option<&[Name]>,
+    patterns: &[String],
+) -> Result<Vec<String>> {
+    let permissions = Permissions::load(view, owner, groups.unwrap_or_default())?;
+    let has_role = |pattern: &str| {
+        permissions
+            .rules()
+            .any(|rule| rule.repositories.overlaps(pattern))
+    };
+    let idle = patterns.iter().filter(|pattern| !has_role(pattern));
+    Ok(idle
+        .map(|pattern| {
+            format!("{owner} has no role on {pattern}, so the token gives no access there")
+        })
+        .collect())
+}
+
 /// Returns the changes that update the outdated last-used times of tokens. Whenever a token gets its first usage
 /// record, the records of revoked tokens are also deleted.
 fn plan_uses(view: &dyn MetadataView, uses: &[(String, u64)]) -> Result<ChangeResources> {
@@ -274,20 +305,14 @@ impl Admin {
         if oidc_groups.is_some() {
             self.check_oidc_lifetime(lifetime)?;
         }
-        if lifetime > Some(LIFETIME_MAX) {
-            return Err(Invalid(
-                "the lifetime is too long: a token can be valid for at most 100 years, unless it \
-                 has no expiry at all"
-                    .to_owned(),
-            )
-            .into());
-        }
+        check_lifetime(lifetime)?;
         let (new, issued_unix_ms) = (personal::generate(), self.now_ms());
-        let reply = CreateTokenReply {
+        let mut reply = CreateTokenReply {
             id: new.id,
             token: new.token,
             expires_unix_ms: lifetime.map_or(0, |_| issued_unix_ms + request.lifetime_ms),
             is_limited: !request.role.is_empty() || !request.repositories.is_empty(),
+            warnings: Vec::new(),
         };
         self.change_unchecked(principal, |view| {
             let (manager, name) = (Manager::of(view, principal)?, owner.to_string());
@@ -301,6 +326,7 @@ impl Admin {
             let created = owner.created(view)?.or(oidc_groups.map(|_| ABSENT));
             let created = created
                 .ok_or_else(|| AdminError::NotFound(format!("the local account {owner}")))?;
+            reply.warnings = idle_patterns(view, &owner, oidc_groups, &request.repositories)?;
             let token = AccessToken {
                 owner: owner.to_string(),
                 owner_created: created.0,

@@ -32,7 +32,13 @@ pub(crate) fn in_grants(
     for name in &names {
         new.extend(resource::get::<Grants>(view, name)?.map(|stored| stored.body));
     }
-    let mut warnings = mistyped_patterns(view, &new, &names)?;
+    // Skip owners' grants. They are always within a known namespace, and a suggestion could reveal other teams' names.
+    let of_admins = new.iter().filter(|grant| !grant.by_owner);
+    let mut warnings = mistyped(
+        view,
+        of_admins.map(|grant| grant.repositories.as_str()),
+        &names,
+    )?;
     if !has_foreign_groups {
         warnings.extend(empty_groups(view, &new)?);
     }
@@ -59,10 +65,11 @@ fn empty_groups(view: &dyn MetadataView, new: &[Grant]) -> Result<Vec<String>> {
 }
 
 /// Returns a warning for each pattern that matches no repository and looks like a typo, for example of an existing
-/// namespace. A pattern that is only unused so far gets no warning.
-fn mistyped_patterns(
+/// namespace. A pattern that is only unused so far gets no warning. The grants in `new_names` do not count as evidence of a
+/// namespace.
+pub(crate) fn mistyped<'p>(
     view: &dyn MetadataView,
-    new: &[Grant],
+    patterns: impl Iterator<Item = &'p str>,
     new_names: &BTreeSet<&str>,
 ) -> Result<Vec<String>> {
     let matching = |text: &str, limit| {
@@ -70,10 +77,9 @@ fn mistyped_patterns(
         query::matching_repositories(view, &patterns, None, limit)
     };
     let mut unmatched = BTreeSet::new();
-    // Skip owners' grants. They are always within a known namespace, and a suggestion could reveal other teams' names.
-    for grant in new.iter().filter(|grant| !grant.by_owner) {
-        if unmatched.len() < COMPARED_MAX && matching(&grant.repositories, 1)?.is_empty() {
-            unmatched.insert(grant.repositories.as_str());
+    for pattern in patterns {
+        if unmatched.len() < COMPARED_MAX && matching(pattern, 1)?.is_empty() {
+            unmatched.insert(pattern);
         }
     }
     if unmatched.is_empty() {

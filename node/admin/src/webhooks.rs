@@ -62,7 +62,9 @@ fn omitted(
         ("CA", after.ca_pem.is_empty() && !before.ca_pem.is_empty()),
         (
             "actions",
-            request.actions.is_empty() && before.actions != after.actions,
+            request.actions.is_empty()
+                && before.actions != after.actions
+                && !webhook::has_default_actions(before),
         ),
         (
             "format",

@@ -38,9 +38,7 @@ fn obstacle(webhook: &Webhook, pattern: &str) -> Option<&'static str> {
             "the format docker has only blob, manifest and tag events, so use --format cloudevents",
         )
     } else if !names_repositories && !webhook.repositories.is_empty() {
-        Some(
-            "a webhook that is limited to repositories does not get cluster-wide events",
-        )
+        Some("a webhook that is limited to repositories does not get cluster-wide events")
     } else {
         None
     }

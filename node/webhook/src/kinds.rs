@@ -90,6 +90,19 @@ impl Kind for Progress {
     }
 }
 
+fn default_actions(format: Format) -> &'static [&'static str] {
+    if format == Format::Slack {
+        DEFAULT_SLACK_ACTIONS
+    } else {
+        DEFAULT_ACTIONS
+    }
+}
+
+/// Returns true if the webhook has the actions that its format gets when a request names none.
+pub fn has_default_actions(webhook: &Webhook) -> bool {
+    Format::parse(&webhook.format).is_ok_and(|format| webhook.actions == default_actions(format))
+}
+
 /// Builds the webhook definition from the non-secret fields of a request, with defaults filled in.
 pub fn definition(request: &AddWebhookRequest) -> Result<Webhook, Invalid> {
     let mut actions: Vec<String> = request
@@ -99,12 +112,11 @@ pub fn definition(request: &AddWebhookRequest) -> Result<Webhook, Invalid> {
         .collect();
     let format = Format::parse(&request.format)?;
     if actions.is_empty() {
-        let defaults = if format == Format::Slack {
-            DEFAULT_SLACK_ACTIONS
-        } else {
-            DEFAULT_ACTIONS
-        };
-        actions = defaults.iter().map(|action| (*action).to_owned()).collect();
+        actions.extend(
+            default_actions(format)
+                .iter()
+                .map(|action| (*action).to_owned()),
+        );
     }
     Ok(Webhook {
         url: endpoint::displayed(&request.url)?,

@@ -161,6 +161,9 @@ pub(super) async fn create(
                 .to_owned(),
         ));
     }
+    for warning in &created.warnings {
+        output::remark("warning", warning);
+    }
     match format {
         Format::Json => println!(
             "{:#}",

@@ -84,8 +84,9 @@ impl Catalog {
         operation: impl Fn(&mut Trial<'_>) -> Result<T> + Send + 'static,
     ) -> Result<Option<T>> {
         self.admin.read_unchecked(|_| Ok(())).await?;
-        let (admin, repository) = (self.admin.clone(), name.clone());
-        let tried = blocking(move || admin.look(|view| try_out(view, &repository, operation)));
+        let (admin, repository, caller) = (self.admin.clone(), name.clone(), principal.clone());
+        let tried =
+            blocking(move || admin.look(|view| try_out(view, &repository, &caller, operation)));
         let (outcome, commands, mut planner, pulls) = tried.await?;
         if let Some(states) = &self.states {
             pulls.note(&states.policies, &mut planner).await;
@@ -111,6 +112,7 @@ impl Catalog {
 fn try_out<T>(
     view: &dyn MetadataView,
     name: &RepositoryName,
+    caller: &Principal,
     operation: impl Fn(&mut Trial<'_>) -> Result<T>,
 ) -> Result<(T, Vec<Command>, Planner, Pulls)> {
     if !query::repository_exists(view, name)? {
@@ -123,6 +125,6 @@ fn try_out<T>(
         planner: Planner::default(),
     };
     let outcome = operation(&mut trial)?;
-    let pulls = Pulls::of_trial(view, trial.state.into_changes(), &mut trial.planner)?;
+    let pulls = Pulls::of_trial(view, trial.state.into_changes(), caller, &mut trial.planner)?;
     Ok((outcome, trial.commands, trial.planner, pulls))
 }

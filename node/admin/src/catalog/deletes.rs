@@ -130,9 +130,10 @@ impl Catalog {
         let name = RepositoryName::parse(name)?;
         self.may_delete(principal, &name)?;
         self.admin.read_unchecked(|_| Ok(())).await?;
-        let (admin, repository) = (self.admin.clone(), name.clone());
+        let (admin, repository, caller) = (self.admin.clone(), name.clone(), principal.clone());
         let (mut planner, planned_at) =
-            blocking(move || admin.look(|view| plan_repository(view, &repository))).await?;
+            blocking(move || admin.look(|view| plan_repository(view, &repository, &caller)))
+                .await?;
         let database = self
             .states
             .as_ref()
@@ -336,7 +337,11 @@ fn delete_image(trial: &mut Trial<'_>, root: Digest) -> Result<DeleteManifestRep
 
 /// Plans the deletion of a whole repository, and fails if any of its tags is immutable. Without this early check, the
 /// deletion would stop at the immutable tag after other images had already been deleted.
-fn plan_repository(view: &dyn MetadataView, name: &RepositoryName) -> Result<(Planner, LogIndex)> {
+fn plan_repository(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    caller: &Principal,
+) -> Result<(Planner, LogIndex)> {
     if !query::repository_exists(view, name)? {
         return Err(unknown(name));
     }
@@ -361,7 +366,12 @@ fn plan_repository(view: &dyn MetadataView, name: &RepositoryName) -> Result<(Pl
         planner.effect(Action::DeleteImage, format!("{name}@{digest}"), "")
     })?;
     let keeper = imageset::any_keeper(view, &format!("{name} "))?;
-    planner.warn(keeper.map(|set| format!("the image set {set} names images of {name}")));
+    planner.warn(keeper.map(|set| {
+        format!(
+            "{} names images of {name}",
+            plan::image_set(view, caller, &set)
+        )
+    }));
     Ok((planner, view.applied()))
 }
 

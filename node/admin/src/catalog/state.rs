@@ -155,7 +155,7 @@ impl States {
             let pulls = self.policies.pulls_with_platforms(view, name, digest)?;
             let mut state = TagState {
                 // One pull of a tag requests both the index and a platform, so the counts are not added up.
-                pulls: pulls.first().map_or(0, |own| own.count),
+                pulls: pulls.iter().map(|pull| pull.count).max().unwrap_or(0),
                 pulled_unix_ms: pulls
                     .iter()
                     .map(|pull| pull.unix_ms)

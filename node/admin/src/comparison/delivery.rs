@@ -1,5 +1,7 @@
 //! Compares what is delivered where: events to webhooks, and images to and from edges and other registries.
 
+use std::collections::BTreeSet;
+
 use access::kinds::Grants;
 use access::{Role, Rule};
 use metadata::edges::EdgePolicies;
@@ -15,8 +17,11 @@ use registry::routes::Routes;
 use webhook::{AllowedHosts, Webhooks};
 
 use super::{Changed, Compared, Entry, Phrases, first_added, patterns, sync, without_remarks};
-use crate::Result;
 use crate::plan::some_images;
+use crate::{Result, typos};
+
+/// A cache limit below this size is a number whose unit was forgotten.
+const CACHE_MIN_BYTES: u64 = 10_000;
 
 // The policy only decides when `health` reports an absent edge.
 without_remarks!(EdgePolicies);
@@ -35,7 +40,16 @@ impl Compared for Webhooks {
     fn faults(entry: &Entry<'_, pb::Webhook>) -> Result<Phrases> {
         let repositories = entry.body.repositories.iter().map(String::as_str);
         let mut phrases = webhook::unmatched_actions(entry.body);
-        phrases.extend(patterns::faults(entry.view, repositories)?);
+        phrases.extend(patterns::faults(entry.view, repositories.clone())?);
+        // A suggestion could reveal the names of other teams to an owner.
+        if phrases.is_empty() && entry.body.team.is_empty() {
+            let typos = typos::mistyped(entry.view, repositories, &BTreeSet::new())?;
+            phrases.extend(
+                typos
+                    .into_iter()
+                    .map(|typo| format!("has a doubtful pattern: {typo}")),
+            );
+        }
         Ok(phrases)
     }
 
@@ -150,8 +164,15 @@ impl Compared for ImageSets {
 
 impl Compared for Upstreams {
     // A plan does not contact the remote registry. `upstream add` tests the connection itself.
-    fn faults(_: &Entry<'_, pb::Upstream>) -> Result<Phrases> {
-        Ok(Vec::new())
+    fn faults(entry: &Entry<'_, pb::Upstream>) -> Result<Phrases> {
+        let bytes = entry.body.max_bytes;
+        Ok(Vec::from_iter((1..CACHE_MIN_BYTES).contains(&bytes).then(
+            || {
+                format!(
+                    "has room for only {bytes} bytes; write the size with a unit, such as 500GiB"
+                )
+            },
+        )))
     }
 
     fn losses(changed: &Changed<'_, pb::Upstream>) -> Result<Phrases> {

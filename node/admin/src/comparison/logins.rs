@@ -130,10 +130,21 @@ fn accounts(view: &dyn MetadataView, change: &ChangeResources) -> Result<BTreeMa
             }
             _ => None,
         };
-        if let Some(Ok(account @ (Subject::User(_) | Subject::Robot(_)))) =
-            account.as_deref().map(Subject::parse)
-        {
-            accounts.entry(account).or_insert(false);
+        match account.as_deref().map(Subject::parse) {
+            Some(Ok(account @ (Subject::User(_) | Subject::Robot(_)))) => {
+                _ = accounts.entry(account).or_insert(false)
+            }
+            Some(Ok(Subject::Group(group))) => {
+                let members = resource::select::<Memberships, _>(view, None, usize::MAX, |one| {
+                    Subject::parse(&one.body.member)
+                        .ok()
+                        .filter(|_| one.body.group == group.as_str())
+                })?;
+                for member in members {
+                    accounts.entry(member).or_insert(false);
+                }
+            }
+            _ => {}
         }
     }
     Ok(accounts)

@@ -202,6 +202,7 @@ impl Comparison<'_> {
             reach::note_access(self.states, authority, change, planner)?;
         }
         planner.warn(permissions::unknown_subjects(self, change)?);
+        planner.warn(protection::exempt_members(self.states, change)?);
         planner.warn(logins::compare(self, change)?);
         Ok(())
     }

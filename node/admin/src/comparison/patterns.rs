@@ -1,8 +1,9 @@
 //! Finds repository patterns that are syntactically valid, but can never match or are probably mistakes.
 
 use metadata::pattern::RepositoryPattern;
-use metadata::query;
 use metadata::view::MetadataView;
+use metadata::{query, resource};
+use mirror::cache::{Upstreams, is_cached};
 
 use super::Phrases;
 use crate::{Result, plan};
@@ -43,4 +44,24 @@ pub(super) fn faults<'p>(
         phrases.extend(lacks_star(view, pattern)?.or_else(|| impossible(pattern)));
     }
     Ok(phrases)
+}
+
+/// Returns a phrase if every repository that the pattern can match is a pull-through cache, which takes no pushes.
+pub(super) fn only_caches(view: &dyn MetadataView, pattern: &str) -> Result<Option<String>> {
+    let Some((upstream, _)) = pattern.split_once('/') else {
+        return Ok(None);
+    };
+    if resource::get::<Upstreams>(view, upstream)?.is_none() {
+        return Ok(None);
+    }
+    // Repositories that existed before the upstream stay local.
+    let patterns = Vec::from_iter(RepositoryPattern::parse(pattern));
+    for name in query::matching_repositories(view, &patterns, None, usize::MAX)? {
+        if !is_cached(view, &name)? {
+            return Ok(None);
+        }
+    }
+    Ok(Some(format!(
+        "cannot push to {pattern}, because that is a cache of the upstream {upstream}"
+    )))
 }

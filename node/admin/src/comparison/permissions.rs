@@ -24,7 +24,10 @@ impl Compared for Grants {
         let fault = mistaken
             .or_else(impossible)
             .or(outranked(entry.view, entry.body)?);
-        Ok(Vec::from_iter(fault))
+        let is_for_pushes = ["create", "push"].contains(&entry.body.role.as_str());
+        let unpushable =
+            is_for_pushes.then(|| patterns::only_caches(entry.view, &entry.body.repositories));
+        Ok(Vec::from_iter(fault.or(unpushable.transpose()?.flatten())))
     }
 
     fn losses(changed: &Changed<'_, pb::Grant>) -> Result<Phrases> {

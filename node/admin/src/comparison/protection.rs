@@ -1,6 +1,6 @@
 //! Compares what is protected: the rules that keep images, and those that refuse pulls.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ::policy::block::Blocks;
 use ::policy::retention::{Retentions, UNTAGGED};
@@ -9,8 +9,9 @@ use ::policy::signature::Signatures;
 use access::Subject;
 use access::kinds::Memberships;
 use input::show_duration;
+use metadata::command::ChangeResources;
 use metadata::policy::{self, Immutables, Quotas};
-use metadata::resource::{self, Kind as _};
+use metadata::resource::{self, Kind};
 use metadata::view::{MetadataView, ViewError};
 use proto::resource::{
     AllowedFinding, Block, ImmutableRule, Quota, RetentionRule, ScanRule, SignatureRule,
@@ -50,6 +51,27 @@ pub(crate) fn overruled(
     }))
 }
 
+/// Returns true if the change removes a rule, and a rule that passes `is_as_strict` then covers all its repositories. That is
+/// how a file widens a rule's pattern.
+fn is_superseded<K: Kind>(
+    changed: &Changed<'_, K::Body>,
+    is_as_strict: impl Fn(&K::Body, &K::Body) -> bool,
+) -> Result<bool> {
+    let Some(removed) = changed.removed() else {
+        return Ok(false);
+    };
+    let wider =
+        policy::find_overlapping::<K>(changed.comparison.states[1], changed.name, |other| {
+            oci::glob_matches(&other.name, changed.name) && is_as_strict(removed, &other.body)
+        })?;
+    Ok(wider.is_some())
+}
+
+/// Returns true if `new` exempts nobody whom `old` did not exempt. An empty list exempts whoever may push.
+fn exempts_no_more(old: &[String], new: &[String]) -> bool {
+    old.is_empty() || (!new.is_empty() && first_added(old, new).is_none())
+}
+
 impl Compared for Immutables {
     fn faults(entry: &Entry<'_, ImmutableRule>) -> Result<Phrases> {
         let overruled = overruled(entry.view, entry.name, entry.body.by_owner)?;
@@ -83,6 +105,9 @@ impl Compared for Quotas {
     }
 
     fn losses(changed: &Changed<'_, Quota>) -> Result<Phrases> {
+        if is_superseded::<Quotas>(changed, |old, new| new.limit_bytes <= old.limit_bytes)? {
+            return Ok(Vec::new());
+        }
         Ok(Vec::from_iter(
             changed
                 .removed()
@@ -114,6 +139,16 @@ impl Compared for Retentions {
         if (1..3_600_000).contains(&rule.untagged_ms) {
             let text = "may delete the platforms of a push or import that is still running; allow at least 1h";
             return Ok(vec![text.to_owned()]);
+        }
+        let tags = policy::patterns(name).1;
+        if let Some(kept) = rule
+            .keep_tags
+            .iter()
+            .find(|kept| !oci::globs_overlap(tags, kept))
+        {
+            return Ok(vec![format!(
+                "can never keep a tag by the pattern {kept}, because the rule covers only the tags {tags}"
+            )]);
         }
         if !rule.by_owner
             && let Some(owners) =
@@ -200,6 +235,9 @@ fn exempt_faults<B>(entry: &Entry<'_, B>, exempt: &[String]) -> Result<Phrases> 
                 .token_server
                 .is_none()
                 .then(|| "but no token server is configured".to_owned()),
+            Ok(Subject::Authenticated) => {
+                Some("so every account can pull refused images".to_owned())
+            }
             Ok(Subject::Group(group)) if !has_foreign_groups(logins) => {
                 let first = resource::select::<Memberships, _>(view, None, 1, |one| {
                     (one.body.group == group.as_str()).then_some(())
@@ -225,7 +263,9 @@ fn exempt_faults<B>(entry: &Entry<'_, B>, exempt: &[String]) -> Result<Phrases> 
 /// then replaces the exemption by User-Agent, which anybody with push access could use.
 fn exempts_more(before: &[String], after: &[String]) -> Option<String> {
     let added = first_added(before, after).filter(|_| !before.is_empty())?;
-    Some(format!("now lets {added} pull the images that the rule refuses"))
+    Some(format!(
+        "now lets {added} pull the images that the rule refuses"
+    ))
 }
 
 /// Returns true if `id` cannot be the ID of a finding. IDs must match in full, so an ID with a wildcard is malformed too.
@@ -233,9 +273,10 @@ fn is_malformed_id(id: &str) -> bool {
     let is_plain =
         |character: char| character.is_ascii_alphanumeric() || "-:._/".contains(character);
     let upper = id.to_uppercase();
-    let is_broken_cve = upper
-        .strip_prefix("CVE")
-        .is_some_and(|rest| !rest.starts_with('-'));
+    let is_broken_cve = upper.strip_prefix("CVE").is_some_and(|rest| {
+        let is_number = |text: &str| text.parse::<u64>().is_ok();
+        !matches!(Vec::from_iter(rest.split('-'))[..], ["", year, number] if year.len() == 4 && is_number(year) && is_number(number))
+    });
     is_broken_cve
         || !id.chars().all(is_plain)
         || !id.starts_with(|first: char| first.is_ascii_alphabetic())
@@ -262,6 +303,10 @@ impl Compared for Scans {
     }
 
     fn losses(changed: &Changed<'_, ScanRule>) -> Result<Phrases> {
+        let now_ms = changed.comparison.now_ms;
+        if is_superseded::<Scans>(changed, |old, new| scans_as_strictly(old, new, now_ms))? {
+            return Ok(Vec::new());
+        }
         let [was, is] =
             [changed.before, changed.after].map(|rule| rule.and_then(|rule| rule.block));
         let unblocked = was.filter(|was| is.is_none_or(|is| is > *was));
@@ -276,7 +321,6 @@ impl Compared for Scans {
             phrases.extend(is_unscanned.then(|| "no longer scans its repositories".to_owned()));
             return Ok(phrases);
         };
-        let now_ms = changed.comparison.now_ms;
         if (1..after.interval_ms).contains(&before.interval_ms) {
             phrases.push(format!(
                 "now rescans less often than every {}",
@@ -299,6 +343,17 @@ impl Compared for Scans {
         }
         Ok(phrases)
     }
+}
+
+/// Returns true if `new` scans at least as often as `old`, and refuses every pull that `old` refuses.
+fn scans_as_strictly(old: &ScanRule, new: &ScanRule, now_ms: u64) -> bool {
+    let blocks_as_much = old.block.is_none_or(|least| {
+        new.block.is_some_and(|severity| severity <= least)
+            && allows_more(old, new, now_ms).is_empty()
+            && exempts_no_more(&old.exempt, &new.exempt)
+    });
+    let scans_as_often = old.interval_ms == 0 || (1..=old.interval_ms).contains(&new.interval_ms);
+    blocks_as_much && scans_as_often && (old.by_owner || !new.by_owner)
 }
 
 /// Returns phrases for the findings that a blocking rule newly lets through.
@@ -331,6 +386,15 @@ impl Compared for Signatures {
     }
 
     fn losses(changed: &Changed<'_, SignatureRule>) -> Result<Phrases> {
+        let is_as_strict = |old: &SignatureRule, new: &SignatureRule| {
+            new.is_required
+                && first_added(&keys(old), &keys(new)).is_none()
+                && exempts_no_more(&old.exempt, &new.exempt)
+                && (old.by_owner || !new.by_owner)
+        };
+        if is_superseded::<Signatures>(changed, is_as_strict)? {
+            return Ok(Vec::new());
+        }
         let [before, after] =
             [changed.before, changed.after].map(|rule| rule.filter(|rule| rule.is_required));
         Ok(match (before, after) {
@@ -359,4 +423,47 @@ fn keys(rule: &SignatureRule) -> Vec<String> {
     bodies
         .map(|body| body.split_whitespace().collect())
         .collect()
+}
+
+/// Returns a warning for each rule whose exemption gains a member, because the change adds one to an exempt group.
+pub(super) fn exempt_members(
+    [before, after]: [&dyn MetadataView; 2],
+    change: &ChangeResources,
+) -> Result<Vec<String>> {
+    let mut joining = BTreeMap::new();
+    for put in change
+        .puts
+        .iter()
+        .filter(|put| put.kind == Memberships::NAME)
+    {
+        let membership = resource::get::<Memberships>(after, &put.name)?;
+        joining
+            .extend(membership.map(|one| (format!("group:{}", one.body.group), one.body.member)));
+    }
+    if joining.is_empty() {
+        return Ok(Vec::new());
+    }
+    let warning = |kind: &str, name: &str, exempt: &[String]| {
+        let (group, member) = exempt
+            .iter()
+            .find_map(|subject| joining.get_key_value(subject))?;
+        Some(format!(
+            "the {kind} rule {name} exempts {group}, so {member} can now pull the images that the rule refuses"
+        ))
+    };
+    let mut warnings = resource::select::<Scans, _>(before, None, usize::MAX, |rule| {
+        rule.body
+            .block
+            .and_then(|_| warning(Scans::NAME, &rule.name, &rule.body.exempt))
+    })?;
+    warnings.extend(resource::select::<Signatures, _>(
+        before,
+        None,
+        usize::MAX,
+        |rule| {
+            warning(Signatures::NAME, &rule.name, &rule.body.exempt)
+                .filter(|_| rule.body.is_required)
+        },
+    )?);
+    Ok(warnings)
 }

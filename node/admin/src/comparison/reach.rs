@@ -65,6 +65,15 @@ pub(super) fn note_access(
                     "the grant {name} lets every account read the audit log and all settings"
                 )]);
             }
+            if let Some(rule) = rule
+                .as_ref()
+                .filter(|rule| subject == Subject::Authenticated && rule.role >= Role::Owner)
+            {
+                let (name, role) = (&put.name, rule.role);
+                planner.warn([format!(
+                    "the grant {name} gives every account the role {role}"
+                )]);
+            }
             gains.add(&subject, rule.as_ref());
         } else if put.kind == Memberships::NAME
             && let Some(membership) = resource::get::<Memberships>(after, &put.name)?

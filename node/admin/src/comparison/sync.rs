@@ -7,6 +7,8 @@ use oci::{RepositoryName, glob_matches};
 use policy::Rules;
 use proto::resource::SyncRule;
 
+use super::patterns;
+use crate::Result;
 use crate::plan::hint;
 
 /// Returns a warning if a push rule's pattern matches nothing, or if a pull rule may overwrite tags that are subject to
@@ -15,7 +17,7 @@ pub(super) fn warning(
     view: &dyn MetadataView,
     rule: &SyncRule,
     pattern: &str,
-) -> Result<Option<String>, ViewError> {
+) -> Result<Option<String>> {
     let matching = |pattern: &str| {
         let patterns = Vec::from_iter(RepositoryPattern::parse(pattern));
         query::matching_repositories(view, &patterns, None, usize::MAX)
@@ -44,15 +46,19 @@ pub(super) fn warning(
             "covers no tag of {pattern} by {}",
             rule.tags.join(", ")
         )));
-    } else if rule.no_overwrite {
-        return Ok(None);
     }
     let rest = pattern
         .strip_prefix(&format!("{}/", rule.strip_prefix))
         .unwrap_or(pattern);
     let local = format!("{}/{rest}", rule.add_prefix);
-    for name in matching(local.trim_start_matches('/'))? {
-        if Rules::load(view, &name)?.can_refuse()
+    let local = local.trim_start_matches('/');
+    let unpushable = patterns::only_caches(view, local)?;
+    if unpushable.is_some() || rule.no_overwrite {
+        return Ok(unpushable);
+    }
+    for name in matching(local)? {
+        let rules = Rules::load(view, &name)?;
+        if (rules.require_signature() || rules.block_findings())
             && let Some(tag) = first_tag(&name)?
         {
             return Ok(Some(format!(

@@ -6,8 +6,8 @@ use metadata::view::MetadataView;
 use oci::{Reference, RepositoryName, Tag};
 use policy::{Policies, Rules, retention};
 
-use super::{Action, Planner, Pulls, image};
-use crate::Result;
+use super::{Action, Planner, Pulls, image, image_set};
+use crate::{Principal, Result};
 
 /// The names of an owner's image set and of an administrator's retention rule that may delete the set's images.
 type Conflict = (String, String);
@@ -138,17 +138,22 @@ impl<'a> Expiry<'a> {
     /// A conflict that existed before the change is only a note, unless an image is due for deletion and the change
     /// either causes that or writes the image set. Otherwise a set that is updated daily could never be applied with
     /// `--strict`.
-    pub(super) fn finish(self, policies: &Policies, planner: &mut Planner) -> Result<Pulls> {
+    pub(super) fn finish(
+        self,
+        policies: &Policies,
+        caller: &Principal,
+        planner: &mut Planner,
+    ) -> Result<Pulls> {
         let [view, after] = self.states;
         for (conflict, (risk, image)) in &self.conflicts {
-            let (set, rule) = conflict;
+            let (set, rule) = (image_set(after, caller, &conflict.0), &conflict.1);
             let when = if *risk > Risk::Later {
                 "whose next run deletes"
             } else {
                 "which may delete"
             };
             let text = format!(
-                "the image set {set} yields to the administrator's retention rule {rule}, {when} {image}"
+                "{set} yields to the administrator's retention rule {rule}, {when} {image}"
             );
             if *risk == Risk::Due || !self.known.contains(conflict) {
                 planner.warn([text]);

@@ -15,8 +15,9 @@ use std::collections::BTreeSet;
 pub(crate) use input::counted;
 use metadata::changes::Overlay;
 use metadata::command::ChangeResources;
-use metadata::key;
+use metadata::imageset::ImageSets;
 use metadata::view::MetadataView;
+use metadata::{key, resource};
 use oci::{Algorithm, Digest, Hasher, Reference, RepositoryName, Tag};
 use proto::admin::{Effect, Plan, ResourceChange};
 
@@ -24,6 +25,7 @@ pub(crate) use self::pulls::{Pulls, scan_database_warning};
 pub(crate) use self::quotas::note_filled_quotas;
 pub use self::review::{Held, Review, ReviewOptions, Reviewed};
 pub(crate) use self::rules::{concerns_images, each_tag, hint, note_rules};
+use crate::Principal;
 
 const EFFECTS_MAX: usize = 100;
 const CHANGES_MAX: usize = 10_000;
@@ -226,6 +228,16 @@ pub(crate) fn state_after<'v>(view: &'v dyn MetadataView, change: &ChangeResourc
         after.delete(key::resource(&delete.kind, &delete.name));
     }
     after
+}
+
+/// Returns "the image set NAME" if the caller may see that set, and a phrase without its name otherwise.
+pub(crate) fn image_set(view: &dyn MetadataView, caller: &Principal, name: &str) -> String {
+    let is_owned = || matches!(resource::get::<ImageSets>(view, name), Ok(Some(set)) if caller.owns(&set.body.team));
+    if caller.authorize_reading().is_ok() || is_owned() {
+        format!("the image set {name}")
+    } else {
+        "somebody else's image set".to_owned()
+    }
 }
 
 /// Summarizes a list of images as "3 images, such as X". Returns `None` if the list is empty.

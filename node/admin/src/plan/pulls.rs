@@ -13,8 +13,8 @@ use oci::{Digest, Reference, RepositoryName, Tag};
 use policy::{Forecast, Policies, Rules};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Action, Planner, counted, image, some_images};
-use crate::{AdminError, Result};
+use super::{Action, Planner, counted, image, image_set};
+use crate::{AdminError, Principal, Result};
 
 /// The maximum number of pulls that one plan checks. This many take about 30 MiB of memory.
 const CHECKED_MAX: usize = 100_000;
@@ -103,17 +103,19 @@ impl Pulls {
     pub(crate) fn of_trial(
         view: &dyn MetadataView,
         changes: Changes,
+        caller: &Principal,
         planner: &mut Planner,
     ) -> Result<Pulls> {
+        let mut shown = BTreeMap::new();
         Pulls::of_changes(view, changes, |name, reference, digests, set| {
             if let Reference::Tag(tag) = reference {
                 planner.moved(name, tag, digests);
             }
             if let Some(set) = set.filter(|_| digests[1].is_none()) {
-                planner.warn([format!(
-                    "the image set {set} names {}",
-                    image(name, reference)
-                )]);
+                let set = shown
+                    .entry(set.clone())
+                    .or_insert_with(|| image_set(view, caller, set));
+                planner.warn([format!("{set} names {}", image(name, reference))]);
             }
         })
     }
@@ -372,16 +374,18 @@ async fn stale_warning(passed: Vec<&Check>, after: &Policies, deadline: Instant)
             )
             .await;
             if !matches!(is_stale, Ok(Ok(false))) {
-                stale.push(image(name, &check.reference));
+                stale.push(format!("{}@{}", image(name, &check.reference), check.after));
             }
         }
     }
-    some_images(&stale).map(|images| {
-        format!(
-            "the scan results of {images}, are overdue or from an older database, so the next scan may refuse pulls; check \
-             with `clusterctl scan run`"
-        )
-    })
+    let others = match stale.len() {
+        0 | 1 => String::new(),
+        count => format!("; the same holds for {}", counted(count - 1, "other tag")),
+    };
+    Some(format!(
+        "the scan result for {} is overdue or from an older database, so the next scan may refuse its pulls{others}",
+        stale.first()?
+    ))
 }
 
 impl Check {

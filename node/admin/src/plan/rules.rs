@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ::policy::retention::{Retentions, UNTAGGED};
 use ::policy::scan::Scans;
 use ::policy::signature::Signatures;
+use access::kinds::Grants;
 use metadata::command::ChangeResources;
 use metadata::imageset::{self, ImageSets};
 use metadata::key;
@@ -18,7 +19,7 @@ use oci::{Digest, RepositoryName, Tag, glob_matches};
 use super::expiry::Expiry;
 use super::quotas::note_quota;
 use super::{Action, Planner, Pulls, blocks, state_after};
-use crate::{Governance, Result};
+use crate::{Governance, Principal, Result};
 
 const KINDS: [&str; 6] = [
     ImageSets::NAME,
@@ -82,7 +83,7 @@ struct Touched {
 /// Only a preview lists that run's deletions, because computing them is as slow as a retention dry run.
 pub(crate) fn note_rules(
     view: &dyn MetadataView,
-    governance: &Governance,
+    (governance, caller): (&Governance, &Principal),
     change: &ChangeResources,
     (now_ms, is_preview): (u64, bool),
     planner: &mut Planner,
@@ -115,7 +116,7 @@ pub(crate) fn note_rules(
             pulls.add_repository(view, after, name)?;
         }
     }
-    Ok([pulls, expiry.finish(&governance.policies, planner)?])
+    Ok([pulls, expiry.finish(&governance.policies, caller, planner)?])
 }
 
 /// Returns the repositories that the changed rules and image sets affect. Also warns of each rule with a pattern that
@@ -127,6 +128,7 @@ fn touched(
     planner: &mut Planner,
 ) -> Result<BTreeMap<RepositoryName, Touched>> {
     let mut touched = BTreeMap::<RepositoryName, Touched>::new();
+    let mut granted = None;
     let quotas = change.puts.iter().filter(|put| put.kind == Quotas::NAME);
     let quotas = BTreeMap::from_iter(quotas.map(|put| (put.name.as_str(), put)));
     for (kind, rule, exists) in rules(change) {
@@ -145,7 +147,15 @@ fn touched(
             query::matching_repositories(view, &[pattern], None, usize::MAX)?
         };
         if exists && kind != ImageSets::NAME {
-            note_unmatched([view, after], (kind, rule), &names, planner)?;
+            // A rule for a new team is set before the first push. A grant on the same pattern shows that it is no typo.
+            if names.is_empty() && granted.is_none() {
+                granted = Some(granted_patterns(after)?);
+            }
+            let is_expected = names.is_empty()
+                && granted
+                    .as_ref()
+                    .is_some_and(|all| all.contains(policy::patterns(rule).0));
+            note_unmatched([view, after], (kind, rule), (&names, is_expected), planner)?;
         }
         if let Some(put) = quotas.get(rule).filter(|_| kind == Quotas::NAME) {
             note_quota([view, after], put, &names, is_preview, planner)?;
@@ -160,6 +170,14 @@ fn touched(
         }
     }
     Ok(touched)
+}
+
+/// Returns the patterns of the grants that end in `/*`, as those of a team do.
+fn granted_patterns(view: &dyn MetadataView) -> Result<BTreeSet<String>> {
+    let patterns = resource::select::<Grants, _>(view, None, usize::MAX, |grant| {
+        Some(grant.body.repositories).filter(|pattern| pattern.ends_with("/*"))
+    })?;
+    Ok(BTreeSet::from_iter(patterns))
 }
 
 fn note_immutability(
@@ -188,7 +206,7 @@ fn note_immutability(
 fn note_unmatched(
     [view, after]: [&dyn MetadataView; 2],
     (kind, rule): (&str, &str),
-    names: &[RepositoryName],
+    (names, is_expected_empty): (&[RepositoryName], bool),
     planner: &mut Planner,
 ) -> Result<()> {
     let phrases = unmatched(after, kind, rule, names)?;
@@ -198,9 +216,10 @@ fn note_unmatched(
     } else {
         Vec::new()
     };
-    for phrase in phrases {
+    for (position, phrase) in phrases.into_iter().enumerate() {
         let text = format!("the {kind} rule {rule} {phrase}");
-        if known.contains(&phrase) {
+        // If the rule covers no repository, the first phrase says so.
+        if known.contains(&phrase) || (is_expected_empty && position == 0) {
             planner.note([text]);
         } else {
             planner.warn([text]);

@@ -20,6 +20,7 @@ use crate::{Governance, Principal, Result, blocking, deadline};
 fn try_out(
     view: &dyn MetadataView,
     publish: &Publish,
+    caller: &Principal,
     planner: &mut Planner,
 ) -> Result<Option<(bool, Pulls)>> {
     let mut state = Overlay::new(view);
@@ -42,7 +43,7 @@ fn try_out(
     note_filled_quotas([view, &state], added.chain(restored).collect(), planner)?;
     Ok(Some((
         needs_copies,
-        Pulls::of_trial(view, state.into_changes(), planner)?,
+        Pulls::of_trial(view, state.into_changes(), caller, planner)?,
     )))
 }
 
@@ -56,9 +57,9 @@ impl Governance {
         mut planner: Planner,
         dry_run: bool,
     ) -> Result<bool> {
-        let admin = self.admin.clone();
+        let (admin, caller) = (self.admin.clone(), principal.clone());
         let tried = blocking(move || {
-            let tried = admin.look(|view| try_out(view, &publish, &mut planner))?;
+            let tried = admin.look(|view| try_out(view, &publish, &caller, &mut planner))?;
             Ok((tried, admin, publish, planner))
         });
         let (tried, admin, publish, mut planner) = tried.await?;

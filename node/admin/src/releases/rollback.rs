@@ -11,16 +11,19 @@ use proto::resource::{Release, ReleasedTag};
 use super::{Draft, records};
 use crate::{AdminError, Governance, Principal, Result};
 
-fn image(one: &ReleasedTag) -> String {
+pub(super) fn image(one: &ReleasedTag) -> String {
     format!("{}:{}", one.repository, one.tag)
 }
 
-/// Returns the tags that the release created and that are immutable, as `REPOSITORY:TAG`.
-pub(super) fn lasting_tags(view: &dyn MetadataView, release: &Release) -> Result<Vec<String>> {
+/// Returns the tags that the release created and that are immutable.
+pub(super) fn lasting_tags<'r>(
+    view: &dyn MetadataView,
+    release: &'r Release,
+) -> Result<Vec<&'r ReleasedTag>> {
     let mut lasting = Vec::new();
     for one in release.tags.iter().filter(|one| one.before.is_empty()) {
         let rules = policy::matching::<Immutables>(view, &RepositoryName::parse(&one.repository)?)?;
-        lasting.extend(policy::immutable_by(&rules, &Tag::parse(&one.tag)?).map(|_| image(one)));
+        lasting.extend(policy::immutable_by(&rules, &Tag::parse(&one.tag)?).map(|_| one));
     }
     Ok(lasting)
 }
@@ -58,7 +61,14 @@ impl Governance {
             let stored = records::find(draft.view, principal, &name, team)?;
             // Skip the immutable tags that the release created, such as a version, so that the other tags can be rolled
             // back. If there are no other tags, skip nothing, so that the rollback fails with the immutability error.
-            let mut lasting = lasting_tags(draft.view, &stored.body)?;
+            let mut lasting = Vec::new();
+            for one in lasting_tags(draft.view, &stored.body)? {
+                let (name, tag) = (
+                    RepositoryName::parse(&one.repository)?,
+                    Tag::parse(&one.tag)?,
+                );
+                lasting.extend(query::tag(draft.view, &name, &tag)?.map(|_| image(one)));
+            }
             if lasting.len() == stored.body.tags.len() {
                 lasting.clear();
             }
@@ -90,7 +100,11 @@ impl Governance {
         });
         let mut rolled_back = rolled_back.await?;
         if let Some(release) = &mut rolled_back.release {
-            let lasting = self.admin.look(|view| lasting_tags(view, release))?;
+            let lasting = self.admin.look(|view| {
+                Ok(Vec::from_iter(
+                    lasting_tags(view, release)?.into_iter().map(image),
+                ))
+            })?;
             release.tags.retain(|one| !lasting.contains(&image(one)));
         }
         Ok(rolled_back)

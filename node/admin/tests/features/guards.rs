@@ -10,10 +10,10 @@ use crate::steps::Actor::{Admin, Owner};
 use crate::steps::{EXPIRED, Hook, Step};
 use crate::world::{OPERATOR, Outcome, World, request};
 
-const LIVE: &str = "CVE-1=2099-01-01";
+const LIVE: &str = "CVE-2026-1=2099-01-01";
 
 /// Pushes and scans `shop/web:v1`, and then runs the steps. Returns the plan of the last step that has a plan.
-async fn take(steps: &[Step]) -> (World, Plan) {
+pub(crate) async fn take(steps: &[Step]) -> (World, Plan) {
     let (mut world, mut last) = (World::scanning().await, Plan::default());
     let opening = [
         Step::Push("shop/web", "v1", 0),
@@ -30,7 +30,7 @@ async fn take(steps: &[Step]) -> (World, Plan) {
 }
 
 /// Checks that the last step of each row has exactly one warning with the given text, or none if the text is empty.
-async fn check(table: Vec<(Vec<Step>, &str)>) {
+pub(crate) async fn check(table: Vec<(Vec<Step>, &str)>) {
     for (steps, wanted) in table {
         let warnings = take(&steps).await.1.warnings;
         assert_eq!(
@@ -45,7 +45,7 @@ async fn check(table: Vec<(Vec<Step>, &str)>) {
     }
 }
 
-fn with(mut entry: Value, more: &Value) -> Value {
+pub(crate) fn with(mut entry: Value, more: &Value) -> Value {
     entry
         .as_object_mut()
         .unwrap()
@@ -53,12 +53,12 @@ fn with(mut entry: Value, more: &Value) -> Value {
     entry
 }
 
-fn scan(more: &Value) -> Step {
+pub(crate) fn scan(more: &Value) -> Step {
     let rule = json!({ "repositories": "shop/*", "block": "high", "exempt": "robot:signer" });
     apply(Admin, "scan", &with(rule, more))
 }
 
-fn file(text: &str) -> Step {
+pub(crate) fn file(text: &str) -> Step {
     Step::Apply(Admin, text.to_owned())
 }
 
@@ -69,11 +69,11 @@ async fn a_weaker_scan_rule_is_warned_of() {
     check(vec![
         (
             change(json!({}), json!({ "allow": LIVE })),
-            "new or longer allowance for CVE-1",
+            "new or longer allowance for CVE-2026-1",
         ),
         (
             change(
-                json!({ "allow": "CVE-1=2098-01-01" }),
+                json!({ "allow": "CVE-2026-1=2098-01-01" }),
                 json!({ "allow": LIVE }),
             ),
             "longer allowance",
@@ -81,7 +81,7 @@ async fn a_weaker_scan_rule_is_warned_of() {
         (
             change(
                 json!({ "allow": LIVE }),
-                json!({ "allow": "CVE-1=2098-01-01" }),
+                json!({ "allow": "CVE-2026-1=2098-01-01" }),
             ),
             "",
         ),
@@ -170,48 +170,6 @@ async fn weaker_protection_of_the_other_kinds_is_warned_of() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_name_that_cannot_match_is_warned_of_only_when_it_is_new() {
-    let exempt = |subject: &str| vec![scan(&json!({ "exempt": subject }))];
-    let retention = |keep_last: u32| {
-        apply(
-            Admin,
-            "retention",
-            &json!({ "repositories": "later/*", "keep_last": keep_last }),
-        )
-    };
-    let sync = json!({ "name": "b", "from": "https://127.0.0.1:9", "repositories": "lib/*", "strip_prefix": "lob" });
-    let owners = json!({ "subject": "robot:ci", "role": "pull", "repositories": "shop//*" });
-    check(vec![
-        (exempt("user:signer"), "write robot:signer"),
-        (exempt("user:nobody"), "does not exist"),
-        (exempt("group:nobody"), "has no members"),
-        (exempt("external:ci"), "no token server"),
-        (vec![scan(&json!({ "allow": EXPIRED }))], "has expired"),
-        (
-            vec![scan(&json!({ "allow": "CVE-2026-*=2099-01-01" }))],
-            "is not a valid finding ID",
-        ),
-        (
-            vec![scan(&json!({ "allow": "GHSA-ab12-cd34-ef56=2099-01-01" }))],
-            "",
-        ),
-        (
-            vec![
-                scan(&json!({ "exempt": null })),
-                scan(&json!({ "exempt": null, "every": "1h" })),
-            ],
-            "",
-        ),
-        (vec![retention(1)], "covers no repository"),
-        (vec![retention(1), retention(2)], ""),
-        (vec![apply(Admin, "sync", &sync)], "strips the prefix lob"),
-        (vec![apply(Owner, "grant", &owners)], "can never match"),
-        (vec![grant("robot:ci", "push", "later/*")], ""),
-    ])
-    .await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_file_must_not_undo_a_command_silently() {
     let deploy = |tag: &str| Step::Deploy(format!("shop/web:{tag}"));
     let second = || Step::Push("shop/web", "v2", 1);
@@ -264,6 +222,10 @@ async fn a_file_must_not_undo_a_command_silently() {
         ),
     ])
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pruning_names_the_accounts_that_it_enables_and_the_kinds_that_it_skips() {
     let (world, _) = take(&[Step::Disable("ci"), scan(&json!({}))]).await;
     let prune = ApplyRequest {
         prune: true,
@@ -312,129 +274,25 @@ async fn tokens_that_outlive_their_maker_and_lost_headers_are_warned_of() {
         (vec![hook(true), hook(true)], ""),
     ])
     .await;
-    let (world, _) = take(&[Step::MakeToken]).await;
     let patterns = ["*".to_owned()];
+    let in_group = file("membership = [{member='robot:root', group='ops'}]");
+    let (world, _) = take(&[Step::MakeToken, in_group, grant("group:ops", "admin", "*")]).await;
+    for (subject, is_warned) in [("robot:root", false), ("group:ops", true)] {
+        let removed = world
+            .admin
+            .remove_grants(OPERATOR, subject, "admin", &patterns)
+            .await;
+        assert_eq!(
+            removed.unwrap().warnings.concat().contains("made 1 token"),
+            is_warned
+        );
+    }
+    let (world, _) = take(&[Step::MakeToken]).await;
     let demoted = world
         .admin
         .remove_grants(OPERATOR, "robot:root", "admin", &patterns)
         .await;
     assert!(demoted.unwrap().warnings.concat().contains("made 1 token"));
-}
-
-fn release() -> ApplyRequest {
-    request(
-        &json!({ "name": "r", "tag": [{ "source": "shop/web:v1", "target": "prod/api:live" }] })
-            .to_string(),
-    )
-}
-
-/// Applies [`release`], and returns whether it was made, and its plan.
-async fn try_release(world: &World, options: ReviewOptions) -> (bool, Plan) {
-    let (review, file) = (Review::new(options), release());
-    let governance = world.governance.reviewed(&review);
-    let released = review
-        .guard(governance.apply_release(OPERATOR, &file))
-        .await;
-    (released.is_ok(), review.plan().unwrap())
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_release_has_a_stale_result_replaced_first() {
-    let rule = |every: Option<&str>| scan(&json!({ "repositories": "prod/*", "every": every }));
-    let strict = || ReviewOptions {
-        strict: true,
-        ..ReviewOptions::default()
-    };
-    let dry_run = || ReviewOptions {
-        dry_run: true,
-        ..ReviewOptions::default()
-    };
-    for stale in [
-        [rule(None), Step::NewDatabase(1)],
-        [rule(Some("1h")), Step::Wait],
-    ] {
-        let (world, _) = take(&stale).await;
-        let (_, preview) = try_release(&world, dry_run()).await;
-        assert!(
-            preview
-                .warnings
-                .concat()
-                .contains("overdue or from an older database"),
-            "{preview:?}"
-        );
-        let confirmed = ReviewOptions {
-            plan_id: preview.id,
-            ..strict()
-        };
-        assert!(try_release(&world, confirmed).await.0, "{stale:?}");
-    }
-
-    let (world, _) = take(&[rule(None), Step::NewDatabase(0)]).await;
-    let (is_made, plan) = try_release(&world, strict()).await;
-    assert!(
-        !is_made && plan.warnings.concat().contains("it has CVE-1"),
-        "{plan:?}"
-    );
-
-    let (world, _) = take(&[rule(None), Step::NewDatabase(1)]).await;
-    world.scanner.fail_with("no database");
-    let (is_made, plan) = try_release(&world, strict()).await;
-    assert!(
-        !is_made && plan.warnings[0].ends_with("no database"),
-        "{plan:?}"
-    );
-    assert!(try_release(&world, ReviewOptions::default()).await.0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_rollback_only_warns_of_an_overdue_result() {
-    let steps = [
-        Step::Push("shop/web", "v2", 1),
-        Step::ScanWithDatabase("shop/web", 1),
-        scan(&json!({ "every": "1h" })),
-        Step::Release("shop/web:v2".to_owned(), "shop/web:v1".to_owned()),
-        Step::Wait,
-        Step::RollBack,
-    ];
-    let (world, plan) = take(&steps).await;
-    assert!(plan.warnings.concat().contains("overdue"), "{plan:?}");
-    let name = crate::world::name("shop/web");
-    assert!(
-        world
-            .policies
-            .awaits_scan(&name, IMAGES[0].digest)
-            .await
-            .unwrap()
-    );
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_new_immutable_tag_does_not_prevent_a_rollback() {
-    let immutable = apply(
-        Admin,
-        "immutable",
-        &json!({ "repositories": "shop/*", "tags": "v*" }),
-    );
-    let (world, _) = take(&[immutable, Step::Push("shop/web", "live", 1)]).await;
-    for (name, tags) in [("both", &["v2", "live"][..]), ("alone", &["v3"])] {
-        let moves = tags
-            .iter()
-            .map(|tag| json!({ "source": "shop/web:v1", "target": format!("shop/web:{tag}") }));
-        let file = request(&json!({ "name": name, "tag": Vec::from_iter(moves) }).to_string());
-        let review = Review::new(ReviewOptions::default());
-        let governance = world.governance.reviewed(&review);
-        governance.apply_release(OPERATOR, &file).await.unwrap();
-        let plan = review.plan().unwrap();
-        assert!(
-            plan.warnings.is_empty() && plan.notes[0].contains("rollback"),
-            "{plan:?}"
-        );
-        let rolled_back = governance.roll_back_release(OPERATOR, name).await;
-        assert_eq!(rolled_back.is_ok(), name == "both", "{rolled_back:?}");
-    }
-    let tags = world.observe().await.tags;
-    let digests = ["live", "v2", "v3"].map(|tag| tags[&format!("shop/web:{tag}")]);
-    assert_eq!(digests, [1, 0, 0].map(|image| IMAGES[image].digest));
 }
 
 #[tokio::test(start_paused = true)]
@@ -458,5 +316,88 @@ async fn a_pull_of_a_platform_counts_for_its_index() {
             .concat()
             .contains(&IMAGES[4].digest.to_string()),
         "{plan:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_may_widen_a_rule_unless_that_weakens_it() {
+    let signature =
+        json!({ "keys": KEYS[0].public().to_pem(), "required": true, "exempt": "robot:signer" });
+    let blocking = json!({ "block": "high", "every": "1h", "exempt": "robot:signer" });
+    for (kind, entry, weaker) in [
+        ("scan", &blocking, json!({ "block": "critical" })),
+        ("scan", &blocking, json!({ "every": "2h" })),
+        (
+            "signature",
+            &signature,
+            json!({ "exempt": "robot:signer,robot:ci" }),
+        ),
+        (
+            "quota",
+            &json!({ "limit": "1GB" }),
+            json!({ "limit": "2GB" }),
+        ),
+    ] {
+        let rule = |pattern: &str| with(entry.clone(), &json!({ "repositories": pattern }));
+        let (world, _) = take(&[apply(Admin, kind, &rule("shop/*"))]).await;
+        for (wider, is_warned) in [(rule("sho*"), false), (with(rule("sho*"), &weaker), true)] {
+            let file = ApplyRequest {
+                prune: true,
+                dry_run: true,
+                ..request(&json!({ kind: [wider] }).to_string())
+            };
+            let remarks = world
+                .governance
+                .apply(OPERATOR, &file)
+                .await
+                .unwrap()
+                .warnings;
+            assert_eq!(
+                remarks.concat().contains("no longer"),
+                is_warned,
+                "{remarks:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_does_not_learn_the_name_of_an_administrators_set() {
+    let (world, _) = take(&[set(Admin, &["shop/web:v1"])]).await;
+    for (actor, is_named) in [(Admin, true), (Owner, false)] {
+        let review = Review::new(ReviewOptions {
+            dry_run: true,
+            ..ReviewOptions::default()
+        });
+        let (catalog, who) = (
+            world.catalog.reviewed(&review),
+            world.principal(actor).await,
+        );
+        catalog
+            .delete_tag(&who, "shop/web", "v1")
+            .await
+            .unwrap_err();
+        let warning = review.plan().unwrap().warnings.concat();
+        assert!(warning.contains("names shop/web:v1"), "{warning}");
+        assert_eq!(warning.contains("deployed"), is_named, "{warning}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_operator_is_warned_of_disabling_the_last_administrator() {
+    let (world, _) = take(&[]).await;
+    let patterns = ["*".to_owned()];
+    world
+        .admin
+        .remove_grants(OPERATOR, "robot:boss", "admin", &patterns)
+        .await
+        .unwrap();
+    let removed = world.admin.remove_account(OPERATOR, "robot:root").await;
+    assert!(
+        removed
+            .unwrap()
+            .warnings
+            .concat()
+            .contains("the last administrator")
     );
 }

@@ -97,7 +97,7 @@ impl Scanner {
     pub(crate) fn scan(&self, name: &RepositoryName, digest: Digest) {
         let (database, key) = (self.database.lock(), image_name(name, &digest));
         let finding = Finding {
-            id: "CVE-1".to_owned(),
+            id: "CVE-2026-1".to_owned(),
             severity: Severity::High.into(),
             ..Finding::default()
         };

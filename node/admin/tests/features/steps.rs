@@ -11,7 +11,7 @@ const OPENING_PUSHES: usize = 4;
 const STEPS: usize = 16;
 const PATTERNS: [&str; 3] = ["shop/*", "prod/*", "*"];
 /// An allowance that ended before the fixture's clock starts.
-pub(crate) const EXPIRED: &str = "CVE-1=2029-01-01";
+pub(crate) const EXPIRED: &str = "CVE-2026-1=2029-01-01";
 
 /// The options of `webhook add --replace`.
 #[derive(Clone, Debug)]
@@ -158,7 +158,7 @@ impl Dice {
             3 => ("retention", json!({ "untagged": "1h" })),
             4 => (
                 "scan",
-                json!({ "block": "high", "exempt": exempt, "allow": self.pick(&[None, Some("CVE-1=2099-01-01"), Some(EXPIRED)]), "every": self.pick(&[None, Some("1h")]) }),
+                json!({ "block": "high", "exempt": exempt, "allow": self.pick(&[None, Some("CVE-2026-1=2099-01-01"), Some(EXPIRED)]), "every": self.pick(&[None, Some("1h")]) }),
             ),
             _ => {
                 let keys = self.pick(&[&[0][..], &[1], &[0, 1]]).iter();

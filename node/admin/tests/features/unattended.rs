@@ -204,7 +204,11 @@ fn is_ordinary(step: &Step, before: &Observed, after: &Observed) -> bool {
             let kinds = serde_json::from_str::<serde_json::Map<String, Value>>(document).unwrap();
             kinds.len() == 1 && only_drops_expired_allowance(before, after)
         }
-        Step::Deploy(image) => after.pulls.contains_key(image) && !has_rule("signature"),
+        Step::Deploy(image) => {
+            // The old list may be all that keeps an administrator's retention rule from the images of the owner's set.
+            let may_expose = has_rule("retention") && before.sets.len() == 2;
+            after.pulls.contains_key(image) && !has_rule("signature") && !may_expose
+        }
         Step::Release(..) => {
             no_tag_is_refused && before.with_room == after.with_room && !has_rule("scan")
         }

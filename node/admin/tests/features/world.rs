@@ -28,10 +28,13 @@ use crate::scanner::{self, Scanner};
 use crate::steps::{Actor, Step};
 
 pub(crate) const OPERATOR: &Principal = &Principal::Operator;
-const ROBOTS: [&str; 7] = ["ann", "bob", "ci", "deploy", "reader", "root", "signer"];
+const ROBOTS: [&str; 8] = [
+    "ann", "bob", "boss", "ci", "deploy", "reader", "root", "signer",
+];
 const ACCOUNTS: &str = "grant = [
     { subject = 'robot:ann', role = 'owner', repositories = 'shop/*' },
     { subject = 'robot:reader', role = 'push', repositories = '*' },
+    { subject = 'robot:boss', role = 'admin', repositories = '*' },
     { subject = 'robot:root', role = 'admin', repositories = '*' },
 ]";
 
@@ -275,7 +278,7 @@ impl World {
 
     fn store_scan(&self, repository: &str, image: usize, is_vulnerable: bool) {
         let finding = Finding {
-            id: "CVE-1".to_owned(),
+            id: "CVE-2026-1".to_owned(),
             severity: Severity::High.into(),
             ..Finding::default()
         };

@@ -355,19 +355,25 @@ pub(super) fn show_token(
     created: admin::Result<CreateTokenReply>,
     back: &str,
 ) -> Result<Response> {
-    let token = match created {
-        Ok(created) => created.token,
+    let created = match created {
+        Ok(created) => created,
         Err(error) => return redirect(call, back, Err(error)),
     };
     let name = input::shell_word(owner.rsplit(':').next().unwrap_or(owner));
+    let warnings = String::from_iter(
+        created
+            .warnings
+            .iter()
+            .map(|text| format!("Warning: {text}. ")),
+    );
     let command = format!("docker login {} --username {name}", call.host());
     page(
         "New token",
         "",
         &SecretPage {
             title: "New token",
-            secret: &token,
-            usage: "Use this token as the password:",
+            secret: &created.token,
+            usage: &format!("{warnings}Use this token as the password:"),
             command: &command,
             back,
         },
