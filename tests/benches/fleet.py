@@ -135,7 +135,7 @@ def beside_plans(bench: Any) -> None:
 
 
 def rescans(bench: Any) -> None:
-    """Counts the bytes that an edge exchanges for each rescan of an image with 1,500 findings, beyond its idle traffic."""
+    """Counts the bytes on an edge's link for each rescan of an image with 1,500 findings, without idle traffic."""
     os.environ["ARGOSY_BIN_DIR"] = bench.options.binaries
     findings = [
         {"VulnerabilityID": f"CVE-2026-{number}", "PkgName": "lib", "Severity": "LOW", "Title": os.urandom(50).hex()}

@@ -148,12 +148,10 @@ async fn restore(
     format: Format,
     wanted: RestoreTagRequest,
 ) -> Result<(), CommandError> {
-    let (
-        request,
-        RestoreTagRequest {
-            repository, tag, ..
-        },
-    ) = (client::request(wanted.clone()), wanted);
+    let request = client::request(wanted.clone());
+    let RestoreTagRequest {
+        repository, tag, ..
+    } = wanted;
     let restored: RestoreTagReply = plan::submit(endpoints, format, "Gc/RestoreTag", request)
         .await?
         .into_inner();
