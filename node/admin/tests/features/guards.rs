@@ -401,3 +401,18 @@ async fn an_operator_is_warned_of_disabling_the_last_administrator() {
             .contains("the last administrator")
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_run_warns_of_an_owners_platform_that_is_deleted_with_its_index() {
+    let steps = vec![
+        Step::Push("shop/web", "v2", 4),
+        set(Owner, &[&format!("shop/web@{}", IMAGES[2].digest)]),
+        Step::DeleteTag("shop/web", "v2".to_owned()),
+        file("retention = [{repositories='shop/*', untagged='1h'}]"),
+        // The first run starts the recording of pulls.
+        Step::Retain(Admin),
+        Step::Wait,
+        Step::Retain(Admin),
+    ];
+    check(vec![(steps, "that an owner keeps in an image set")]).await;
+}

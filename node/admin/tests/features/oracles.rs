@@ -161,8 +161,18 @@ fn protections_are_no_worse(step: &Step, before: &Observed, after: &Observed) ->
     if !step.changes_rules() {
         return Ok(());
     }
-    let was_deployed = deployed(before);
-    let mut doomed = deployed(after);
+    let (was_deployed, mut doomed) = (deployed(before), BTreeSet::new());
+    for (set, images) in &after.sets {
+        let key = ("imageset".to_owned(), set.clone());
+        let is_written = before.resources.get(&key) != after.resources.get(&key)
+            || matches!(step, Step::Deploy(_) if set == "deployed");
+        // The leader may resolve a missing image of another set while the step runs. The plan cannot know of that image.
+        doomed.extend(
+            images
+                .iter()
+                .filter(|image| is_written || was_deployed.contains(image)),
+        );
+    }
     doomed.retain(|image| {
         after.expiring.contains(*image)
             && !(before.expiring.contains(*image) && was_deployed.contains(image))

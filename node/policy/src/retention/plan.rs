@@ -58,7 +58,7 @@ pub(super) struct Plan {
     /// True if an administrator's rule deletes the untagged images, in which case owners' image sets do not protect
     /// them.
     pub(super) untagged_overrides_owners: bool,
-    /// The number of images in `untagged` that are listed in an owner's image set.
+    /// The number of deleted untagged images and platform manifests that are listed in an owner's image set.
     pub(super) overruled_images: u64,
     /// An explanation for each image that would be deleted if an image set did not protect it.
     pub(super) kept_images: Vec<String>,
@@ -164,7 +164,29 @@ impl Plan {
 pub(super) fn plan(view: &dyn MetadataView, name: &RepositoryName, times: Times) -> Read<Plan> {
     let mut plan = decide(view, name, times)?;
     plan.freed = freed(view, name, &plan)?;
+    plan.overruled_images += overruled_platforms(view, name, &plan)?;
     Ok(plan)
+}
+
+/// Counts the platform manifests that an image set lists, but that are deleted along with their index.
+fn overruled_platforms(view: &dyn MetadataView, name: &RepositoryName, plan: &Plan) -> Read<u64> {
+    if plan.freed.manifests.is_empty() {
+        return Ok(0);
+    }
+    let named = metadata::imageset::named(view, name)?;
+    let mut listed =
+        HashSet::<&Digest>::from_iter(named.iter().filter_map(|(reference, _)| reference.digest()));
+    if !listed.is_empty() {
+        plan.roots()
+            .iter()
+            .for_each(|(root, _)| _ = listed.remove(root));
+    }
+    Ok(plan
+        .freed
+        .manifests
+        .iter()
+        .filter(|digest| listed.contains(digest))
+        .count() as u64)
 }
 
 pub(super) fn covers(rule: &Stored<RetentionRule>, tag: &Tag) -> bool {
