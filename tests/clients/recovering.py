@@ -20,6 +20,19 @@ def recover(node, *lost):
     return run(binary(), "recover", "--config", str(node.directory / "config.toml"), "--without", ",".join(lost), check=False)
 
 
+def wait_until_fenced(node):
+    """Fails if the node is ever ready. It closes its connections while it fences itself, so single probes may break."""
+    statuses = set()
+
+    def is_fenced():
+        response = node.registry().request("GET", "/readyz")
+        statuses.add(response.status)
+        return b"fenced" in response.body
+
+    wait_for(is_fenced, f"node {node.id} fences itself", 30)
+    check(statuses == {503}, f"a node of the old cluster responded with {statuses}")
+
+
 @scenario("recover", "two of three disks are lost: the third goes on alone, lists what is lost, and grows again")
 def recovered():
     with Cluster(5, SETTINGS, start=False) as cluster:
@@ -67,7 +80,7 @@ def recovered():
         # The other one was not that lost: it finds no cluster of its own any more.
         second.start()
         second.wait_answers()
-        check(second.registry().request("GET", "/readyz").status == 503, "a node of the old cluster is ready")
+        wait_until_fenced(second)
         second.stop()
         wait_for(lambda: status(first)["nodes"][0]["ready"], "node 1 is ready", 30)
         # Node 1 counts its deleted copy until it has checked its directory.
