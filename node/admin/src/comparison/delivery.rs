@@ -26,10 +26,15 @@ const CACHE_MIN_BYTES: u64 = 10_000;
 // The policy only decides when `health` reports an absent edge.
 without_remarks!(EdgePolicies);
 
-/// Returns a phrase if a URL changes from HTTPS to plain HTTP.
+/// Returns a phrase if a URL changes from HTTPS to plain HTTP. If it keeps its host and its explicit port, the change is a
+/// correction, because one port speaks only one of the two protocols.
 fn loses_tls(before: &str, after: &str) -> Option<String> {
-    (before.starts_with("https://") && after.starts_with("http://"))
-        .then(|| "no longer uses HTTPS".to_owned())
+    let old = before.strip_prefix("https://")?.split('/').next()?;
+    let new = after.strip_prefix("http://")?.split('/').next()?;
+    let has_port = old
+        .rsplit_once(':')
+        .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    (old != new || !has_port).then(|| "no longer uses HTTPS".to_owned())
 }
 
 fn url(endpoint: Option<&pb::RemoteEndpoint>) -> &str {

@@ -154,13 +154,20 @@ async fn weaker_protection_of_the_other_kinds_is_warned_of() {
         (vec![length(12), length(8)], "fewer than 12"),
         (vec![length(8), length(12)], ""),
         (
+            vec![
+                sync(json!({})),
+                sync(json!({ "from": "http://127.0.0.1:9" })),
+            ],
+            "",
+        ),
+        (
             vec![sync(json!({})), sync(json!({ "overwrite": true }))],
             "now overwrites",
         ),
         (
             vec![
                 sync(json!({})),
-                sync(json!({ "from": "http://127.0.0.1:9" })),
+                sync(json!({ "from": "http://127.0.0.1:10" })),
             ],
             "HTTPS",
         ),
