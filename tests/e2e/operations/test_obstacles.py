@@ -3,6 +3,7 @@
 import contextlib
 import json
 import random
+import select
 import socket
 import struct
 import threading
@@ -25,8 +26,20 @@ def address_of(node):
 
 
 def take_places(stack, node, count):
-    for _ in range(count):
-        stack.enter_context(socket.create_connection(address_of(node))).sendall(b"GET /v2/ HTTP/1.1\r\n")
+    """Holds `count` connections. An earlier probe may still hold a place, so refused connections are replaced."""
+    held = []
+
+    def holds_all():
+        while len(held) < count:
+            held.append(stack.enter_context(socket.create_connection(address_of(node))))
+            held[-1].sendall(b"GET /v2/ HTTP/1.1\r\n")
+        refused, _, _ = select.select(held, [], [], 0.5)
+        for connection in refused:
+            held.remove(connection)
+            connection.close()
+        return not refused
+
+    wait_for(holds_all, f"{count} connections to node {node.id}", 20)
 
 
 def test_only_a_minority_leaves_at_the_connection_limit_and_the_refusals_are_listed(stable_leader):
