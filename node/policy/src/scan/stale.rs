@@ -28,7 +28,7 @@ pub struct Refresh {
     pub failures: Vec<(String, String)>,
 }
 
-/// A platform image whose result is stale or missing.
+/// A platform image whose result is stale or missing, or whose scan is requested already.
 struct Wanted {
     is_requested: bool,
     /// The result of the last attempt in the repository where the image will be scanned.
@@ -98,9 +98,7 @@ impl Policies {
         let mut wanted = BTreeMap::new();
         for &(source, digest, target) in released {
             for image in self.images(source, digest).await? {
-                if self.is_stale(target, &image)? == Some(false) {
-                    continue;
-                }
+                let is_current = self.is_stale(target, &image)? == Some(false);
                 // If the target already has the image, scan it there, because a repository's own result takes precedence
                 // over a borrowed one.
                 let (holder, one) = self.local.look(|view| {
@@ -116,7 +114,10 @@ impl Policies {
                         },
                     ))
                 })?;
-                wanted.insert((holder, image), one);
+                // A scan stores its result before it deletes its request, and counts as pending until then.
+                if !is_current || one.is_requested {
+                    wanted.insert((holder, image), one);
+                }
             }
         }
         Ok(wanted)

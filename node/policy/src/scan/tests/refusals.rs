@@ -271,3 +271,23 @@ async fn a_release_does_not_repeat_slow_failures_in_turn() {
             .is_some()
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_release_waits_until_its_request_is_deleted() {
+    let (site, source, target) = (Site::new(), name("staging"), name("prod"));
+    let digest = site.push("staging", 0).await.digest;
+    let released = [(&source, digest, &target)];
+    let is_pending = async || {
+        site.policies
+            .refresh_scans(&released)
+            .await
+            .unwrap()
+            .pending
+            .is_some()
+    };
+    assert!(is_pending().await);
+    store(&site, "staging", digest, affected(&site)).await;
+    assert!(is_pending().await);
+    site.record("staging", digest, false);
+    assert!(!is_pending().await);
+}
