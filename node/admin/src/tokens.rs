@@ -208,6 +208,9 @@ fn idle_patterns(
     groups: Option<&[Name]>,
     patterns: &[String],
 ) -> Result<Vec<String>> {
+    if patterns.is_empty() {
+        return Ok(Vec::new());
+    }
     let permissions = Permissions::load(view, owner, groups.unwrap_or_default())?;
     let has_role = |pattern: &str| {
         permissions

@@ -119,10 +119,11 @@ impl Governance {
         released: &[(RepositoryName, Digest, RepositoryName)],
         planner: &mut Planner,
     ) -> Result<Option<AdminError>> {
-        let blocks = |name| self.blocks_findings(name);
         for (from, digest, to) in released {
-            let is_binding = from != to && blocks(from)?;
-            if (is_binding || blocks(to)?) && self.policies.awaits_scan(from, *digest).await? {
+            let is_binding = from != to && self.blocks_findings(from)?;
+            if (is_binding || self.blocks_findings(to)?)
+                && self.policies.awaits_scan(from, *digest).await?
+            {
                 let text = format!(
                     "a scan of {from}@{digest} is pending, and may refuse it; wait with `clusterctl scan wait`"
                 );

@@ -71,17 +71,21 @@ pub(crate) async fn take(steps: &[Step]) -> (World, Vec<String>) {
 /// The last step of each has one warning with this text, or with an empty text none.
 pub(crate) async fn check(table: Vec<(Vec<Step>, &str)>) {
     for (steps, wanted) in table {
-        let (_, warnings) = take(&steps).await;
-        assert_eq!(
-            warnings.len(),
-            usize::from(!wanted.is_empty()),
-            "{steps:?}: {warnings:?}"
-        );
-        assert!(
-            warnings.concat().contains(wanted),
-            "{steps:?}: {warnings:?}"
-        );
+        assert_warned(&steps, &take(&steps).await.1, wanted);
     }
+}
+
+/// Checks that there is exactly one warning with the text `wanted`, or none if that text is empty.
+pub(crate) fn assert_warned(steps: &[Step], warnings: &[String], wanted: &str) {
+    assert_eq!(
+        warnings.len(),
+        usize::from(!wanted.is_empty()),
+        "{steps:?}: {warnings:?}"
+    );
+    assert!(
+        warnings.concat().contains(wanted),
+        "{steps:?}: {warnings:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

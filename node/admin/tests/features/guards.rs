@@ -4,7 +4,7 @@ use admin::{Review, ReviewOptions, Reviewed as _};
 use proto::admin::{ApplyRequest, Plan};
 use serde_json::{Value, json};
 
-use crate::cases::{apply, grant, set};
+use crate::cases::{apply, assert_warned, grant, set};
 use crate::content::{IMAGES, KEYS};
 use crate::steps::Actor::{Admin, Owner};
 use crate::steps::{EXPIRED, Hook, Step};
@@ -32,16 +32,7 @@ pub(crate) async fn take(steps: &[Step]) -> (World, Plan) {
 /// Checks that the last step of each row has exactly one warning with the given text, or none if the text is empty.
 pub(crate) async fn check(table: Vec<(Vec<Step>, &str)>) {
     for (steps, wanted) in table {
-        let warnings = take(&steps).await.1.warnings;
-        assert_eq!(
-            warnings.len(),
-            usize::from(!wanted.is_empty()),
-            "{steps:?}: {warnings:?}"
-        );
-        assert!(
-            warnings.concat().contains(wanted),
-            "{steps:?}: {warnings:?}"
-        );
+        assert_warned(&steps, &take(&steps).await.1.warnings, wanted);
     }
 }
 

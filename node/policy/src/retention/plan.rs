@@ -8,7 +8,7 @@ use std::time::Duration;
 use metadata::age::{Now, Stamp};
 use metadata::ids::{LogIndex, LogTime};
 use metadata::keep::{Deleter, Reason, Reasons};
-use metadata::policy::{self};
+use metadata::policy;
 use metadata::query::{self, ManifestRecord};
 use metadata::resource::Stored;
 use metadata::view::{MetadataView, ViewError};

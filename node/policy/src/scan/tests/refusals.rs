@@ -224,6 +224,11 @@ async fn a_model_with_an_image_config_stays_refused_and_the_reason_names_the_rul
     );
 }
 
+async fn is_pending(site: &Site, released: &[(&RepositoryName, Digest, &RepositoryName)]) -> bool {
+    let refresh = site.policies.refresh_scans(released).await;
+    refresh.unwrap().pending.is_some()
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_release_does_not_repeat_slow_failures_in_turn() {
     let (site, source, target) = (Site::new(), name("staging"), name("prod"));
@@ -233,14 +238,7 @@ async fn a_release_does_not_repeat_slow_failures_in_turn() {
     ];
     let released = digests.map(|digest| (&source, digest, &target));
     for digest in digests {
-        assert!(
-            site.policies
-                .refresh_scans(&released)
-                .await
-                .unwrap()
-                .pending
-                .is_some()
-        );
+        assert!(is_pending(&site, &released).await);
         site.fixture.jump(Duration::from_secs(300));
         let failed = ScanResult {
             attempted_unix_ms: site.fixture.now_ms(),
@@ -262,14 +260,7 @@ async fn a_release_does_not_repeat_slow_failures_in_turn() {
     let refresh = site.policies.refresh_scans(&released).await.unwrap();
     assert_eq!((refresh.pending, refresh.failures.len()), (None, 2));
     site.fixture.jump(Duration::from_secs(100));
-    assert!(
-        site.policies
-            .refresh_scans(&released)
-            .await
-            .unwrap()
-            .pending
-            .is_some()
-    );
+    assert!(is_pending(&site, &released).await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -277,17 +268,9 @@ async fn a_release_waits_until_its_request_is_deleted() {
     let (site, source, target) = (Site::new(), name("staging"), name("prod"));
     let digest = site.push("staging", 0).await.digest;
     let released = [(&source, digest, &target)];
-    let is_pending = async || {
-        site.policies
-            .refresh_scans(&released)
-            .await
-            .unwrap()
-            .pending
-            .is_some()
-    };
-    assert!(is_pending().await);
+    assert!(is_pending(&site, &released).await);
     store(&site, "staging", digest, affected(&site)).await;
-    assert!(is_pending().await);
+    assert!(is_pending(&site, &released).await);
     site.record("staging", digest, false);
-    assert!(!is_pending().await);
+    assert!(!is_pending(&site, &released).await);
 }
