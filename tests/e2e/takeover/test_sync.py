@@ -133,12 +133,14 @@ def test_a_source_that_refuses_probes_hides_signatures_and_limits_requests(origi
     with Cluster(1) as cluster, tap(origin) as source:
         node, source.before, source.after = cluster.nodes[0], limit, disguise
         admin(node, "sync", "add", "in", "--from", source.url, "--repos", "app")
+        # A new rule asks once which registry the source is, and every run asks again.
+        wait_for(lambda: source.seen, "the rule has identified its source", 30)
         done = json.loads(attempt(node, "--output", "json", "sync", "run", "in").stdout)
         assert (done["copied_tags"], done["failed_tags"]) == (1, 1)
         assert done["failures"][0].startswith("app:not a tag: ")
         assert done["warnings"][0].startswith("app may have signatures or referrers that are not copied")
         assert node.registry().tag_names("app") == [signature, "v1"]
-        served = [one.path for one in source.seen if one.status == 200]
+        served = [one.path for one in source.seen[1:] if one.status == 200]
         assert len(served) == len(set(served))
         admin(node, "skipped", "dismiss", "sync:in")
         assert attempt(node, "sync", "run", "in").returncode == 1
