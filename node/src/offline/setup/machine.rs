@@ -1,17 +1,19 @@
 //! The command-line flags for a new node's file locations and addresses.
 
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf, absolute};
 
-use toml::Table;
+use toml::{Table, Value};
 
+use super::network::Network;
 use super::{SetupError, failed};
-use crate::config::Config;
 use crate::config::shared::set;
+use crate::config::{Config, RawConfig};
 use crate::services::sandbox::{self, HIDDEN, READ_ONLY, RUNTIME_DIRECTORY};
 
 /// The path of the configuration file that the systemd unit uses.
 pub const SERVICE_CONFIG: &str = "/etc/argosy.toml";
+const ANY_IPV4: &str = "0.0.0.0";
 
 /// The flags that `init` and `join` share.
 #[derive(Debug, clap::Args)]
@@ -22,11 +24,11 @@ pub struct Machine {
     /// An empty data directory. Mount its disk first.
     #[arg(long, value_name = "DIR", default_value = "/var/lib/argosy")]
     data: PathBuf,
-    /// Listen address of the registry [default: 0.0.0.0:5000, or port 443 with ACME].
+    /// Listen address of the registry [default: :5000, or :443 with ACME].
     #[arg(long, value_name = "ADDRESS")]
     http: Option<String>,
-    /// Listen address for peers and clusterctl.
-    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:5100")]
+    /// Listen address for peers and clusterctl. With only a port, both listeners use 0.0.0.0, or [::] where IPv6 is needed.
+    #[arg(long, value_name = "ADDRESS", default_value = ":5100")]
     grpc: String,
     /// Where peers reach this node [default: --grpc, or this machine's address].
     #[arg(long, value_name = "HOST:PORT")]
@@ -106,22 +108,16 @@ impl Machine {
                     .ok_or_else(|| SetupError::Usage(format!("{} is not UTF-8", path.display())))?,
             );
         }
-        let listen = if self.grpc.starts_with(':') {
-            format!("0.0.0.0{}", self.grpc)
-        } else {
-            self.grpc.clone()
-        };
-        let advertise = match (&self.advertise, listen.parse::<SocketAddr>()) {
-            (None, Ok(any)) if any.ip().is_unspecified() => {
-                Some(SocketAddr::new(own_address(any.ip(), peers)?, any.port()).to_string())
-            }
-            (given, _) => given.clone(),
-        };
+        let Listeners {
+            http,
+            grpc,
+            advertise,
+        } = self.listeners(settings, peers)?;
         let texts = [
             ("node", "region", &self.region),
             ("node", "zone", &self.zone),
-            ("http", "listen", &self.http),
-            ("grpc", "listen", &Some(listen)),
+            ("http", "listen", &http),
+            ("grpc", "listen", &Some(grpc)),
             ("grpc", "advertise", &advertise),
         ];
         for (section, key, text) in texts {
@@ -131,42 +127,70 @@ impl Machine {
         set(settings, "cluster", "enroll", true);
         Ok(())
     }
+
+    /// Chooses the addresses that the flags leave open. The node only listens on IPv6 if its peers or its clients need
+    /// that, because a firewall may cover only IPv4.
+    fn listeners(&self, settings: &Table, peers: &[String]) -> Result<Listeners, SetupError> {
+        let network = Network::of_this_machine()?;
+        let listen = self.grpc.parse::<SocketAddr>().ok();
+        let wildcard = match self.grpc.strip_prefix(':') {
+            Some(port) => port.parse().ok().map(|port| (None, port)),
+            None => listen
+                .filter(|any| any.ip().is_unspecified())
+                .map(|any| (Some(any.ip()), any.port())),
+        };
+        let advertise = match (&self.advertise, wildcard) {
+            (None, Some((any, port))) => {
+                Some(SocketAddr::new(network.own_address(any, peers)?, port).to_string())
+            }
+            (given, _) => given.clone(),
+        };
+        let has_ipv6_peers = network.needs_ipv6(advertise.as_ref().unwrap_or(&self.grpc));
+        let setting = |section: &str, key: &str| settings.get(section)?.get(key);
+        let hosts = setting("tls", "hosts")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
+        let has_ipv6_clients = has_ipv6_peers
+            || hosts
+                .filter_map(Value::as_str)
+                .any(|host| host.parse::<Ipv6Addr>().is_ok());
+        let http = match &self.http {
+            Some(given) => Some(with_wildcard(given, has_ipv6_clients)),
+            // ACME or the join token may have chosen another port.
+            None if has_ipv6_clients => {
+                let default = RawConfig::default().http.listen;
+                let listen = setting("http", "listen")
+                    .and_then(Value::as_str)
+                    .unwrap_or(&default);
+                listen
+                    .strip_prefix(ANY_IPV4)
+                    .map(|port| with_wildcard(port, true))
+            }
+            None => None,
+        };
+        Ok(Listeners {
+            http,
+            grpc: with_wildcard(&self.grpc, has_ipv6_peers),
+            advertise,
+        })
+    }
 }
 
-/// Returns the IP address to advertise: the source address of the route to a peer, or else the machine's only address.
-/// If there are several, the operator must choose, because the default route often uses the public address.
-fn own_address(any: IpAddr, peers: &[String]) -> Result<IpAddr, SetupError> {
-    // Connecting a UDP socket selects the source address without sending a packet.
-    let source = |peer: SocketAddr| {
-        UdpSocket::bind((any, 0))
-            .and_then(|socket| socket.connect(peer).and(socket.local_addr()))
-            .ok()
-    };
-    if let Some(own) = peers
-        .iter()
-        .flat_map(ToSocketAddrs::to_socket_addrs)
-        .flatten()
-        .find_map(source)
-    {
-        return Ok(own.ip().to_canonical());
-    }
-    let is_for_containers = |name: &str| {
-        ["docker", "br-", "podman", "cni", "virbr"]
-            .iter()
-            .any(|prefix| name.starts_with(prefix))
-    };
-    let mut interfaces = if_addrs::get_if_addrs().map_err(failed)?;
-    interfaces.retain(|one| {
-        !one.is_loopback()
-            && !one.is_link_local()
-            && one.ip().is_ipv4() == any.is_ipv4()
-            && !is_for_containers(&one.name)
-    });
-    match &Vec::from_iter(interfaces.iter().map(if_addrs::Interface::ip))[..] {
-        [only] => Ok(*only),
-        all => Err(SetupError::Usage(format!(
-            "this machine has the addresses {all:?}; choose the address that other nodes should \
-             connect to, and pass it as --grpc ADDRESS:5100"
-        ))),
+/// The addresses to write into the configuration. `None` leaves a setting as it is.
+struct Listeners {
+    http: Option<String>,
+    grpc: String,
+    advertise: Option<String>,
+}
+
+/// Completes an address that has only a port. A socket on `[::]` accepts IPv4 connections too.
+fn with_wildcard(listen: &str, is_ipv6: bool) -> String {
+    if !listen.starts_with(':') {
+        listen.to_owned()
+    } else if is_ipv6 {
+        format!("[::]{listen}")
+    } else {
+        format!("{ANY_IPV4}{listen}")
     }
 }

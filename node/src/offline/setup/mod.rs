@@ -4,6 +4,7 @@
 mod found;
 mod installation;
 mod machine;
+mod network;
 mod restore;
 mod source;
 

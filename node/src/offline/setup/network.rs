@@ -1,0 +1,164 @@
+//! Chooses the IP address that a new node advertises, and finds out whether the node needs IPv6.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+
+use super::{SetupError, failed};
+
+/// The kernel's list of IPv6 addresses, which is the only source of their flags that needs no netlink socket.
+const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
+/// The flags `IFA_F_TEMPORARY` and `IFA_F_DEPRECATED`. An address with either one disappears within days.
+const SHORT_LIVED: u32 = 0x01 | 0x20;
+
+/// The lasting addresses at which other machines may reach this one.
+pub(super) struct Network {
+    addresses: Vec<IpAddr>,
+}
+
+impl Network {
+    pub(super) fn of_this_machine() -> Result<Network, SetupError> {
+        let is_for_containers = |name: &str| {
+            ["docker", "br-", "podman", "cni", "virbr"]
+                .iter()
+                .any(|prefix| name.starts_with(prefix))
+        };
+        let short_lived = short_lived(&std::fs::read_to_string(IPV6_ADDRESSES).unwrap_or_default());
+        let mut interfaces = if_addrs::get_if_addrs().map_err(failed)?;
+        interfaces.retain(|one| {
+            !one.is_loopback()
+                && !one.is_link_local()
+                && !is_for_containers(&one.name)
+                && !short_lived.contains(&one.ip())
+        });
+        Ok(Network {
+            addresses: interfaces.iter().map(if_addrs::Interface::ip).collect(),
+        })
+    }
+
+    fn has_only_ipv6(&self) -> bool {
+        !self.addresses.is_empty() && self.addresses.iter().all(IpAddr::is_ipv6)
+    }
+
+    /// Returns true if others can only reach the `advertised` address, or this machine, over IPv6.
+    pub(super) fn needs_ipv6(&self, advertised: &str) -> bool {
+        let resolved = Vec::from_iter(advertised.to_socket_addrs().into_iter().flatten());
+        self.has_only_ipv6() || (!resolved.is_empty() && resolved.iter().all(SocketAddr::is_ipv6))
+    }
+
+    /// Returns the IP address to advertise: the source address of the route to a peer, or else the machine's only
+    /// address. If there are several, the operator must choose, because the default route often uses the public address.
+    ///
+    /// `any` is the wildcard address that the operator has chosen, if any. It limits the choice to its IP version.
+    pub(super) fn own_address(
+        &self,
+        any: Option<IpAddr>,
+        peers: &[String],
+    ) -> Result<IpAddr, SetupError> {
+        let mut peers = Vec::from_iter(
+            peers
+                .iter()
+                .flat_map(ToSocketAddrs::to_socket_addrs)
+                .flatten(),
+        );
+        // A peer's name may resolve to both versions, although the peer only listens on IPv4.
+        peers.sort_by_key(SocketAddr::is_ipv6);
+        if let Some(own) = peers.into_iter().find_map(|peer| source_address(any, peer)) {
+            return Ok(self.lasting(own));
+        }
+        let is_ipv6 = any.map_or(self.has_only_ipv6(), |any| any.is_ipv6());
+        let candidates = self.addresses.iter().filter(|own| own.is_ipv6() == is_ipv6);
+        match Vec::from_iter(candidates)[..] {
+            [only] => Ok(*only),
+            ref all => {
+                let address = if is_ipv6 { "[ADDRESS]" } else { "ADDRESS" };
+                Err(SetupError::Usage(format!(
+                    "this machine has the addresses {all:?}; choose the address that other nodes should \
+                     connect to, and pass it as --grpc {address}:5100"
+                )))
+            }
+        }
+    }
+
+    /// Replaces a temporary IPv6 address, which the kernel prefers as a source, by the lasting address of the same /64.
+    fn lasting(&self, source: IpAddr) -> IpAddr {
+        let prefix = |address: IpAddr| match address {
+            IpAddr::V4(_) => None,
+            IpAddr::V6(address) => Some(address.to_bits() >> 64),
+        };
+        if source.is_ipv4() || self.addresses.contains(&source) {
+            return source;
+        }
+        let mut addresses = self.addresses.iter().copied();
+        addresses
+            .find(|own| prefix(*own) == prefix(source))
+            .unwrap_or(source)
+    }
+}
+
+/// Returns the address from which this machine would connect to `peer`. Connecting a UDP socket sends no packet.
+fn source_address(any: Option<IpAddr>, peer: SocketAddr) -> Option<IpAddr> {
+    let any = any.unwrap_or(match peer {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    });
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(peer).ok()?;
+    Some(socket.local_addr().ok()?.ip().to_canonical())
+}
+
+/// Returns the short-lived addresses in the text of [`IPV6_ADDRESSES`].
+fn short_lived(text: &str) -> Vec<IpAddr> {
+    let parse = |line: &str| {
+        let mut fields = line.split_whitespace();
+        let address = Ipv6Addr::from_bits(u128::from_str_radix(fields.next()?, 16).ok()?);
+        let flags = u32::from_str_radix(fields.nth(3)?, 16).ok()?;
+        (flags & SHORT_LIVED != 0).then_some(address.into())
+    };
+    text.lines().filter_map(parse).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    fn network(addresses: &[&str]) -> Network {
+        Network {
+            addresses: addresses.iter().copied().map(ip).collect(),
+        }
+    }
+
+    #[test]
+    fn a_founder_uses_ipv6_only_if_it_has_no_ipv4_address_or_is_told_to() {
+        let (dual, only) = (network(&["fd00::1", "10.0.0.1"]), network(&["fd00::1"]));
+        assert_eq!(dual.own_address(None, &[]).unwrap(), ip("10.0.0.1"));
+        assert_eq!(
+            dual.own_address(Some(ip("::")), &[]).unwrap(),
+            ip("fd00::1")
+        );
+        assert_eq!(only.own_address(None, &[]).unwrap(), ip("fd00::1"));
+        assert!(dual.needs_ipv6("[fd00::1]:5100"));
+        assert!(!dual.needs_ipv6("10.0.0.1:5100"));
+        assert!(only.needs_ipv6("127.0.0.1:5100"));
+        let error = network(&["fd00::1", "fd01::1"]).own_address(None, &[]);
+        assert!(
+            error
+                .unwrap_err()
+                .to_string()
+                .ends_with("--grpc [ADDRESS]:5100")
+        );
+    }
+
+    #[test]
+    fn a_temporary_address_is_never_advertised() {
+        let listed = "fd000000000000000000000000000001 02 40 00 00 eth0\n\
+                      fd0000000000000000000000000000aa 02 40 00 01 eth0\n\
+                      nonsense\n";
+        assert_eq!(short_lived(listed), [ip("fd00::aa")]);
+        let network = network(&["10.0.0.1", "fd01::1", "fd00::1"]);
+        assert_eq!(network.lasting(ip("fd00::aa")), ip("fd00::1"));
+        assert_eq!(network.lasting(ip("127.0.0.1")), ip("127.0.0.1"));
+    }
+}
