@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
+use std::time::Duration;
 
 use airgap::Inventory;
 use oci::Digest;
@@ -12,6 +13,9 @@ use crate::error::At as _;
 use crate::parts::{self, Part};
 use crate::tree::{Files, Tree};
 use crate::{ArchiveError, Result, layout, stream};
+
+const READ_ATTEMPTS: usize = 3;
+const READ_PAUSE: Duration = Duration::from_millis(500);
 
 /// The location of a file's content. Needed for content that is not at its usual path in an OCI layout.
 #[derive(Clone)]
@@ -86,6 +90,25 @@ impl Archive {
             .iter()
             .try_for_each(|file| reader.verify(&file.digest, &mut progress))
             .map_err(|error| self.blame(error))
+    }
+
+    /// Returns true if reading a blob fails repeatedly while a manifest can still be read. Such a blob's own file is
+    /// damaged, whereas an outage of the disk would affect both.
+    pub fn is_unreadable(&self, digest: &Digest) -> bool {
+        let mut manifests = self
+            .inventory
+            .repositories
+            .iter()
+            .flat_map(|repository| &repository.manifests);
+        let Some(other) = manifests.next() else {
+            return false;
+        };
+        (0..READ_ATTEMPTS).all(|_| {
+            std::thread::sleep(READ_PAUSE);
+            let read = self.reader().verify(digest, |_| {});
+            matches!(read, Err(ArchiveError::Io { .. }))
+                && self.reader().manifest(&other.digest).is_ok()
+        })
     }
 
     /// Replaces `error` with an error that names the corrupt part of a split archive, if there is such a part. This may

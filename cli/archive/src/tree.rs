@@ -57,7 +57,7 @@ impl Tree {
             listed_bytes: 0,
         };
         if path.is_dir() {
-            tree.walk()?;
+            tree.walk(String::new())?;
         } else {
             let stream = Stream::open(path, parts, identities)?;
             tarball::scan(&mut stream.cursor()?, path, |name, member| {
@@ -69,8 +69,38 @@ impl Tree {
         Ok(tree)
     }
 
-    fn walk(&mut self) -> Result<()> {
-        let mut pending = vec![String::new()];
+    /// Replaces each link to a directory by the files of that directory. Does nothing for a tar, which must not lead to
+    /// other files of this machine.
+    pub(crate) fn follow_directory_links(&mut self) -> Result<()> {
+        if !self.is_directory() {
+            return Ok(());
+        }
+        // Each round follows the links that the previous round has found. Any that remain are reported as not followed.
+        for _ in 0..LINKS_MAX {
+            let links = self.entries().filter(|(name, entry)| {
+                !matches!(entry, Entry::File { .. }) && self.leads_to_other_directory(name)
+            });
+            for name in Vec::from_iter(links.map(|(name, _)| name.to_owned())) {
+                self.entries.remove(name.as_str());
+                self.walk(format!("{name}/"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns true if the link `name` leads to a directory, and following the link cannot lead back to it.
+    fn leads_to_other_directory(&self, name: &str) -> bool {
+        let link = self.path.join(name);
+        let Some(target) = link.canonicalize().ok().filter(|target| target.is_dir()) else {
+            return false;
+        };
+        let mut above = link.ancestors().skip(1).flat_map(Path::canonicalize);
+        above.all(|directory| !directory.starts_with(&target))
+    }
+
+    /// Lists the files below `start`, which is empty or ends with a slash.
+    fn walk(&mut self, start: String) -> Result<()> {
+        let mut pending = vec![start];
         while let Some(prefix) = pending.pop() {
             let directory = self.path.join(&prefix);
             for found in std::fs::read_dir(&directory).at(&directory)? {
@@ -145,9 +175,11 @@ impl Tree {
                 0
             };
         if self.listed_bytes > NAMES_MAX_BYTES {
-            return Err(ArchiveError::Unusable(
-                "the archive has too many files (the limit is about 1.8 million)".to_owned(),
-            ));
+            return Err(ArchiveError::Unusable(format!(
+                "the archive has too many files: the list of the first {} has reached the limit of {} MiB",
+                self.entries.len(),
+                NAMES_MAX_BYTES >> 20
+            )));
         }
         if self.entries.contains_key(name.as_str()) {
             self.repeated.push((name, entry));

@@ -31,9 +31,17 @@ pub(crate) struct Outcome {
     /// The number of blobs that were sent, or that a dry run would send.
     pub(crate) blobs: u64,
     pub(crate) bytes: u64,
-    /// The blobs in another tool's archive that do not match their digests. If there are any, nothing was committed. A
-    /// corrupt blob in a signed snapshot causes an error instead.
-    pub(crate) damaged: BTreeSet<Digest>,
+    /// The blobs in another tool's archive that could not be uploaded. If there are any, nothing was committed. Such a
+    /// blob in a signed snapshot causes an error instead.
+    pub(crate) damaged: BTreeMap<Digest, Damage>,
+}
+
+/// The reason why a blob of an archive cannot be uploaded.
+pub(crate) enum Damage {
+    /// The content does not match the digest.
+    Corrupt,
+    /// Reading the file keeps failing with this error.
+    Unreadable(String),
 }
 
 struct Import<'a> {
@@ -42,7 +50,7 @@ struct Import<'a> {
     options: ImportOptions,
     /// The files whose digests a node or clusterctl has already verified, so that a retry need not hash them again.
     checked: RefCell<BTreeSet<Digest>>,
-    damaged: RefCell<BTreeSet<Digest>>,
+    damaged: RefCell<BTreeMap<Digest, Damage>>,
     sent: Cell<(u64, u64)>,
 }
 
@@ -220,6 +228,23 @@ impl Import<'_> {
         Ok(())
     }
 
+    /// Returns the damage if `error` only affects this blob, so that the other images can be imported without it.
+    async fn damage(&self, digest: Digest, error: ArchiveError) -> Result<Damage, CommandError> {
+        let archive = self.archive.clone();
+        match &error {
+            _ if archive.signature.is_some() => {}
+            ArchiveError::DigestMismatch(_) => return Ok(Damage::Corrupt),
+            ArchiveError::Io { source, .. } => {
+                let is_unreadable = blocking(move || archive.is_unreadable(&digest)).await?;
+                if is_unreadable {
+                    return Ok(Damage::Unreadable(source.to_string()));
+                }
+            }
+            _ => {}
+        }
+        Err(self.archive.blame(error).into())
+    }
+
     async fn stage(&self, needed: Vec<(Digest, NeededBlob)>) -> Result<(), CommandError> {
         let progress = Progress::of_bytes(
             "importing",
@@ -263,10 +288,10 @@ impl Import<'_> {
                     self.sent
                         .update(|(blobs, total)| (blobs + 1, total + bytes));
                 }
-                Err(ArchiveError::DigestMismatch(_)) if self.archive.signature.is_none() => {
-                    self.damaged.borrow_mut().insert(digest);
+                Err(error) => {
+                    let damage = self.damage(digest, error).await?;
+                    self.damaged.borrow_mut().insert(digest, damage);
                 }
-                Err(error) => return Err(self.archive.blame(error).into()),
             }
             Ok(())
         });

@@ -7,18 +7,22 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _};
+use object_store::{GetResult, ObjectMeta, ObjectStore, ObjectStoreExt as _};
 use oci::distribution::{DATABASE_MARKER, DATABASE_REFUSAL, Link, ROOT, blob_path};
 use oci::{Digest, Reference, RepositoryName, Tag};
 
 use crate::error::optional;
 use crate::store::{ByteStream, Document, Source};
+use crate::unreadable::UnreadableFiles;
 use crate::{MirrorError, Result};
 
 const MANIFEST_MAX_BYTES: u64 = 32 << 20;
 const LINKS_AT_ONCE: usize = 16;
 
-pub(crate) struct Storage(pub(crate) Arc<dyn ObjectStore>);
+pub(crate) struct Storage {
+    store: Arc<dyn ObjectStore>,
+    pub(crate) unreadable: Arc<UnreadableFiles>,
+}
 
 /// A tag or manifest revision found in the storage, from which an image is imported.
 pub(crate) struct Root {
@@ -50,10 +54,17 @@ impl From<object_store::Error> for MirrorError {
 }
 
 impl Storage {
+    pub(crate) fn new(store: Arc<dyn ObjectStore>) -> Storage {
+        Storage {
+            unreadable: Arc::new(UnreadableFiles::new(store.clone())),
+            store,
+        }
+    }
+
     async fn directories(&self, below_root: &str) -> Result<Vec<String>> {
         // Report every listing error as unavailable, so that a failed listing is not mistaken for an empty directory.
         let listed = self
-            .0
+            .store
             .list_with_delimiter(Some(&path(below_root)))
             .await
             .map_err(MirrorError::unavailable)?;
@@ -65,18 +76,32 @@ impl Storage {
     }
 
     async fn read(&self, path: &Path, limit_bytes: u64) -> Result<Bytes> {
-        let object = self.0.get(path).await?;
+        let object = self.open(path).await?;
         if object.meta.size > limit_bytes {
             return Err(MirrorError::Invalid(format!(
                 "{path} is larger than {limit_bytes} bytes"
             )));
         }
-        Ok(object.bytes().await?)
+        match object.bytes().await {
+            Ok(bytes) => {
+                self.unreadable.note_readable(path);
+                Ok(bytes)
+            }
+            Err(error) => Err(self.unreadable.classify(path, error).await),
+        }
+    }
+
+    async fn open(&self, path: &Path) -> Result<GetResult> {
+        self.unreadable.check(path)?;
+        match self.store.get(path).await {
+            Ok(object) => Ok(object),
+            Err(error) => Err(self.unreadable.classify(path, error).await),
+        }
     }
 
     pub(crate) async fn check_kind(&self) -> Result<()> {
         match optional(
-            self.0
+            self.store
                 .head(&Path::from(DATABASE_MARKER))
                 .await
                 .map_err(MirrorError::from),
@@ -91,7 +116,7 @@ impl Storage {
     /// Returns the size of all blobs in the storage, including those that no image uses.
     pub(crate) async fn total_bytes(&self) -> Result<u64> {
         let files = self
-            .0
+            .store
             .list(Some(&path("blobs")))
             .map_err(MirrorError::unavailable);
         files
@@ -144,7 +169,7 @@ impl Storage {
     /// Returns all tags and manifest revisions of a repository. Untagged revisions are included because clients may
     /// pull them by digest.
     pub(crate) async fn roots(&self, repository: &str) -> Result<Vec<Root>> {
-        let files = self.0.list(Some(&path(&format!(
+        let files = self.store.list(Some(&path(&format!(
             "repositories/{repository}/_manifests"
         ))));
         let roots = files
@@ -168,8 +193,13 @@ impl Storage {
             (Err(error), _) if error.is_retryable() => return Err(error.clone()),
             (_, Some(tag)) => format!("{}:{tag}", link.repository),
             (Ok((_, digest)), None) => {
-                let exists = optional(self.0.head(&data(digest)).await.map_err(MirrorError::from))?
-                    .is_some();
+                let exists = optional(
+                    self.store
+                        .head(&data(digest))
+                        .await
+                        .map_err(MirrorError::from),
+                )?
+                .is_some();
                 if link.is_leftover(exists) {
                     return Ok(None);
                 }
@@ -222,12 +252,12 @@ impl Source for Storage {
     }
 
     async fn blob(&self, _: &RepositoryName, digest: &Digest) -> Result<ByteStream> {
-        Ok(self
-            .0
-            .get(&data(digest))
-            .await?
-            .into_stream()
-            .map_err(MirrorError::unavailable)
-            .boxed())
+        let (path, unreadable) = (data(digest), self.unreadable.clone());
+        let chunks = self.open(&path).await?.into_stream();
+        let classify = move |error| {
+            let (path, unreadable) = (path.clone(), unreadable.clone());
+            async move { Err(unreadable.classify(&path, error).await) }
+        };
+        Ok(chunks.or_else(classify).boxed())
     }
 }

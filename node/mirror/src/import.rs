@@ -55,6 +55,16 @@ pub fn note_skipped(record: &mut StorageImport, name: &str, reason: &str) {
     }
 }
 
+/// The result of importing one repository.
+#[derive(Default)]
+struct Imported {
+    tags: u64,
+    /// The names of the skipped images, with their errors.
+    skipped: Vec<(String, MirrorError)>,
+    /// The repository's name, if it has manifests but no tags.
+    untagged_repository: Option<String>,
+}
+
 /// Copies a registry's storage into the cluster, unless that was done before.
 pub struct Import {
     local: Local,
@@ -77,7 +87,7 @@ impl Import {
                 registry,
                 subject: crate::age::IMPORT_SUBJECT.to_owned(),
             },
-            storage: Storage(store),
+            storage: Storage::new(store),
             location,
         }
     }
@@ -137,6 +147,7 @@ impl Import {
         if self.is_done()? {
             return Ok(());
         }
+        self.storage.unreadable.clear();
         self.storage.check_kind().await?;
         self.require_room().await?;
         let keeps_times = self
@@ -153,9 +164,11 @@ impl Import {
         let mut imports = stream::iter(names)
             .map(|name| self.repository(&copier, name, keeps_times))
             .buffer_unordered(REPOSITORIES_AT_ONCE);
-        while let Some((tags, skipped)) = imports.try_next().await? {
-            (total.tags, done) = (total.tags + tags, done + 1);
-            for (name, error) in skipped {
+        let mut untagged = Vec::new();
+        while let Some(imported) = imports.try_next().await? {
+            (total.tags, done) = (total.tags + imported.tags, done + 1);
+            untagged.extend(imported.untagged_repository);
+            for (name, error) in imported.skipped {
                 tracing::error!(image = name, %error, "failed to import an image; it is skipped");
                 note_skipped(&mut total, &name, &error.to_string());
             }
@@ -169,7 +182,11 @@ impl Import {
             skipped = total.skipped,
             "imported the previous registry's storage"
         );
-        total.warnings = copier.warnings();
+        if let Some(warning) = oci::distribution::untagged_warning(&untagged) {
+            tracing::warn!("{warning}");
+            total.warnings.push(warning);
+        }
+        total.warnings.extend(copier.warnings());
         // Ignore a rejection: another node that imports the same storage may have finished first.
         self.local
             .propose(resource::put::<Imports>(
@@ -219,23 +236,40 @@ impl Import {
         }
     }
 
-    /// Imports one repository. Returns its number of tags, and the skipped images with their errors.
+    /// Copies an image. If a blob's file fails during its upload, the copy only reports a failed upload. The image is then
+    /// copied again, which fails at once with the file's own error.
+    async fn copy(&self, copier: &Copier<'_>, pair: &Pair, digest: Digest) -> Result<()> {
+        loop {
+            let unreadable = self.storage.unreadable.count();
+            match copier.untagged(pair, digest).await {
+                Err(error)
+                    if error.is_retryable() && self.storage.unreadable.count() > unreadable => {}
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Imports one repository.
     async fn repository(
         &self,
         copier: &Copier<'_>,
         name: String,
         keeps_times: bool,
-    ) -> Result<(u64, Vec<(String, MirrorError)>)> {
+    ) -> Result<Imported> {
         let mut roots = self.storage.roots(&name).await?;
         let Ok(valid) = RepositoryName::parse(&name) else {
-            return Ok((
-                0,
-                roots
-                    .into_iter()
-                    .filter_map(|root| Some((root.name, root.target.err()?)))
-                    .collect(),
-            ));
+            let skipped = roots
+                .into_iter()
+                .filter_map(|root| Some((root.name, root.target.err()?)));
+            return Ok(Imported {
+                skipped: skipped.collect(),
+                ..Imported::default()
+            });
         };
+        let is_untagged = !roots.is_empty()
+            && roots
+                .iter()
+                .all(|root| matches!(root.target, Ok((None, _))));
         let pair = Pair::new(valid.clone(), valid, false);
         // Import tags before untagged revisions, so that a broken image is reported only once, under its tag.
         roots.sort_by_key(|root| matches!(root.target, Ok((None, _))));
@@ -244,7 +278,7 @@ impl Import {
             // Stop if another node has finished the import. Continuing could bring back images that clients have
             // deleted since.
             if self.is_done()? {
-                return Ok((0, Vec::new()));
+                return Ok(Imported::default());
             }
             let copied = match root.target {
                 Ok((None, digest)) if tagged.contains(&digest) => continue,
@@ -252,8 +286,7 @@ impl Import {
                     tagged.insert(digest);
                     let time =
                         Some(Timestamp(root.unix_ms)).filter(|time| keeps_times && time.0 > 0);
-                    copier
-                        .untagged(&pair, digest)
+                    self.copy(copier, &pair, digest)
                         .await
                         .map(|()| tag.map(|tag| (tag, digest, time)))
                 }
@@ -273,7 +306,11 @@ impl Import {
             tags = tags.len(),
             "imported a repository"
         );
-        Ok((tags.len() as u64, skipped))
+        Ok(Imported {
+            tags: tags.len() as u64,
+            skipped,
+            untagged_repository: is_untagged.then_some(name),
+        })
     }
 
     /// Creates the tags in `batch`. Existing tags are left unchanged.

@@ -20,6 +20,7 @@ mod rule_scope;
 pub mod selection;
 mod store;
 pub mod sync;
+mod unreadable;
 
 pub use age::{TAG_TIME_HEADER, dated, known_age, last_change};
 pub use assumed::Assumed;

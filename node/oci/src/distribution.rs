@@ -11,6 +11,21 @@ pub const DATABASE_MARKER: &str = "docker/registry/lockfiles/database-in-use";
 pub const DATABASE_REFUSAL: &str =
     "its tags are in GitLab's database; copy the images with `clusterctl sync`";
 
+/// Returns the warning for repositories that have manifests but no tags, or `None` if there are none. Harbor's storage
+/// looks like this, and has no marker by which it could be refused.
+pub fn untagged_warning(repositories: &[String]) -> Option<String> {
+    let first = repositories.iter().min()?;
+    let subject = match repositories.len() {
+        1 => format!("the repository {first} has"),
+        count => format!("{count} repositories, such as {first}, have"),
+    };
+    Some(format!(
+        "{subject} manifests but no tags. If this is Harbor's storage, the tags are in Harbor's \
+         database, and deleted images may have been imported too; copy the images with a sync rule \
+         instead (deploy/docs/from-harbor.md)"
+    ))
+}
+
 /// Returns the path of a blob's or manifest's content, relative to [`ROOT`].
 pub fn blob_path(digest: &Digest) -> String {
     format!(

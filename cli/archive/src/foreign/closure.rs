@@ -23,6 +23,8 @@ enum Problem {
     Missing(Digest),
     #[error("{0} does not match its digest")]
     Damaged(Digest),
+    #[error("{0} cannot be read: {1}")]
+    Unreadable(Digest, String),
     #[error("{0}: {1}")]
     Invalid(Digest, String),
 }
@@ -56,7 +58,7 @@ pub(super) fn select(
         found,
         damaged,
         content: BTreeMap::new(),
-        warnings: Vec::new(),
+        warnings: found.warnings.clone(),
     };
     let (mut repositories, mut skipped) = (
         BTreeMap::<&RepositoryName, Contents>::new(),
@@ -182,11 +184,19 @@ impl Reader<'_> {
     fn locate(&self, store: &Store, digest: &Digest) -> std::result::Result<Stored, Problem> {
         if self.damaged.contains(digest) {
             return Err(Problem::Damaged(*digest));
+        } else if let Some(error) = self.found.unreadable.get(digest) {
+            return Err(Problem::Unreadable(*digest, error.clone()));
         }
         let location = match store {
-            Store::Layout(prefix) => Some(Location::File(
-                format!("{prefix}{}", layout::blob_path(digest)).into(),
-            )),
+            Store::Layout(prefix) => {
+                let own = Location::File(format!("{prefix}{}", layout::blob_path(digest)).into());
+                let shared = self
+                    .found
+                    .deduplicated
+                    .get(digest)
+                    .filter(|_| own.size(self.files.tree) == Some(0));
+                Some(shared.cloned().unwrap_or(own))
+            }
             Store::Distribution(prefix) => Some(Location::File(
                 format!("{prefix}{}", distribution::blob_path(digest)).into(),
             )),

@@ -1,12 +1,15 @@
 //! Finds the images in the storage directory of Docker's registry (distribution).
 
-use oci::distribution::{Link, blob_path};
+use std::collections::BTreeMap;
+
+use oci::distribution::{Link, blob_path, untagged_warning};
 
 use super::{Found, Root, Store};
 use crate::tree::{Entry, Tree};
 
 pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found) {
     let mut files = tree.files();
+    let mut has_tags = BTreeMap::<&str, bool>::new();
     for (path, entry) in tree.entries() {
         let Some(link) =
             Link::parse(path).filter(|link| super::is_selected(selection, link.repository))
@@ -23,10 +26,7 @@ pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found
                         .iter()
                         .any(|pattern| pattern.starts_with(&format!("{name}/")))
                 {
-                    found.skip(
-                        path,
-                        "the path is a link, which is not followed; import a copy made with cp -aL",
-                    );
+                    found.skip(path, super::UNFOLLOWED_LINK);
                 }
             }
             continue;
@@ -34,12 +34,20 @@ pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found
         let content = files
             .read(path, Link::MAX_BYTES)
             .map_err(|error| error.to_string());
-        match content.and_then(|content| link.read(&content).map_err(|error| error.to_string())) {
-            Ok((.., digest))
-                if link.is_leftover(
-                    tree.size(&format!("{}{}", link.root, blob_path(&digest)))
-                        .is_some(),
-                ) => {}
+        let target =
+            content.and_then(|content| link.read(&content).map_err(|error| error.to_string()));
+        let has_manifest = |digest| {
+            tree.size(&format!("{}{}", link.root, blob_path(digest)))
+                .is_some()
+        };
+        if target
+            .as_ref()
+            .is_ok_and(|(.., digest)| link.is_leftover(has_manifest(digest)))
+        {
+            continue;
+        }
+        *has_tags.entry(link.repository).or_default() |= link.tag.is_some();
+        match target {
             Ok((repository, tag, digest)) => found.roots.push(Root {
                 repository,
                 tag,
@@ -60,4 +68,7 @@ pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found
             ),
         }
     }
+    has_tags.retain(|_, has_tags| !*has_tags);
+    let untagged = Vec::from_iter(has_tags.into_keys().map(str::to_owned));
+    found.warnings.extend(untagged_warning(&untagged));
 }

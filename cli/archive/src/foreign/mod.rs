@@ -9,6 +9,7 @@ mod distribution;
 mod docker;
 mod names;
 mod oci_layout;
+mod zot;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -22,6 +23,9 @@ use crate::content::{Archive, Location};
 use crate::encryption::Identities;
 use crate::tree::Tree;
 use crate::{ArchiveError, Result, layout};
+
+const UNFOLLOWED_LINK: &str =
+    "the path is a link, which is not followed; import a copy made with cp -aL";
 
 /// An image or file that is left out of the import.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
@@ -57,7 +61,12 @@ struct Root {
 struct Found {
     roots: Vec<Root>,
     known: BTreeMap<Digest, Location>,
+    /// The location of the content of each blob that zot has replaced by an empty file in some repositories.
+    deduplicated: BTreeMap<Digest, Location>,
+    /// The error of each blob whose file cannot be read.
+    unreadable: BTreeMap<Digest, String>,
     skipped: Vec<Skipped>,
+    warnings: Vec<String>,
 }
 
 impl Found {
@@ -97,7 +106,7 @@ pub struct Selected {
     pub archive: Archive,
     /// The images that cannot be imported, each with the reason.
     pub skipped: Vec<Skipped>,
-    /// One warning for each multi-platform index that lacks some of its manifests.
+    /// Signs that the source is incomplete, such as a multi-platform index that lacks some of its manifests.
     pub warnings: Vec<String>,
 }
 
@@ -116,7 +125,7 @@ impl Catalog {
                 path.display()
             )))
         };
-        let tree = Tree::open(path, &[], &Identities::default())?;
+        let mut tree = Tree::open(path, &[], &Identities::default())?;
         if tree.size(layout::INVENTORY).is_some() {
             return unusable("this is a signed snapshot; use `clusterctl snapshot import`");
         }
@@ -139,10 +148,15 @@ impl Catalog {
         if tree
             .size(layout::INDEX)
             .or(tree.size(docker::MANIFEST))
-            .is_none()
+            .is_some()
         {
+            zot::skip_all(&tree, &mut found);
+        } else {
             distribution::read(&tree, selection, &mut found);
-            oci_layout::read_nested(&tree, selection, &mut found);
+            if found.roots.is_empty() && found.skipped.is_empty() {
+                tree.follow_directory_links()?;
+            }
+            zot::read(&tree, selection, &mut found);
             if repository.is_some() && !found.roots.is_empty() {
                 return unusable(
                     "--repository cannot be used with a registry's storage directory, whose \
@@ -165,6 +179,11 @@ impl Catalog {
             tree: Arc::new(tree),
             found,
         })
+    }
+
+    /// Records that the file of a blob cannot be read, so that [`Catalog::select`] skips the images that need it.
+    pub fn mark_unreadable(&mut self, digest: Digest, error: String) {
+        self.found.unreadable.insert(digest, error);
     }
 
     /// Reads the manifests to determine which images are complete. Skips images that need a blob listed in `damaged`.

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::{Found, Root, Store, names, parse};
 use crate::Result;
-use crate::layout::{INDEX, MARKER, REF_NAME};
+use crate::layout::{INDEX, REF_NAME};
 use crate::tree::Tree;
 
 const CONTAINERD_NAME: &str = "io.containerd.image.name";
@@ -118,23 +118,4 @@ pub(super) fn read(
         }
     }
     Ok(())
-}
-
-/// Reads the OCI layouts in subdirectories. The path of each subdirectory becomes the repository name.
-pub(super) fn read_nested(tree: &Tree, selection: &airgap::Selection, found: &mut Found) {
-    let directories = tree
-        .entries()
-        .filter_map(|(name, _)| name.strip_suffix(MARKER)?.strip_suffix('/'));
-    let directories = directories.filter(|directory| super::is_selected(selection, directory));
-    for directory in directories.filter(|directory| {
-        !directory
-            .split('/')
-            .any(|component| component.starts_with(['.', '_']))
-    }) {
-        match RepositoryName::parse(directory) {
-            Ok(name) => read(tree, &format!("{directory}/"), Some(&name), found)
-                .unwrap_or_else(|error| found.skip(directory, error)),
-            Err(error) => found.skip(directory, error),
-        }
-    }
 }

@@ -15,6 +15,7 @@ use super::{refused, report};
 use crate::client::{CommandError, Endpoints};
 use crate::output::{Format, printable};
 use crate::transfer;
+use crate::transfer::import::Damage;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -48,9 +49,9 @@ pub(crate) async fn run(
         tags: Vec::new(),
         ..Selection::default()
     };
-    let catalog = Catalog::open(&arguments.path, arguments.repository.as_ref(), &selection)?;
+    let mut catalog = Catalog::open(&arguments.path, arguments.repository.as_ref(), &selection)?;
     let (mut damaged, mut sent) = (BTreeSet::new(), (0, 0));
-    // A corrupt blob is detected only when it is uploaded. In that case, repeat the import without the images that need
+    // A corrupt or unreadable blob is detected only when it is uploaded. In that case, repeat the import without the images that need
     // the blob.
     let (outcome, skipped) = loop {
         let selected = catalog.select(&damaged)?;
@@ -62,7 +63,12 @@ pub(crate) async fn run(
             outcome.report.warnings.extend(selected.warnings);
             break (outcome, selected.skipped);
         }
-        damaged.append(&mut outcome.damaged);
+        for (digest, damage) in outcome.damaged {
+            match damage {
+                Damage::Corrupt => drop(damaged.insert(digest)),
+                Damage::Unreadable(error) => catalog.mark_unreadable(digest, error),
+            }
+        }
     };
     for image in &skipped {
         eprintln!(

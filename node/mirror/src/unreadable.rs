@@ -1,0 +1,137 @@
+//! Tells a file that cannot be read from an outage of its whole store. An import skips the images that need such a file,
+//! but waits for the end of an outage.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::TryStreamExt as _;
+use object_store::path::Path;
+use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _};
+use parking_lot::Mutex;
+
+use crate::{MirrorError, Result};
+
+/// The number of times that a file must fail at the same offset.
+const FAILURES_MIN: usize = 3;
+const PAUSE: Duration = Duration::from_secs(1);
+
+pub(crate) struct UnreadableFiles {
+    store: Arc<dyn ObjectStore>,
+    /// A small file that was read recently. Reading it again shows whether the store works.
+    readable: Mutex<Option<Path>>,
+    /// The error of each file that has been found unreadable.
+    errors: Mutex<HashMap<Path, MirrorError>>,
+}
+
+impl UnreadableFiles {
+    pub(crate) fn new(store: Arc<dyn ObjectStore>) -> UnreadableFiles {
+        UnreadableFiles {
+            store,
+            readable: Mutex::default(),
+            errors: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn note_readable(&self, path: &Path) {
+        *self.readable.lock() = Some(path.clone());
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.errors.lock().len()
+    }
+
+    /// Forgets the unreadable files. Call this after an outage, whose beginning may have caused their errors.
+    pub(crate) fn clear(&self) {
+        self.errors.lock().clear();
+    }
+
+    /// Fails if the file has already been found unreadable.
+    pub(crate) fn check(&self, path: &Path) -> Result<()> {
+        self.errors.lock().get(path).cloned().map_or(Ok(()), Err)
+    }
+
+    /// Converts the error from reading a file. The result is retryable unless the file keeps failing while the store works.
+    pub(crate) async fn classify(&self, path: &Path, error: object_store::Error) -> MirrorError {
+        let error = MirrorError::from(error);
+        if !error.is_retryable() {
+            return error;
+        }
+        let message = format!("failed to read {path}: {error}");
+        if !self.keeps_failing(path).await {
+            return MirrorError::Unavailable(message);
+        }
+        let error = MirrorError::Invalid(message);
+        self.errors.lock().insert(path.clone(), error.clone());
+        error
+    }
+
+    /// Only failures without progress count, because an unreliable network also interrupts the reading of a large file.
+    async fn keeps_failing(&self, path: &Path) -> bool {
+        let (mut offset, mut failures) = (0, 0);
+        while failures < FAILURES_MIN {
+            tokio::time::sleep(PAUSE).await;
+            let before = offset;
+            if self.read_from(path, &mut offset).await.is_ok() || !self.store_works().await {
+                return false;
+            }
+            failures = if offset > before { 1 } else { failures + 1 };
+        }
+        true
+    }
+
+    async fn read_from(&self, path: &Path, offset: &mut u64) -> object_store::Result<()> {
+        let options = GetOptions {
+            range: (*offset > 0).then_some(GetRange::Offset(*offset)),
+            ..GetOptions::default()
+        };
+        let mut chunks = self.store.get_opts(path, options).await?.into_stream();
+        while let Some(chunk) = chunks.try_next().await? {
+            *offset += chunk.len() as u64;
+        }
+        Ok(())
+    }
+
+    async fn store_works(&self) -> bool {
+        let Some(other) = self.readable.lock().clone() else {
+            return false;
+        };
+        async { self.store.get(&other).await?.bytes().await }
+            .await
+            .is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_file_is_unreadable_only_if_it_keeps_failing_while_another_reads() {
+        let (file, other) = (Path::from("file"), Path::from("other"));
+        for (readable, is_unreadable) in [
+            (&[&other][..], true),
+            (&[], false),
+            (&[&file, &other], false),
+        ] {
+            let store = Arc::new(InMemory::new());
+            for path in readable {
+                store.put(path, "content".into()).await.unwrap();
+            }
+            let files = UnreadableFiles::new(store);
+            files.note_readable(&other);
+            let cause = object_store::Error::Generic {
+                store: "test",
+                source: "Input/output error".into(),
+            };
+            let error = files.classify(&file, cause).await;
+            assert!(error.to_string().starts_with("failed to read file: "));
+            assert_eq!(error.is_retryable(), !is_unreadable, "{readable:?}");
+            assert_eq!(files.check(&file).is_err(), is_unreadable);
+            files.clear();
+            assert_eq!(files.count(), 0);
+        }
+    }
+}
