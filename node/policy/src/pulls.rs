@@ -1,7 +1,7 @@
 //! Tracks when each manifest was last pulled. Each node buffers its pulls in memory and writes them to the log in
 //! batches.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,18 +61,19 @@ fn parts(
     repository: &RepositoryName,
     digest: Digest,
 ) -> std::result::Result<Vec<Digest>, ViewError> {
-    let (mut parts, mut seen, mut next) = (vec![digest], BTreeSet::from([digest]), 0);
-    while let Some(part) = parts.get(next) {
-        let listed = query::references(view, repository, part)?.unwrap_or_default();
-        parts.extend(
-            listed
-                .manifests
-                .into_iter()
-                .filter(|child| seen.insert(*child)),
-        );
-        next += 1;
-    }
-    Ok(parts)
+    let closure = query::closure(
+        view,
+        repository,
+        [digest],
+        query::Attachments::None,
+        usize::MAX,
+    )?;
+    let platforms = closure
+        .manifests
+        .into_iter()
+        .map(|(part, ..)| part)
+        .filter(|part| *part != digest);
+    Ok([digest].into_iter().chain(platforms).collect())
 }
 
 /// Returns the pulls of an image and of its platforms that the nodes have written to the log.
