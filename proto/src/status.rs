@@ -16,6 +16,14 @@ pub const BACKLOG_VARIABLE: &str = "ARGOSY_BACKUP_REPORT_BACKLOG";
 /// into slices, each of which is one run of `clusterctl backup verify`.
 pub const SLICE_VARIABLE: &str = "ARGOSY_BACKUP_SLICE_MS";
 
+/// Returns the pod's name if `grpc_address` has the form that the Helm chart uses: `POD.NAME-peers.NAMESPACE.svc...`.
+pub fn pod_at(grpc_address: &str) -> Option<&str> {
+    match grpc_address.split('.').collect::<Vec<_>>()[..] {
+        [pod, service, _namespace, "svc", ..] if service.ends_with("-peers") => Some(pod),
+        _ => None,
+    }
+}
+
 impl StatusReply {
     /// Returns whether the node is in read-only mode, or `None` if it is too old to say.
     pub fn is_read_only(&self) -> Option<bool> {

@@ -66,6 +66,10 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
             plural(blobs, "blob has", "blobs have")
         );
     }
+    if let Some(pod) = proto::status::pod_at(&plan.grpc_address) {
+        print_helm_values(pod, &plan.without);
+        return Ok(());
+    }
     println!(
         "Stop all nodes. Only node {node} may ever be started again. Then run this command on the \
          host of node {node}, as the user that runs the node:"
@@ -78,6 +82,16 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
         print_salvage(&plan);
     }
     Ok(())
+}
+
+fn print_helm_values(pod: &str, without: &[u64]) {
+    // Repeat `--without` for each node, because `helm --set` would split a list at its commas.
+    let flags = String::from_iter(without.iter().map(|node| format!(" --without {node}")));
+    println!(
+        "Follow deploy/docs/kubernetes.md, Recover from quorum loss, and pass these values to \
+         `helm upgrade`:"
+    );
+    println!("    --set offline.pod={pod} --set 'offline.command=recover{flags}'");
 }
 
 fn print_salvage(plan: &Plan) {

@@ -94,6 +94,11 @@ impl Config {
         self.given_keys.contains(key)
     }
 
+    /// Returns true if the node runs in a pod of a StatefulSet, as it does with the Helm chart.
+    pub fn is_pod(&self) -> bool {
+        !self.raw.kubernetes.stateful_set.is_empty()
+    }
+
     /// The scheme and host under which clients know the registry, as far as this node can tell.
     pub fn origin(&self) -> String {
         match self.raw.http.external_url.trim_end_matches('/') {

@@ -37,13 +37,17 @@ pub enum Cause {
     MemoryLimit,
     /// The operator has set `registry.read_only`.
     ReadOnly,
-    /// Anything else, such as a node that is starting or stopping. A cause from a newer version also counts as this.
+    /// Kubernetes has told the pod to stop, and the pod keeps running as long as the cluster needs it.
+    Terminating,
+    /// The pod no longer waits, and is shutting down.
+    Stopping,
+    /// Anything else, such as a node that is starting. A cause from a newer version also counts as this.
     Other,
 }
 
 impl Cause {
     /// Every cause.
-    pub const ALL: [Cause; 13] = [
+    pub const ALL: [Cause; 15] = [
         Cause::LogDiskStalled,
         Cause::Consensus,
         Cause::VoteWithheld,
@@ -56,6 +60,8 @@ impl Cause {
         Cause::ConnectionLimit,
         Cause::MemoryLimit,
         Cause::ReadOnly,
+        Cause::Terminating,
+        Cause::Stopping,
         Cause::Other,
     ];
 
@@ -74,6 +80,8 @@ impl Cause {
             Cause::ConnectionLimit => "connection-limit",
             Cause::MemoryLimit => "memory-limit",
             Cause::ReadOnly => proto::status::READ_ONLY,
+            Cause::Terminating => "terminating",
+            Cause::Stopping => "stopping",
             Cause::Other => "other",
         }
     }

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use consensus::{Formation, Member, RaftNode, RaftOptions};
+use futures::future::OptionFuture;
 use metadata::ids::NodeId;
 use metadata::log::{self, LogError};
 use metadata::profile::NodeProfile;
@@ -39,6 +40,7 @@ use crate::config::Config;
 use crate::grpc;
 use crate::otlp;
 use crate::services::certificates::Keeper;
+use crate::services::handover::Handover;
 use crate::services::journal::restore::Restorer;
 use crate::services::local_socket::LocalSocket;
 use crate::services::membership::Membership;
@@ -72,6 +74,8 @@ pub struct Node {
     pub(crate) membership: Membership,
     pub(crate) bucket: Option<Arc<Restorer>>,
     stopping: Arc<AtomicBool>,
+    /// Is `None` unless the node runs in a pod.
+    handover: Option<Handover>,
     work: Shutdown,
     http: (CancellationToken, JoinHandle<()>),
     grpc: (
@@ -255,6 +259,7 @@ impl Node {
             security,
             stores,
             registry: upper.registry,
+            handover: Handover::in_pod(config, monitor, &membership.autopilot),
             membership,
             bucket,
             stopping,
@@ -323,7 +328,8 @@ impl Node {
     /// Stops in order: not ready, drain requests and uploads, finish tasks, hand leadership over, close.
     pub async fn stop(self) {
         self.stopping.store(true, Ordering::Relaxed);
-        tokio::time::sleep(self.stop_notice).await;
+        let turn = OptionFuture::from(self.handover.as_ref().map(Handover::await_turn));
+        tokio::join!(tokio::time::sleep(self.stop_notice), turn);
         let (http_stop, http) = self.http;
         let drained = tokio::time::Instant::now() + self.drain;
         http_stop.cancel();

@@ -65,6 +65,7 @@ pub(super) fn start(
         refill,
         setup,
         is_read_only: config.raw.registry.read_only,
+        departure: Default::default(),
         work: work.clone(),
     });
     monitor.start();

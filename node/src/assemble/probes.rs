@@ -119,7 +119,7 @@ fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, work: Work) -> Re
     let (monitor, stopping) = (parts.monitor.clone(), stopping.clone());
     let finding = parts.membership.finding.clone();
     // The chart's readiness probe asks about pulls, and it also decides when Kubernetes may stop the next pod.
-    let is_pod = !parts.config.raw.kubernetes.stateful_set.is_empty();
+    let is_pod = parts.config.is_pod();
     Arc::new(move || {
         let found = finding
             .borrow()
@@ -128,7 +128,8 @@ fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, work: Work) -> Re
         let (monitor, is_stopping) = (monitor.clone(), stopping.load(Ordering::Relaxed));
         Box::pin(async move {
             if is_stopping {
-                return Err("stopping".to_owned());
+                let departure = monitor.departure.lock().clone();
+                return Err(departure.map_or_else(|| "stopping".to_owned(), |(_, reason)| reason));
             }
             let reason = match work {
                 Work::All => monitor.unready_reason(&monitor.assess().await),

@@ -86,6 +86,8 @@ impl Pool {
             | Cause::BlobDiskUnwritable
             | Cause::DiskFull
             | Cause::Refilling
+            | Cause::Terminating
+            | Cause::Stopping
             | Cause::Other => true,
         }
     }

@@ -165,12 +165,7 @@ impl Checks {
 
     /// Returns `None` if the state cannot be read, which `findings` reports.
     fn stop_check(&self) -> Option<StopCheck> {
-        let settings = self.autopilot.status().ok()?.settings?;
-        let autopilot_voters = if settings.enabled {
-            settings.max_voters as usize
-        } else {
-            0
-        };
+        let autopilot_voters = stop_check::autopilot_voters(&self.autopilot)?;
         let read = log::read(&*self.raft, |view| {
             Ok((Topology::load(view)?, query::blob_groups(view)?))
         });

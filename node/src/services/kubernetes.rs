@@ -1,6 +1,7 @@
 //! A minimal Kubernetes API client for nodes deployed by the Helm chart. It authenticates with the pod's service
 //! account.
 
+use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
@@ -21,7 +22,12 @@ const LAST_ZONE: &str = "zone";
 /// An error from a request to the Kubernetes API.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// The API sent no usable response, or the pod has no service account.
+    /// The pod's service account is not mounted. The string is the name of the missing file.
+    #[error(
+        "failed to reach the Kubernetes API: {ACCOUNT}/{0} is missing; mount the pod's service account token"
+    )]
+    NoAccount(String),
+    /// The API sent no usable response.
     #[error("failed to reach the Kubernetes API: {0}")]
     Unreachable(String),
     /// The API responded with this error status and message.
@@ -39,10 +45,11 @@ impl ApiError {
     pub(crate) fn is_final(&self) -> bool {
         matches!(
             self,
-            ApiError::Refused(
-                StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN,
-                _
-            )
+            ApiError::NoAccount(_)
+                | ApiError::Refused(
+                    StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN,
+                    _
+                )
         )
     }
 }
@@ -53,8 +60,13 @@ fn unreachable(error: impl std::error::Error) -> ApiError {
 
 async fn account(file: &str) -> Result<String, ApiError> {
     let read = tokio::fs::read_to_string(Path::new(ACCOUNT).join(file)).await;
-    read.map(|text| text.trim().to_owned())
-        .map_err(|error| ApiError::Unreachable(format!("{ACCOUNT}/{file}: {error}")))
+    match read {
+        Ok(text) => Ok(text.trim().to_owned()),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            Err(ApiError::NoAccount(file.to_owned()))
+        }
+        Err(error) => Err(ApiError::Unreachable(format!("{ACCOUNT}/{file}: {error}"))),
+    }
 }
 
 struct Api {

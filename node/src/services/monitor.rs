@@ -8,6 +8,7 @@ use bucket::Bucket;
 use consensus::RaftNode;
 use metadata::log::{self, MetadataLog as _, Ownership};
 use metadata::placement::Topology;
+use parking_lot::Mutex;
 use registry::Registry;
 use replication::Replication;
 use replication::obstacles::{Cause, Obstacle};
@@ -35,6 +36,8 @@ pub(crate) struct Monitor {
     pub(crate) refill: Refill,
     pub(crate) setup: SetupCheck,
     pub(crate) is_read_only: bool,
+    /// The cause and the reason of the obstacle that a pod reports once Kubernetes has told it to stop.
+    pub(crate) departure: Mutex<Option<(Cause, String)>>,
     pub(crate) work: Shutdown,
 }
 
@@ -100,7 +103,9 @@ impl Monitor {
         let read_only = self
             .is_read_only
             .then_some("this node is read-only, because `registry.read_only` is set");
+        let departure = self.departure.lock().clone();
         let all = [
+            departure.map(|(cause, reason)| obstacle(cause, reason, true)),
             self.of_consensus(),
             readiness::of_fence(&self.raft)
                 .map(|reason| obstacle(Cause::BucketFenced, reason, false)),

@@ -31,6 +31,10 @@ pub fn commands(error: &StartupError, config: &Config, command_line: &[String]) 
     if place.is_some_and(|place| place == data) || is_about_the_disk(error) {
         return Vec::new();
     }
+    if config.is_pod() {
+        let page = "# A pod has no shell. See deploy/docs/kubernetes.md, A pod does not start";
+        return vec![page.to_owned()];
+    }
     // RocksDB names its directory, whatever it stumbles over there.
     if let Some(lock) = place.map(|place| place.join("LOCK"))
         && lock.symlink_metadata().is_ok_and(|lock| !lock.is_file())
@@ -82,6 +86,11 @@ pub fn salvage(config: &Config) -> String {
 
 /// How a node whose data the cluster cannot take gets back in.
 pub(crate) fn rejoin(config: &Config) -> String {
+    if config.is_pod() {
+        return "To rejoin: run `argosy salvage` in this pod if the cluster lacks blobs. Then replace the pod's volume \
+                (deploy/docs/kubernetes.md, Replace a volume)"
+            .to_owned();
+    }
     let data = quoted(&config.raw.node.data_dir);
     let last = if config.raw.cluster.enroll {
         "start the node"

@@ -1,5 +1,9 @@
-//! Answers whether any one node may stop, provided that all nodes are ready. `clusterctl health --wait` waits for this.
+//! Answers whether a node may stop. `clusterctl health --wait` asks about any one node while all nodes are ready, and a
+//! terminating pod asks about itself while some nodes may be down.
 
+use std::collections::BTreeSet;
+
+use autopilot::Autopilot;
 use input::plural;
 use metadata::ids::NodeId;
 use metadata::placement::Topology;
@@ -12,6 +16,24 @@ use super::refill::attainable_copies;
 /// With fewer voters, every voter is needed for the quorum.
 const VOTERS_MIN: usize = 3;
 
+/// Returns autopilot's maximum number of voters, or zero if autopilot is off. Returns `None` if the state cannot be read.
+pub(crate) fn autopilot_voters(autopilot: &Autopilot) -> Option<usize> {
+    let settings = autopilot.status().ok()?.settings?;
+    Some(if settings.enabled {
+        settings.max_voters as usize
+    } else {
+        0
+    })
+}
+
+/// Returns true if a cluster with too few voters is about to get enough.
+fn is_growing(voter_sets: &[Vec<NodeId>], autopilot_voters: usize, topology: &Topology) -> bool {
+    let nodes = topology.nodes.values();
+    let candidates =
+        nodes.filter(|node| node.profile.blobs != BlobDuty::Cache && !node.state.is_draining);
+    voter_sets.len() > 1 || candidates.count().min(autopilot_voters) >= VOTERS_MIN
+}
+
 /// Checks whether any one node may stop. `voter_sets` has two sets during joint consensus. `autopilot_voters` is
 /// autopilot's maximum number of voters, or zero if autopilot is off.
 pub(crate) fn check(
@@ -23,14 +45,9 @@ pub(crate) fn check(
     let mut check = StopCheck::default();
     let voters = voter_sets.iter().map(Vec::len).min().unwrap_or(0);
     if voters < VOTERS_MIN {
-        let nodes = topology.nodes.values();
-        let candidates =
-            nodes.filter(|node| node.profile.blobs != BlobDuty::Cache && !node.state.is_draining);
-        let is_growing =
-            voter_sets.len() > 1 || candidates.count().min(autopilot_voters) >= VOTERS_MIN;
-        check.is_permanent = !is_growing;
+        check.is_permanent = !is_growing(voter_sets, autopilot_voters, topology);
         check.reasons.push(format!(
-            "the cluster has {}, so stopping a voter ends the quorum; it needs at least three",
+            "the cluster has {}, so it loses quorum if a voter stops (at least three voters are needed)",
             input::counted(voters as u64, "voter")
         ));
     }
@@ -63,6 +80,54 @@ pub(crate) fn check(
     }
     check.may_stop = check.reasons.is_empty();
     check
+}
+
+/// The nodes that would still work if this node stopped.
+#[derive(Debug, Default)]
+pub(crate) struct Remaining {
+    /// The nodes that have caught up with the leader and reach each other, so that they can elect a new leader.
+    pub(crate) electors: BTreeSet<NodeId>,
+    /// The nodes whose copies of blobs can be read.
+    pub(crate) holders: BTreeSet<NodeId>,
+}
+
+/// Returns the reason why the cluster needs the node `me`, or `None` if that node may stop. It ignores the reasons that
+/// [`check`] reports as permanent, because waiting would not remove them.
+pub(crate) fn need_for(
+    me: NodeId,
+    remaining: &Remaining,
+    voter_sets: &[Vec<NodeId>],
+    autopilot_voters: usize,
+    topology: &Topology,
+    groups: &[BlobGroup],
+) -> Option<String> {
+    for voters in voter_sets.iter().filter(|voters| voters.contains(&me)) {
+        let electors = voters
+            .iter()
+            .filter(|node| remaining.electors.contains(node));
+        let (available, majority) = (electors.count(), voters.len() / 2 + 1);
+        let can_improve =
+            voters.len() >= VOTERS_MIN || is_growing(voter_sets, autopilot_voters, topology);
+        if available < majority && can_improve {
+            return Some(format!(
+                "the quorum needs its vote: {} available, and {majority} are required",
+                plural(available as u64, "other voter is", "other voters are")
+            ));
+        }
+    }
+    let is_elsewhere = |node: &NodeId| *node == NodeId::BUCKET || remaining.holders.contains(node);
+    let only_here = groups.iter().filter(|group| {
+        group.holders.contains(&me)
+            && !group.holders.iter().any(is_elsewhere)
+            && (group.holders.len() > 1 || attainable_copies(topology, group) > 1)
+    });
+    let blobs: u64 = only_here.map(|group| group.held.blobs).sum();
+    (blobs > 0).then(|| {
+        format!(
+            "it has the only available copy of {}",
+            input::counted(blobs, "blob")
+        )
+    })
 }
 
 #[cfg(test)]
@@ -99,6 +164,62 @@ mod tests {
             let voters = [(1..=voters).map(NodeId).collect()];
             let check = check(&voters, autopilot_voters, &topology, &[group]);
             assert_eq!((check.may_stop, check.is_permanent), expected, "{why}");
+        }
+    }
+
+    /// Returns the need for node 1, in a cluster whose voters are the nodes 1 to `voters`.
+    fn need(
+        (voters, autopilot_voters): (u64, usize),
+        remaining: &[u64],
+        (copies, holders): (u32, &[u64]),
+    ) -> String {
+        let (topology, group) = cluster(copies, holders);
+        let nodes = BTreeSet::from_iter(remaining.iter().copied().map(NodeId));
+        let remaining = Remaining {
+            electors: nodes.clone(),
+            holders: nodes,
+        };
+        let sets = [(1..=voters).map(NodeId).collect()];
+        need_for(
+            NodeId(1),
+            &remaining,
+            &sets,
+            autopilot_voters,
+            &topology,
+            &[group],
+        )
+        .unwrap_or_default()
+    }
+
+    #[test]
+    fn a_voter_is_needed_while_the_others_lack_a_majority_that_they_can_reach() {
+        for (why, voters, remaining, is_needed) in [
+            ("all are up", (3, 0), &[2, 3][..], false),
+            ("one of three is down", (3, 0), &[2], true),
+            ("a learner has no vote", (3, 0), &[2, 4], true),
+            ("one of five is down", (5, 0), &[2, 3, 4], false),
+            ("two of five are down", (5, 0), &[2, 3], true),
+            ("two voters for good", (2, 0), &[2], false),
+            ("autopilot will add voters", (1, 5), &[2, 3], true),
+        ] {
+            let need = need(voters, remaining, (2, &[2]));
+            assert_eq!(need.contains("quorum"), is_needed, "{why}");
+        }
+    }
+
+    #[test]
+    fn a_holder_is_needed_while_it_has_the_only_available_copy_and_another_is_possible() {
+        for (why, blobs, is_needed) in [
+            ("another copy is available", (2, &[1, 2][..]), false),
+            ("the other holder is down", (2, &[1, 4]), true),
+            ("repair is under way", (2, &[1]), true),
+            ("one copy by choice", (1, &[1]), false),
+            ("no third holder is possible", (1, &[1, 4]), true),
+            ("in the bucket", (2, &[1, NodeId::BUCKET.0]), false),
+            ("held by others", (2, &[4]), false),
+        ] {
+            let need = need((3, 0), &[2, 3], blobs);
+            assert_eq!(need.contains("copy of 7 blobs"), is_needed, "{why}");
         }
     }
 }

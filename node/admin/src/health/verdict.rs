@@ -9,6 +9,9 @@ use proto::status::{absent_line, differing, differing_replication};
 
 use super::{backlog, edges};
 
+const IN_PODS: &str = "the nodes run in pods, which have no shell; to replace a node, recover from quorum loss or restore, follow \
+                       deploy/docs/kubernetes.md";
+
 /// Builds the health report from this node's status (`own`) and the statuses of the other members that responded.
 pub(crate) fn verdict(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     if !own.is_removed {
@@ -74,6 +77,9 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     note_failed_jobs(&jobs, &mut problems, &mut warnings);
     warnings.extend(backlog::late_warnings(&jobs));
     warnings.extend(missing_copies(speaker, &jobs));
+    if !problems.is_empty() && proto::status::pod_at(&own.grpc_address).is_some() {
+        warnings.push(IN_PODS.to_owned());
+    }
     deduplicate(&mut problems);
     deduplicate(&mut warnings);
     HealthVerdict {

@@ -38,8 +38,9 @@ impl Finding {
                 format!("a node of another cluster is at the address of node {node}")
             }
             Finding::Rival(node, cluster) => format!(
-                "cluster {cluster}, a restored or recovered form of this registry, runs at the \
-                 address of node {node}; stop that cluster, or move it to another address"
+                "the address of node {node} is used by cluster {cluster}, which was created by \
+                 restoring or recovering this registry; stop that cluster, or move it to another \
+                 address"
             ),
             Finding::OtherSecret(node) => format!(
                 "the peer at the address of node {node} has a different secret or CA; this node's \
