@@ -1,7 +1,9 @@
 //! Recovers stored secrets, such as passwords, when a backup is restored into a cluster with a different cluster
 //! secret.
 
-use std::path::PathBuf;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use proto::admin::enrollment_client::EnrollmentClient;
 use proto::admin::{AdoptSecretsRequest, AuthorityRequest};
@@ -9,15 +11,21 @@ use trust::ClusterSecret;
 
 use crate::client::{self, CommandError, Endpoints};
 
+/// A secret file has a few hundred bytes.
+const INPUT_MAX_BYTES: u64 = 64 << 10;
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct OldSecret {
     /// The old cluster's secret or encryption key. It is needed to decrypt the CA that clients trust, and the passwords
-    /// of upstreams, sync rules and webhooks.
+    /// of upstreams, sync rules and webhooks. Pass - to read it from standard input.
     #[arg(long, value_name = "FILE")]
     old_secret_file: Option<PathBuf>,
     /// Do not recover the stored secrets. Used by `argosy init --restore`, which recovers them itself.
     #[arg(long, hide = true)]
     skip_secrets: bool,
+    /// The secret is kept after the first reading, because a pipe can only be read once.
+    #[arg(skip)]
+    loaded: OnceLock<ClusterSecret>,
 }
 
 impl OldSecret {
@@ -27,10 +35,19 @@ impl OldSecret {
 
     /// Loads the secret from `--old-secret-file`. Returns `None` if the flag was not given.
     pub(crate) fn load(&self) -> Result<Option<ClusterSecret>, CommandError> {
-        let secret = self.old_secret_file.as_deref().map(ClusterSecret::load);
-        secret
-            .transpose()
-            .map_err(|error| CommandError::Usage(error.to_string()))
+        let Some(file) = self.old_secret_file.as_deref() else {
+            return Ok(None);
+        };
+        if let Some(secret) = self.loaded.get() {
+            return Ok(Some(secret.clone()));
+        }
+        let secret = if file == Path::new("-") {
+            read_standard_input().map_err(|error| format!("standard input: {error}"))
+        } else {
+            ClusterSecret::load(file).map_err(|error| error.to_string())
+        };
+        let secret = secret.map_err(CommandError::Usage)?;
+        Ok(Some(self.loaded.get_or_init(|| secret).clone()))
     }
 
     /// Returns the earlier secret files that `certs rotate` saved in the directory of `--old-secret-file`, each with
@@ -63,6 +80,14 @@ impl OldSecret {
             old_secret: secret.map(|secret| secret.to_text()).unwrap_or_default(),
         }))
     }
+}
+
+fn read_standard_input() -> Result<ClusterSecret, String> {
+    let text = std::io::read_to_string(std::io::stdin().take(INPUT_MAX_BYTES));
+    ClusterSecret::parse(
+        text.map_err(|error| error.to_string())?
+            .trim_start_matches('\u{feff}'),
+    )
 }
 
 /// Asks the cluster to recover the stored secrets with the old cluster secret. If a secret cannot be decrypted although
