@@ -92,22 +92,25 @@ impl Archive {
             .map_err(|error| self.blame(error))
     }
 
-    /// Returns true if reading a blob fails repeatedly while a manifest can still be read. Such a blob's own file is
-    /// damaged, whereas an outage of the disk would affect both.
+    /// Returns true if reading a blob fails repeatedly while another file can still be read. The fault is then in the
+    /// blob's file, because an outage of the whole disk would make the other file unreadable too.
     pub fn is_unreadable(&self, digest: &Digest) -> bool {
-        let mut manifests = self
-            .inventory
-            .repositories
+        let others = self
+            .locations
             .iter()
-            .flat_map(|repository| &repository.manifests);
-        let Some(other) = manifests.next() else {
+            .filter(|(other, location)| *other != digest && matches!(location, Location::File(_)));
+        let Some((other, _)) = others.min_by_key(|(_, location)| location.size(&self.tree)) else {
             return false;
+        };
+        let fails = |digest| {
+            matches!(
+                self.reader().verify(digest, |_| {}),
+                Err(ArchiveError::Io { .. })
+            )
         };
         (0..READ_ATTEMPTS).all(|_| {
             std::thread::sleep(READ_PAUSE);
-            let read = self.reader().verify(digest, |_| {});
-            matches!(read, Err(ArchiveError::Io { .. }))
-                && self.reader().manifest(&other.digest).is_ok()
+            fails(digest) && !fails(other)
         })
     }
 

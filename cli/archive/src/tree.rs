@@ -69,23 +69,25 @@ impl Tree {
         Ok(tree)
     }
 
-    /// Replaces each link to a directory by the files of that directory. Does nothing for a tar, which must not lead to
-    /// other files of this machine.
-    pub(crate) fn follow_directory_links(&mut self) -> Result<()> {
-        if !self.is_directory() {
-            return Ok(());
+    /// Returns true if the entry `name` is a link that leads to no file, so that it may stand for a directory.
+    pub(crate) fn may_link_to_directory(&self, name: &str) -> bool {
+        let is_other_file = || {
+            self.path
+                .join(name)
+                .metadata()
+                .is_ok_and(|target| !target.is_dir())
+        };
+        self.size(name).is_none() && !(self.is_directory() && is_other_file())
+    }
+
+    /// Replaces the link `name` by the files of the directory to which it leads. Returns false if the link is dangling or
+    /// forms a loop. Also returns false in a tar, whose links must not give access to this machine's files.
+    pub(crate) fn follow_directory_link(&mut self, name: &str) -> Result<bool> {
+        if !self.is_directory() || !self.leads_to_other_directory(name) {
+            return Ok(false);
         }
-        // Each round follows the links that the previous round has found. Any that remain are reported as not followed.
-        for _ in 0..LINKS_MAX {
-            let links = self.entries().filter(|(name, entry)| {
-                !matches!(entry, Entry::File { .. }) && self.leads_to_other_directory(name)
-            });
-            for name in Vec::from_iter(links.map(|(name, _)| name.to_owned())) {
-                self.entries.remove(name.as_str());
-                self.walk(format!("{name}/"))?;
-            }
-        }
-        Ok(())
+        self.entries.remove(name);
+        self.walk(format!("{name}/")).map(|()| true)
     }
 
     /// Returns true if the link `name` leads to a directory, and following the link cannot lead back to it.

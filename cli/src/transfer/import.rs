@@ -228,7 +228,8 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Returns the damage if `error` only affects this blob, so that the other images can be imported without it.
+    /// Classifies an upload's error. Returns the kind of damage if only this blob is affected, so that the import can
+    /// continue without it. Otherwise, and always for a signed snapshot, returns the error.
     async fn damage(&self, digest: Digest, error: ArchiveError) -> Result<Damage, CommandError> {
         let archive = self.archive.clone();
         match &error {

@@ -198,8 +198,9 @@ impl Import {
             .map(drop)
     }
 
-    /// Fails before anything is copied if the blobs that the cluster still lacks cannot fit. The old registry's storage
-    /// is often on the same disk, and a full disk would keep the operator from going back to it.
+    /// Fails if there is too little disk space for the blobs that remain to be imported. This check runs before
+    /// anything is copied, because the old registry often uses the same disk. If the import filled that disk, the
+    /// operator could not switch back to the old registry.
     async fn require_room(&self) -> Result<()> {
         let registry = &self.local.registry;
         // The total size includes unused blobs. If it fits, so does the import. Otherwise, count only the blobs in use.
@@ -236,8 +237,8 @@ impl Import {
         }
     }
 
-    /// Copies an image. If a blob's file fails during its upload, the copy only reports a failed upload. The image is then
-    /// copied again, which fails at once with the file's own error.
+    /// Copies an image. If a file turns out to be unreadable during its upload, the copier returns a retryable upload
+    /// error, which hides the cause. A second attempt then fails at once with the file's error, which is not retryable.
     async fn copy(&self, copier: &Copier<'_>, pair: &Pair, digest: Digest) -> Result<()> {
         loop {
             let unreadable = self.storage.unreadable.count();

@@ -1,5 +1,5 @@
-//! Tells a file that cannot be read from an outage of its whole store. An import skips the images that need such a file,
-//! but waits for the end of an outage.
+//! Distinguishes an unreadable file from an outage of the whole store. An import skips the images that need an
+//! unreadable file, but waits for the end of an outage.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::{MirrorError, Result};
 
-/// The number of times that a file must fail at the same offset.
+/// A file counts as unreadable after this many failed reads at the same offset.
 const FAILURES_MIN: usize = 3;
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -41,7 +41,7 @@ impl UnreadableFiles {
         self.errors.lock().len()
     }
 
-    /// Forgets the unreadable files. Call this after an outage, whose beginning may have caused their errors.
+    /// Forgets the unreadable files. Call this before each attempt, because an outage may have caused their errors.
     pub(crate) fn clear(&self) {
         self.errors.lock().clear();
     }
@@ -66,7 +66,8 @@ impl UnreadableFiles {
         error
     }
 
-    /// Only failures without progress count, because an unreliable network also interrupts the reading of a large file.
+    /// Returns true if the file fails repeatedly at one offset while the store works. A read that makes progress resets
+    /// the count, because an unreliable network can also interrupt the reading of a large file.
     async fn keeps_failing(&self, path: &Path) -> bool {
         let (mut offset, mut failures) = (0, 0);
         while failures < FAILURES_MIN {

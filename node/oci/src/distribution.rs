@@ -12,7 +12,7 @@ pub const DATABASE_REFUSAL: &str =
     "its tags are in GitLab's database; copy the images with `clusterctl sync`";
 
 /// Returns the warning for repositories that have manifests but no tags, or `None` if there are none. Harbor's storage
-/// looks like this, and has no marker by which it could be refused.
+/// looks like this. Unlike GitLab's, it has no marker file, so the import cannot recognise and refuse it.
 pub fn untagged_warning(repositories: &[String]) -> Option<String> {
     let first = repositories.iter().min()?;
     let subject = match repositories.len() {

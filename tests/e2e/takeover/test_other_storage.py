@@ -108,7 +108,10 @@ def test_linked_repositories_of_zot_are_followed_or_reported(tmp_path):
     (root / "ml/deep").symlink_to((root / "ml/deep").rename(tmp_path / "third"))
     (root / "ml").symlink_to((root / "ml").rename(tmp_path / "second"))
     (root / "team/app/oci-layout").unlink()
+    (root / "config.json").symlink_to(__file__)
     with one_node() as node:
+        admin(node, "import", root, "--repos", "*/er")
+        assert catalog(node) == {"ml/deep/er"}
         admin(node, "import", root)
         assert catalog(node) == {"team/app", "ml/model", "ml/deep/er"}
 
@@ -121,7 +124,8 @@ def test_linked_repositories_of_zot_are_followed_or_reported(tmp_path):
         admin(node, "import", root, "--repos", "team/*")
 
         write_zot(root / "team/app", "inner")
-        assert "skipped inner: " in refused(node, "import", root / "team/app", "--repository", "outer")
+        done = attempt(node, "import", root / "team/app", "--repository", "outer")
+        assert (done.returncode, "such as inner, are not imported" in done.stderr) == (0, True)
 
 
 def test_empty_files_of_zot_get_their_content_from_other_repositories(tmp_path):

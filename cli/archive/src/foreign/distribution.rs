@@ -20,12 +20,7 @@ pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found
                 && let Some((_, below)) = path.split_once("repositories/")
             {
                 let name = below.split("/_manifests").next().unwrap_or_default();
-                if super::is_selected(selection, name)
-                    || selection
-                        .repositories
-                        .iter()
-                        .any(|pattern| pattern.starts_with(&format!("{name}/")))
-                {
+                if super::may_select_below(selection, name) {
                     found.skip(path, super::UNFOLLOWED_LINK);
                 }
             }

@@ -61,7 +61,7 @@ struct Root {
 struct Found {
     roots: Vec<Root>,
     known: BTreeMap<Digest, Location>,
-    /// The location of the content of each blob that zot has replaced by an empty file in some repositories.
+    /// zot replaces duplicates of a blob by empty files. This map gives the file that has the content.
     deduplicated: BTreeMap<Digest, Location>,
     /// The error of each blob whose file cannot be read.
     unreadable: BTreeMap<Digest, String>,
@@ -92,6 +92,16 @@ fn is_selected(selection: &Selection, repository: &str) -> bool {
         || patterns
             .iter()
             .any(|pattern| oci::glob_matches(pattern, &name))
+}
+
+/// Returns true if `selection` may include the repository `name`, or a repository whose name starts with `name/`.
+fn may_select_below(selection: &Selection, name: &str) -> bool {
+    let directory = format!("{}/", name.to_ascii_lowercase());
+    let may_match = |pattern: &String| match pattern.split_once('*') {
+        Some((literal, _)) => literal.starts_with(&directory) || directory.starts_with(literal),
+        None => pattern.starts_with(&directory),
+    };
+    is_selected(selection, name) || selection.repositories.iter().any(may_match)
 }
 
 /// The list of the images found in an archive that another tool wrote.
@@ -150,11 +160,11 @@ impl Catalog {
             .or(tree.size(docker::MANIFEST))
             .is_some()
         {
-            zot::skip_all(&tree, &mut found);
+            found.warnings.extend(zot::nested_warning(&tree));
         } else {
             distribution::read(&tree, selection, &mut found);
             if found.roots.is_empty() && found.skipped.is_empty() {
-                tree.follow_directory_links()?;
+                zot::follow_links(&mut tree, selection, &mut found);
             }
             zot::read(&tree, selection, &mut found);
             if repository.is_some() && !found.roots.is_empty() {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use airgap::Selection;
 use oci::{Digest, RepositoryName};
 
-use super::{Found, UNFOLLOWED_LINK, is_selected, oci_layout};
+use super::{Found, UNFOLLOWED_LINK, is_selected, may_select_below, oci_layout};
 use crate::content::Location;
 use crate::layout::{INDEX, MARKER};
 use crate::tree::{Entry, Tree};
@@ -12,17 +13,41 @@ use crate::tree::{Entry, Tree};
 /// The databases that zot keeps in its root directory, unless its configuration turns them off.
 const ROOT_FILES: [&str; 2] = ["cache.db", "meta.db"];
 /// The root directory of zot's packages and container images, as a tar names it.
-const DEFAULT_ROOT: &str = "var/lib/zot";
+const DEFAULT_ROOT: &str = "var/lib/zot/";
+/// The maximum number of links that are followed on the way to one repository.
+const LINK_DEPTH_MAX: usize = 8;
+
+/// Adds the files of the selected repositories that are links to other directories.
+pub(super) fn follow_links(tree: &mut Tree, selection: &Selection, found: &mut Found) {
+    // Each round follows the links that the previous round has found.
+    for _ in 0..LINK_DEPTH_MAX {
+        let mut has_followed = false;
+        for name in Vec::from_iter(links(tree, "", selection).map(str::to_owned)) {
+            match tree.follow_directory_link(&name) {
+                Ok(is_followed) => has_followed |= is_followed,
+                Err(error) => found.skip(name, error),
+            }
+        }
+        if !has_followed {
+            return;
+        }
+    }
+}
 
 /// Reads the OCI layouts in subdirectories. The path of a layout below zot's root directory is its repository's name.
-pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found) {
+pub(super) fn read(tree: &Tree, selection: &Selection, found: &mut Found) {
     let layouts = layouts(tree);
     if layouts.is_empty() {
         return;
     }
+    let root = root_in_tar(tree, &layouts);
+    found
+        .warnings
+        .extend(naming_warning(tree, &layouts).filter(|_| root.is_none()));
+    let root = root.unwrap_or_default();
     for directory in &layouts {
-        let name = name_of(tree, directory);
-        if !is_selected(selection, name) {
+        let name = &directory[root.len()..];
+        if is_internal(name) || !is_selected(selection, name) {
             continue;
         }
         match RepositoryName::parse(name) {
@@ -33,19 +58,20 @@ pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found
             Err(error) => found.skip(name, error),
         }
     }
-    skip_links(tree, selection, found);
+    for name in links(tree, root, selection) {
+        found.skip(name, UNFOLLOWED_LINK);
+    }
     find_deduplicated(tree, found);
-    found.warnings.extend(naming_warning(tree, &layouts));
 }
 
-/// Reports the layouts in the subdirectories of a source that is a layout or a `docker save` archive itself.
-pub(super) fn skip_all(tree: &Tree, found: &mut Found) {
-    for directory in layouts(tree) {
-        found.skip(
-            directory,
-            "this OCI layout lies inside another archive; import it separately",
-        );
-    }
+/// Returns a warning if a source that is itself a layout or a `docker save` tar has more layouts in subdirectories.
+pub(super) fn nested_warning(tree: &Tree) -> Option<String> {
+    let first = layouts(tree)
+        .into_iter()
+        .find(|directory| !is_internal(directory))?;
+    Some(format!(
+        "the OCI layouts in subdirectories, such as {first}, are not imported; import them separately"
+    ))
 }
 
 /// Returns the directories that contain a layout. A layout that has lost its marker is recognised by its index.
@@ -58,9 +84,7 @@ fn layouts(tree: &Tree) -> BTreeSet<&str> {
         let (directory, file) = path.rsplit_once('/')?;
         (file == MARKER || (file == INDEX && with_blobs.contains(directory))).then_some(directory)
     });
-    directories
-        .filter(|directory| !is_internal(name_of(tree, directory)))
-        .collect()
+    directories.collect()
 }
 
 /// Returns true for zot's own directories, such as `.sync` and `_trivy`.
@@ -69,18 +93,32 @@ fn is_internal(name: &str) -> bool {
         .any(|component| component.starts_with(['.', '_']))
 }
 
-/// Returns `path` without zot's root directory, which a tar may include.
-fn name_of<'p>(tree: &Tree, path: &'p str) -> &'p str {
-    let is_root = |directory: &str| {
-        let has = |file: &&str| tree.size(&format!("{directory}/{file}")).is_some();
-        directory == DEFAULT_ROOT || ROOT_FILES.iter().any(has)
+/// Returns the path of zot's root directory in a tar, which is empty or ends with a slash. Returns `None` if no directory
+/// above all layouts looks like the root, or if the source is no tar.
+fn root_in_tar<'t>(tree: &Tree, layouts: &BTreeSet<&'t str>) -> Option<&'t str> {
+    let first = layouts.first().filter(|_| !tree.is_directory())?;
+    let is_root = |directory: &&str| {
+        let has = |file: &&str| tree.size(&format!("{directory}{file}")).is_some();
+        (*directory == DEFAULT_ROOT || ROOT_FILES.iter().any(has))
+            && layouts.iter().all(|layout| layout.starts_with(directory))
     };
-    let mut splits = path
-        .rmatch_indices('/')
-        .map(|(at, _)| (&path[..at], &path[at + 1..]));
-    splits
-        .find(|(directory, _)| is_root(directory))
-        .map_or(path, |(_, name)| name)
+    let above = first.match_indices('/').map(|(at, _)| &first[..=at]);
+    [""].into_iter().chain(above).find(is_root)
+}
+
+/// Returns the paths, relative to `root`, of the links that may lead to selected repositories.
+fn links<'t>(
+    tree: &'t Tree,
+    root: &'t str,
+    selection: &'t Selection,
+) -> impl Iterator<Item = &'t str> {
+    let links = tree.entries().filter(|(path, entry)| {
+        !matches!(entry, Entry::File { .. })
+            && blob_at(path).is_none()
+            && tree.may_link_to_directory(path)
+    });
+    let names = links.filter_map(move |(path, _)| path.strip_prefix(root));
+    names.filter(|name| !is_internal(name) && may_select_below(selection, name))
 }
 
 /// Returns the layout's directory and the digest, if `path` is a blob's file.
@@ -89,28 +127,8 @@ fn blob_at(path: &str) -> Option<(&str, Digest)> {
     Some((directory, Digest::parse(&rest.replacen('/', ":", 1)).ok()?))
 }
 
-/// Reports the links that may stand for repositories. They remain in a tar, and in a directory if their target is gone.
-fn skip_links(tree: &Tree, selection: &airgap::Selection, found: &mut Found) {
-    for (path, entry) in tree.entries() {
-        if matches!(entry, Entry::File { .. })
-            || tree.size(path).is_some()
-            || blob_at(path).is_some()
-        {
-            continue;
-        }
-        let (name, patterns) = (name_of(tree, path), &selection.repositories);
-        let is_wanted = is_selected(selection, name)
-            || patterns
-                .iter()
-                .any(|pattern| pattern.starts_with(&format!("{name}/")));
-        if is_wanted && !is_internal(name) {
-            found.skip(name, UNFOLLOWED_LINK);
-        }
-    }
-}
-
-/// In a bucket, zot keeps a shared blob in one repository, and leaves an empty file in the others. The repository with
-/// the content need not be selected.
+/// Finds the content of deduplicated blobs. In a bucket, zot keeps a shared blob in one repository, and leaves an empty
+/// file in the others. All repositories are searched, even those that `--repos` excludes.
 fn find_deduplicated(tree: &Tree, found: &mut Found) {
     let blobs = || {
         let paths = tree.entries().map(|(path, _)| path);
@@ -130,16 +148,15 @@ fn find_deduplicated(tree: &Tree, found: &mut Found) {
     }
 }
 
-/// Shows the names if all repositories of a tar lie in one directory, which may be zot's root or a namespace.
+/// Returns a warning if all repositories of a tar are in one top-level directory. That directory becomes part of their
+/// names, which is wrong if it is zot's root directory.
 fn naming_warning(tree: &Tree, layouts: &BTreeSet<&str>) -> Option<String> {
-    let first = layouts.first()?;
+    let first = layouts.iter().find(|path| !is_internal(path))?;
     let (top, _) = first.split_once('/')?;
-    let has_root =
-        name_of(tree, first) != *first || ROOT_FILES.iter().any(|file| tree.size(file).is_some());
     let is_shared = layouts
         .iter()
         .all(|path| path.split('/').next() == Some(top));
-    (!tree.is_directory() && !has_root && is_shared).then(|| {
+    (!tree.is_directory() && is_shared).then(|| {
         format!(
             "the repositories are named after their paths in the tar, such as {first}; if {top} is not \
              a part of their names, make the tar from inside zot's root directory"

@@ -51,8 +51,8 @@ pub(crate) async fn run(
     };
     let mut catalog = Catalog::open(&arguments.path, arguments.repository.as_ref(), &selection)?;
     let (mut damaged, mut sent) = (BTreeSet::new(), (0, 0));
-    // A corrupt or unreadable blob is detected only when it is uploaded. In that case, repeat the import without the images that need
-    // the blob.
+    // A corrupt or unreadable blob is detected only when it is uploaded. In that case, repeat the import without the
+    // images that need the blob.
     let (outcome, skipped) = loop {
         let selected = catalog.select(&damaged)?;
         let mut outcome =
