@@ -1,7 +1,7 @@
 # The guide is deploy/docs/kubernetes.md.
 
 image:
-  # Required. Build the image with deploy/build/image, and keep it in another registry than this one.
+  # Required. Keep the image in another registry than this one, or preload it on the machines.
   repository: ""
   # Empty: the chart's appVersion.
   tag: ""
@@ -40,7 +40,7 @@ tls:
   existingSecret: ""
 
 # Any keys of deploy/docs/configuration.md, by section. Keys that the chart sets are refused.
-# The chart moves the keys of a bucket or backup store, given here or in extraEnv, to a Secret.
+# The chart moves passwords, access keys and webhooks, given here or in extraEnv, to a Secret.
 config:
   registry:
     # Keeps pulls working without a quorum. A tag may then be stale.
@@ -65,6 +65,22 @@ service:
   annotations: {}
   # More fields of the Service's spec, such as externalTrafficPolicy.
   spec: {}
+
+# An HTTPRoute of the Gateway API. The Gateway terminates TLS, so it needs a certificate for `host`.
+httpRoute:
+  enabled: false
+  # The Gateways to attach to, each with a name, and optionally a namespace and a sectionName.
+  parentRefs: []
+  host: ""
+  annotations: {}
+  # "0s" turns the route's timeout off, because a layer may take hours. Empty: the controller's default.
+  timeout: 0s
+  # If the pods serve TLS, the chart also renders a BackendTLSPolicy.
+  backendTLS:
+    # A name in the pods' certificate. Empty: the route's host.
+    hostname: ""
+    # A ConfigMap whose key `ca.crt` holds the CA of that certificate. Empty: the controller's public CAs.
+    caConfigMap: ""
 
 ingress:
   enabled: false
@@ -94,8 +110,17 @@ shutdown:
   noticeSeconds: 5
   # It then waits this long for transfers in flight.
   drainSeconds: 20
-  # A pod that was scaled away then has this long to hand over its vote and its blobs.
+  # The pod may also keep running for this long while the cluster needs its vote or its blobs.
   handoverSeconds: 3600
+
+# Do not form a new cluster, but wait for `clusterctl backup restore` or `bucket restore`. Needs `replicas: 1`.
+awaitRestore: false
+
+# Stops all pods, and runs one `argosy` command on the volume of one pod, in a Job. Clear both values afterwards.
+offline:
+  pod: ""
+  # The arguments, separated by spaces, such as "recover --without 2 --without 3".
+  command: ""
 
 startupProbe:
   httpGet: {path: /healthz, port: registry}
@@ -147,7 +172,7 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 
-# For the nodes, and for the Job that creates the Secrets.
+# For the nodes, and for the Jobs.
 podLabels: {}
 podAnnotations: {}
 extraEnv: []

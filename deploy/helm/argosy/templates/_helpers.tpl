@@ -16,6 +16,15 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 
+{{/*
+The release's Prometheus job. The alert rules group by job, and expect it to start with "argosy". A label's value has at
+most 63 characters, so a longer name ends in its hash.
+*/}}
+{{- define "argosy.job" -}}
+{{- $job := printf "argosy.%s.%s" .Release.Namespace .Release.Name -}}
+{{ if gt (len $job) 63 }}{{ trunc 55 $job }}-{{ sha256sum $job | trunc 7 }}{{ else }}{{ $job }}{{ end }}
+{{- end }}
+
 {{/* The DNS domain of the pods. */}}
 {{- define "argosy.domain" -}}
 {{ include "argosy.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
@@ -34,19 +43,31 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 
 {{/*
-Moves the keys of buckets and backup stores out of `config.bucket` and `extraEnv`. Returns JSON: the `moved` keys of
-`config.bucket`, the pods' further `env`, and the `data` of the Secret to which that refers.
+Moves secrets out of `config` and `extraEnv`. Returns JSON: the `moved` keys of `config` as "section.key", the pods'
+additional `env` entries, and the `data` of the Secret that those entries refer to.
 */}}
 {{- define "argosy.storage" -}}
-{{- /* `options` may hold a session token or a service account's key. */}}
-{{- $moved := pick (.Values.config.bucket | default dict) "access_key_id" "secret_access_key" "options" }}
+{{- /* `bucket.options` may hold a session token, and a webhook's URL or headers may hold a token. */}}
+{{- $secret := list "bucket.access_key_id" "bucket.secret_access_key" "bucket.options" "mirror.username" "mirror.password" "notifications.endpoints" }}
+{{- $secretName := "(?i)KEY|SECRET|TOKEN|PASSWORD|OPTIONS|HEADERS|ENDPOINTS|CONNECTION_STRING|CREDENTIAL|USERNAME|^REGISTRY_[A-Z]+$" }}
+{{- /* A URL with a login or a signature, or an argument such as --password=VALUE. */}}
+{{- $secretValue := `(?i):[^/"\s]*@|://[^/"\s]*@|://[^"\s]*\?|--[a-z-]*(password|token)` }}
+{{- $moved := dict }}
+{{- range $section, $keys := .Values.config }}
+  {{- range $key, $value := $keys }}
+    {{- $path := printf "%s.%s" $section $key }}
+    {{- if or (has $path $secret) (regexMatch $secretValue (toJson $value)) }}
+      {{- $_ := set $moved $path $value }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 {{- $given := .Values.extraEnv | default list }}
 {{- $names := list }}
 {{- range $given }}{{ $names = append $names .name }}{{ end }}
 {{- $data := dict }}
 {{- $env := list }}
-{{- range $key, $value := $moved }}
-  {{- $name := printf "ARGOSY__BUCKET__%s" (upper $key) }}
+{{- range $path, $value := $moved }}
+  {{- $name := printf "ARGOSY__%s" ($path | replace "." "__" | upper) }}
   {{- if and $value (not (has $name $names)) }}
     {{- $_ := set $data $name (include "argosy.toml" $value | b64enc) }}
     {{- $env = append $env (dict "name" $name) }}
@@ -54,7 +75,7 @@ Moves the keys of buckets and backup stores out of `config.bucket` and `extraEnv
 {{- end }}
 {{- range $given }}
   {{- $value := .value | default "" | toString }}
-  {{- $isKey := regexMatch "^(AWS|AZURE|GOOGLE|ARGOSY__BUCKET|REGISTRY_STORAGE)_.*(KEY|SECRET|TOKEN|OPTIONS)" .name }}
+  {{- $isKey := or (and (regexMatch $secretName .name) (not (regexMatch "_(MS|FILE)$" .name))) (regexMatch $secretValue $value) }}
   {{- /* Kubernetes expands $(NAME) and $$ only in a pod spec. */}}
   {{- if and $isKey $value (not (regexMatch `\$\([\w.-]+\)` (replace "$$" "" $value))) }}
     {{- $_ := set $data .name (replace "$$" "$" $value | b64enc) }}
@@ -122,7 +143,7 @@ subjects: [{{ merge (dict "kind" "ServiceAccount" "name" ($account.name | defaul
 {{- end }}
 
 {{- define "argosy.scheme" -}}
-{{ if or .Values.tls.existingSecret (dig "acme" "domains" "" .Values.config) }}https{{ else }}http{{ end }}
+{{ if or .Values.tls.existingSecret (dig "acme" "domains" "" .Values.config) (dig "tls" "hosts" "" .Values.config) (dig "tls" "certificate_file" "" .Values.config) }}https{{ else }}http{{ end }}
 {{- end }}
 
 {{/* The settings that must agree with the pod spec, as YAML. */}}

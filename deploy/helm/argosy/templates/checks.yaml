@@ -24,6 +24,10 @@
   {{- fail "serviceAccount.name names an existing account, which the chart does not annotate; set only one of name and annotations" }}
 {{- end }}
 
+{{- if and .Values.awaitRestore (ne $replicas 1) }}
+  {{- fail "awaitRestore needs replicas=1; set it to false when you scale up after the restore" }}
+{{- end }}
+
 {{- if not (has (int .Values.scaleDownTo) (list 0 $replicas)) }}
   {{- fail "scaleDownTo differs from replicas; reset it to 0" }}
 {{- end }}

@@ -5,7 +5,8 @@ scale-up can form a second cluster. Later, an empty pod asks the others for a no
 {{- $name := include "argosy.name" . }}
 {{- $config := deepCopy .Values.config }}
 {{- range (include "argosy.storage" . | fromJson).moved }}
-  {{- $_ := unset $config.bucket . }}
+  {{- $path := splitList "." . }}
+  {{- $_ := unset (get $config (first $path)) (last $path) }}
 {{- end }}
 {{- $members := list }}
 {{- range until (int .Values.replicas) }}
@@ -23,7 +24,7 @@ data:
   {{- range $ordinal, $member := $members }}
   {{- $pod := printf "%s-%d" $name $ordinal }}
   {{- $node := hasKey $.Values.nodeIds $pod | ternary (dict "id" $member.id) (dict "pod_name" $pod) }}
-  {{- $own := dict "node" $node "cluster" (dict "members" $members "wait_for_init" (gt $ordinal 0)) }}
+  {{- $own := dict "node" $node "cluster" (dict "members" $members "wait_for_init" (or (gt $ordinal 0) (not (empty $.Values.awaitRestore)))) }}
   {{- /* A pod of version 0.2.0 may restart with this file. New pods get the level from their environment. */}}
   {{- if eq (dig "registry" "read_level" "" $.Values.config) "tags" }}
   {{- $_ := set $own "registry" (dict "read_level" "available") }}

@@ -9,7 +9,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
-  jobLabel: app.kubernetes.io/name
+  jobLabel: argosy-job
   selector:
     matchLabels: {{- include "argosy.selector" . | nindent 6 }}
   endpoints:

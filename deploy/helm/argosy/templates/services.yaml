@@ -25,6 +25,7 @@ metadata:
   name: {{ include "argosy.name" . }}-peers
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "argosy.labels" . | nindent 4 }}
+    argosy-job: {{ include "argosy.job" . }}
 spec:
   clusterIP: None
   # Nodes must find each other to become ready.

@@ -8,7 +8,7 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "argosy.labels" . | nindent 4 }}
 spec:
-  replicas: {{ .Values.replicas }}
+  replicas: {{ if (.Values.offline | default dict).pod }}0{{ else }}{{ .Values.replicas }}{{ end }}
   serviceName: {{ $name }}-peers
   # No pod is ready before all have started. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
@@ -65,22 +65,7 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            - name: NODE_NAME
-              valueFrom:
-                fieldRef: {fieldPath: spec.nodeName}
-            - name: ARGOSY_CONFIG
-              value: /etc/argosy/config/$(POD_NAME).toml
-            {{- range $key, $value := include "argosy.settings" . | fromYaml }}
-            - name: ARGOSY__{{ $key | replace "." "__" | upper }}
-              value: {{ quote $value }}
-            {{- end }}
-            {{- if eq (dig "registry" "read_level" "" .Values.config) "tags" }}
-            - name: ARGOSY__REGISTRY__READ_LEVEL
-              value: tags
-            {{- end }}
-            {{- with $storage.env }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            {{- include "argosy.env" . | nindent 12 }}
           ports:
             - {name: registry, containerPort: 5000}
             - {name: peer, containerPort: 5100}
@@ -92,42 +77,8 @@ spec:
           {{- end }}
           {{- pick .Values "readinessProbe" "resources" "securityContext" | toYaml | nindent 10 }}
           terminationMessagePolicy: FallbackToLogsOnError
-          volumeMounts:
-            - {name: data, mountPath: /data}
-            - {name: run, mountPath: /run/argosy}
-            - {name: tmp, mountPath: /tmp}
-            - {name: config, mountPath: /etc/argosy/config, readOnly: true}
-            - {name: cluster, mountPath: /etc/argosy/cluster, readOnly: true}
-            {{- if .Values.auth.enabled }}
-            - {name: admin, mountPath: /etc/argosy/admin, readOnly: true}
-            {{- end }}
-            {{- if .Values.tls.existingSecret }}
-            - {name: tls, mountPath: /etc/argosy/tls, readOnly: true}
-            {{- end }}
-            {{- with .Values.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
-      volumes:
-        - name: run
-          emptyDir: {}
-        - name: tmp
-          emptyDir: {}
-        - name: config
-          configMap: {name: {{ $name }}}
-        # 288 is mode 0440, the only one with group access that a node accepts.
-        - name: cluster
-          secret: {secretName: {{ include "argosy.clusterSecret" . | quote }}, defaultMode: 288}
-        {{- if .Values.auth.enabled }}
-        - name: admin
-          secret: {secretName: {{ include "argosy.adminSecret" . | quote }}, defaultMode: 288}
-        {{- end }}
-        {{- with .Values.tls.existingSecret }}
-        - name: tls
-          secret: {secretName: {{ quote . }}, defaultMode: 288}
-        {{- end }}
-        {{- with .Values.extraVolumes }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+          volumeMounts: {{- include "argosy.mounts" . | nindent 12 }}
+      volumes: {{- include "argosy.volumes" . | nindent 8 }}
   # Immutable, so it carries no version labels.
   volumeClaimTemplates:
     - apiVersion: v1
