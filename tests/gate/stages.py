@@ -157,7 +157,13 @@ def full(marks: str) -> tuple[Stage, ...]:
             ("optimised",),
         ),
         under_load(
-            "e2e", "features with real clients, packages and Kubernetes", pytest(E2E, f"{marks} and not faults", 4)
+            "e2e", "features with real clients and packages", pytest(E2E, f"{marks} and not (faults or kubernetes)", 4)
+        ),
+        under_load(
+            "kubernetes",
+            "the chart on three machines",
+            pytest(E2E, f"{marks} and kubernetes", 2),
+            ("releases", "optimised"),
         ),
         under_load(
             "scenarios", "scenarios, four at a time", pytest("tests/clients", f"{marks} and not alone", 4, "load")

@@ -37,6 +37,9 @@ class Kubernetes:
     def get(self, *words: str) -> Any:
         return json.loads(self.kubectl("get", *words, "-o", "json"))
 
+    def create(self, *objects: Any) -> None:
+        self.kubectl("create", "--filename=-", stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
+
     def restricted_namespace(self, name: str) -> "Kubernetes":
         """A new namespace that enforces the `restricted` Pod Security level."""
         self.kubectl("create", "namespace", name)

@@ -2,12 +2,13 @@
 
 import base64
 import json
+import re
 import tomllib
 
 import pytest
 import yaml
 
-from e2e.kubernetes.release import CHART, IMAGE
+from e2e.kubernetes.release import CHART, IMAGE, stand_in_definition
 from harness.cluster import binary, wait_for
 from harness.registry import Unexpected
 from harness.shell import run
@@ -26,6 +27,7 @@ EVERYTHING = {
     "persistence": {"size": "1Ti", "storageClass": "fast"},
     "service": {"type": "LoadBalancer", "annotations": {"a": "b"}, "spec": {"externalTrafficPolicy": "Local"}},
     "ingress": {"enabled": True, "className": "c", "host": "registry.example.com", "tlsSecret": "t"},
+    "httpRoute": {"enabled": True, "host": "registry.example.com", "parentRefs": [{"name": "public"}]},
     "networkPolicy": {"enabled": True, "registryFrom": PEERS, "metricsFrom": PEERS},
     "serviceMonitor": {"enabled": True, "labels": {"release": "prometheus"}},
     "podAntiAffinity": "preferred",
@@ -43,29 +45,23 @@ EVERYTHING = {
 # Every key contains "hush".
 BUCKET = {"access_key_id": "hush-id", "secret_access_key": 'hush "<&$$', "options": ["aws_session_token=hush,1"]}
 KEYS = {
-    "config": {"bucket": {"url": "s3://images", **BUCKET}, "limits": {"blob_max_bytes": 10**10}},
+    "config": {
+        "bucket": {"url": "s3://images", **BUCKET},
+        "limits": {"blob_max_bytes": 10**10},
+        "mirror": {"url": "https://upstream.example.com", "username": "hush-user", "password": "12345hush"},
+        "notifications": {"endpoints": [{"name": "a", "url": "https://a.example/hush", "headers": ["Token: hush"]}]},
+        "scan": {"arguments": ["--token=hush"]},
+    },
     "extraEnv": [
         {"name": "AWS_REGION", "value": "eu-1"},
         {"name": "AWS_SECRET_ACCESS_KEY", "value": "hush$$(x)"},
+        {"name": "OTEL_EXPORTER_OTLP_HEADERS", "value": "authorization=hush"},
+        {"name": "HTTP_PROXY", "value": "user:hush@proxy.example.com:3128"},
+        {"name": "https_proxy", "value": "http://user:hush@proxy.example.com"},
         {"name": "AZURE_STORAGE_ACCOUNT_KEY", "value": "hush=="},
         {"name": "GOOGLE_SERVICE_ACCOUNT_KEY", "value": '{\n"private_key": "hush"}'},
     ],
 }
-# Stands in for the Prometheus Operator's definition, and accepts any fields.
-SERVICE_MONITOR = """
-apiVersion: apiextensions.k8s.io/v1
-kind: CustomResourceDefinition
-metadata: {name: servicemonitors.monitoring.coreos.com}
-spec:
-  group: monitoring.coreos.com
-  scope: Namespaced
-  names: {plural: servicemonitors, kind: ServiceMonitor}
-  versions:
-    - name: v1
-      served: true
-      storage: true
-      schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
-"""
 
 
 @pytest.mark.parametrize("values", [{}, EVERYTHING, KEYS], ids=["defaults", "everything", "keys"])
@@ -103,7 +99,7 @@ def variables(stateful_set):
     return stateful_set["spec"]["template"]["spec"]["containers"][0]["env"]
 
 
-def test_the_keys_of_buckets_reach_a_node_only_through_a_secret(tmp_path):
+def test_keys_and_passwords_reach_a_node_only_through_a_secret(tmp_path):
     found = by_kind(KEYS)
     secret = found.pop("Secret")
     assert "hush" not in json.dumps(found)
@@ -153,6 +149,26 @@ def test_an_upgrade_moves_the_keys_to_a_secret_and_a_rollback_returns_them(relea
     assert exposed() == before
 
 
+def test_each_release_has_its_own_job_for_the_alert_rules():
+    def job(namespace, name):
+        flags = [IMAGE, "--namespace", namespace, "--set=serviceMonitor.enabled=true"]
+        documents = [one for one in yaml.safe_load_all(run("helm", "template", name, CHART, *flags)) if one]
+        (label,) = (one["spec"]["jobLabel"] for one in documents if one["kind"] == "ServiceMonitor")
+        (value,) = filter(None, (one["metadata"].get("labels", {}).get(label) for one in documents))
+        return value
+
+    names = [("a-b", "c"), ("a", "b-c"), ("a", "c"), ("n" * 63, "one"), ("n" * 63, "two")]
+    jobs = {job(*name) for name in names}
+    assert len(jobs) == len(names)
+    assert all(re.fullmatch(r"argosy[\w.-]{1,57}", job) for job in jobs)
+
+
+def test_the_values_of_the_last_release_are_accepted_without_the_new_defaults(release, tmp_path):
+    run("git", "archive", "--output", tmp_path / "chart.tgz", "11d63306:deploy/helm", cwd=CHART.parents[2])
+    release.api.helm("install", "argosy", tmp_path / "chart.tgz", IMAGE, "--set=ingress.enabled=true,ingress.host=a")
+    assert "0.2.0" not in release.api.helm("upgrade", "argosy", CHART, "--reuse-values")
+
+
 def test_the_chart_names_this_version():
     version = tomllib.loads((CHART.parents[2] / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     assert f"appVersion: {version}" in run("helm", "show", "chart", CHART).splitlines()
@@ -176,6 +192,11 @@ def test_the_chart_names_this_version():
         ("nodeIds.argosy-0=100,nodeIds.argosy-1=100", "the same ID"),
         ("serviceAccount.name=a,serviceAccount.annotations.b=c", "set only one"),
         ("ingress.enabled=true", "ingress.host is required"),
+        ("httpRoute.enabled=true", "httpRoute.host is required"),
+        ("httpRoute.enabled=true,httpRoute.host=a", "must name a Gateway"),
+        ("awaitRestore=true", "needs replicas=1"),
+        ("offline.pod=argosy-0", "must both be set"),
+        ("offline.pod=argosy-3,offline.command=fsck", "must be one of argosy-0, argosy-1, argosy-2"),
     ],
 )
 def test_bad_values_are_refused(setting, message):
@@ -277,11 +298,12 @@ def test_volumes_grow_after_the_statefulset_is_orphaned(release):
 
 
 def test_every_option_is_accepted_by_the_api_server(release):
-    release.api.kubectl("apply", "--filename=-", stdin=SERVICE_MONITOR)
-    wait_for(lambda: release.api.get("servicemonitors"), "ServiceMonitors are served", 30)
+    routes = [stand_in_definition("gateway.networking.k8s.io", kind) for kind in ("HTTPRoute", "BackendTLSPolicy")]
+    release.api.create(stand_in_definition("monitoring.coreos.com", "ServiceMonitor"), *routes)
+    wait_for(lambda: release.api.get("servicemonitors,httproutes,backendtlspolicies"), "the kinds are served", 30)
     release.apply(**EVERYTHING)
     release.wait_pods(5)
-    assert release.api.get("ingress,networkpolicy,servicemonitor", "argosy")["items"]
+    assert release.api.get("ingress,networkpolicy,servicemonitor,httproute,backendtlspolicy", "argosy")["items"]
     assert not [name for name in release.uids("secrets") if name.startswith("argosy")]
     assert not release.uids("jobs")
 
