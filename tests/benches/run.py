@@ -183,6 +183,7 @@ def main():
                         help=f"take every part; without it and --only these: {', '.join(PARTS)}")
     parser.add_argument("--nodes", default="0,1,3", help="0: docker-registry; 1, 3: Argosy of that many nodes")
     parser.add_argument("--previous", help="argosy of the last release, for `table`, `previous`, `plans`, `regions`, `failover`, `stores`, `backups`, `refill` and `large-state`")
+    parser.add_argument("--registry-3", type=os.path.abspath, metavar="PATH", help="a binary of Docker's registry 3, as another column of `table`")
     parser.add_argument("--columns", type=lambda text: text.split(","), help="of `table`, such as argosy-1,argosy-3")
     parser.add_argument("--rounds", type=int, default=3, help="of `table`, `previous`, `plans`, `backups` and `tls`")
     parser.add_argument("--size-mib", type=int, default=256)

@@ -88,9 +88,10 @@ class Server:
         shutil.rmtree(self.home, ignore_errors=True)
 
 
-def start_peer(home, variables=(), ca=None):
+def start_peer(home, variables=(), ca=None, program="docker-registry"):
     server = Server("docker-registry", home)
-    server.variables = dict(variables)
+    # Version 3 would otherwise spend time on traces, which it sends to a collector that is not there.
+    server.variables = {"OTEL_TRACES_EXPORTER": "none", **dict(variables)}
     (port,) = free_ports(1)
     server.endpoints = [f"127.0.0.1:{port}"]
     config = os.path.join(home, "config.yml")
@@ -100,7 +101,7 @@ def start_peer(home, variables=(), ca=None):
             f"storage:\n  filesystem:\n    rootdirectory: {home}/data\n  delete:\n    enabled: true\n"
             f"  cache:\n    blobdescriptor: inmemory\nhttp:\n  addr: 127.0.0.1:{port}\n"
         )
-    server.spawn(["docker-registry", "serve", config])
+    server.spawn([program, "serve", config])
     server.wait("/v2/", ca)
     return server
 

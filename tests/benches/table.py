@@ -84,6 +84,8 @@ def start_columns(bench: Any, home: Path, stack: contextlib.ExitStack) -> list[C
     tls = {"REGISTRY_HTTP_TLS_CERTIFICATE": str(identity.file), "REGISTRY_HTTP_TLS_KEY": str(identity.key_file)}
     # Without logins: it would hash the password for every request.
     add("docker-registry-tls", lambda where: start_peer(where, tls, ca.file), {"ca": ca.file})
+    if bench.options.registry_3:
+        add("registry-3-tls", lambda where: start_peer(where, tls, ca.file, bench.options.registry_3), {"ca": ca.file})
     add("nginx-tls", lambda where: start_nginx(Path(where), identity), secure)
     for nodes in (1, 3):
         add(f"secure-{nodes}", lambda where: secured(where, nodes, f"{bench.options.binaries}/argosy"), secure)  # noqa: B023
