@@ -118,8 +118,8 @@ fn complete_at(mut command: Command, parents: &str) -> Command {
         .mut_subcommands(|inner| complete_at(inner, &format!("{path} ")))
 }
 
-/// Replaces the global options with one line in the help of every subcommand. Completions and man pages use the
-/// original tree, so that they still offer those options.
+/// Hides the global options in the help of every subcommand, and adds a line that refers to the main help instead.
+/// Completions and man pages are generated from the unmodified `Command`, so that they still list those options.
 pub(crate) fn for_help(program: Command) -> Command {
     // When a subcommand has its own copy of a global option, clap keeps that copy and passes it further down.
     let globals = program

@@ -122,8 +122,9 @@ impl<'a> Predictor<'a> {
         }
     }
 
-    /// Predicts the token at `at` from the base layer. Returns the base's token at the corresponding position, and that
-    /// position. Returns `None` if `at` is outside all spans, or if no token of the base starts there.
+    /// Uses the base layer to predict the token at position `at`. Returns the corresponding token of the base and its
+    /// position in the base. Returns `None` if `at` is outside all spans, or if no token of the base starts at the
+    /// corresponding position.
     #[inline(always)]
     fn guess(&mut self, at: usize) -> Option<(Token, usize)> {
         while self.spans.first()?.end() <= at {

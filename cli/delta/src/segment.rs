@@ -35,10 +35,10 @@ pub(crate) enum Piece {
     Header(BitString),
     /// The header of a block that began in an earlier segment.
     Continued(BitString),
-    /// This many uncompressed bytes are written as Huffman-coded literals and matches.
+    /// Data that is written as Huffman-coded literals and matches. The value is its uncompressed length in bytes.
     Coded(usize),
     EndOfBlock,
-    /// This many bytes are copied to the output without compression.
+    /// Data that is copied to the output without compression. The value is its length in bytes.
     Stored(usize),
 }
 

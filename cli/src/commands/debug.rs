@@ -93,7 +93,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// The endpoints that responded, followed by the member list and the JSON status that they returned.
+/// A cluster status and its source, as (endpoints that responded, (member list, status as JSON)).
 type Status = (Endpoints, (Vec<Member>, Value));
 
 /// Fetches the cluster status from the first node that provides it. Also returns the addresses of the nodes that

@@ -83,9 +83,9 @@ pub(crate) async fn run(
         Command::Set { max_absence } => {
             let entry = json!({ "max_absence": format!("{max_absence}ms") });
             let done = match max_absence {
-                0 => "clusterctl health fails as soon as an edge node is absent".to_owned(),
+                0 => "`clusterctl health` will fail as soon as an edge node is absent".to_owned(),
                 ms => format!(
-                    "clusterctl health fails once an edge node has been absent for {}",
+                    "`clusterctl health` will fail if an edge node has been absent for {}",
                     output::duration(ms)
                 ),
             };

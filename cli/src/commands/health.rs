@@ -20,8 +20,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Wait up to this long, such as 10m, until the cluster is healthy and any one node may stop. Use this option before
-    /// you stop the next node.
+    /// Wait up to this long, such as 10m, until the cluster is healthy and can tolerate the loss of any one node. In a
+    /// rolling restart, use this option before you stop each node.
     #[arg(long, value_name = "DURATION", value_parser = values::wait_ms)]
     wait: Option<u64>,
 }
@@ -107,7 +107,7 @@ pub(crate) async fn run(
             .chain(check.reasons),
     );
     let when = if check.is_permanent {
-        "this cluster cannot spare a node"
+        "this cluster cannot tolerate stopping a node"
     } else {
         "no node may stop yet"
     };

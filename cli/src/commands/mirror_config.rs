@@ -108,9 +108,9 @@ fn explain_docker(listed: &Mirrors) {
     if hub.lacks_default {
         remark(
             "warning",
-            "Docker's classic image store can pull only imported images from the cluster; to \
-             serve all Docker Hub images, repeat `clusterctl upstream add` for Docker Hub with \
-             --replace --default",
+            "Docker Hub is not the default upstream, so Docker's classic image store can pull only \
+             the images that were imported into the cluster. To serve all Docker Hub images, run \
+             your `clusterctl upstream add` command for Docker Hub again, and add --replace --default",
         );
     }
     if listed.requires_login {

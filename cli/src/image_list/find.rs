@@ -76,8 +76,8 @@ impl Finder<'_> {
         Ok(())
     }
 
-    /// Records the value of an `image` key that may not be a container image. In a custom resource, for example, it can
-    /// name a virtual machine's disk.
+    /// Records the value of an `image` key whose meaning is uncertain. The value might name a container image or
+    /// something else, such as a virtual machine's disk in a custom resource.
     fn possible(&mut self, node: &Node) {
         match node.text().map(|text| (text, ImageName::parse(text))) {
             Some(("" | "~" | "null", _)) => {}

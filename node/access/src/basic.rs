@@ -17,8 +17,9 @@ use crate::{jwt, password, personal, throttle};
 
 /// How long a wrong password is remembered, in milliseconds.
 ///
-/// Docker sends a wrong password five times for each layer. Those repeats are not checked or counted again, so that the
-/// user gets 401 instead of 429, and an LDAP server does not lock the account.
+/// Docker tries a wrong password five times for each layer. While the password is remembered, further attempts with it
+/// are refused without a new check, and do not count as failed logins. The user therefore gets 401 instead of 429, and
+/// an LDAP server does not lock the account.
 const REFUSAL_MS: u64 = 3000;
 
 /// The cached result of a recent login with a wrong password.

@@ -162,7 +162,9 @@ impl Oidc {
             }
         };
         cached(KEYS_USABLE).ok_or_else(|| match outcome {
-            Ok(()) => AccessError::bad("the issuer has no key with the ID token's key ID"),
+            Ok(()) => AccessError::bad(
+                "the ID token names a signing key (kid) that its issuer does not publish",
+            ),
             Err(error) => {
                 AccessError::Unavailable(format!("failed to fetch the keys of {url}: {error}"))
             }

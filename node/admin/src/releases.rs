@@ -73,8 +73,8 @@ impl Draft<'_> {
             AdminError::NotFound(format!("{place}: the source {reference} of {from}"))
         })?;
         if from != to {
-            // Check the pull rules with the target's tag. Even if the source is an attachment, such as a signature, it
-            // becomes an ordinary image under that tag.
+            // The pull rules will be checked as if the source had the target's tag. This matters if the source is an
+            // attachment, such as a signature, because the new tag turns it into an ordinary image.
             self.promoted.push(Promoted {
                 from: from.clone(),
                 digest,

@@ -72,8 +72,8 @@ pub(crate) struct Node {
     pub(crate) reach: Reach,
     /// True if the node reports a fault that would keep it from doing a leader's jobs.
     pub(crate) cannot_lead: bool,
-    /// True if the leader knows that this node was alive within the last `replace_after`. The leader may know this from
-    /// its own contact, or from the report of a voter or spare.
+    /// True if this node was seen alive less than `replace_after` ago. Either the leader reached the node itself, or a
+    /// voter or spare reported that it had reached the node.
     pub(crate) is_heard: bool,
     pub(crate) is_voter: bool,
     pub(crate) is_draining: bool,

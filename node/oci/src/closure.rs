@@ -53,7 +53,8 @@ impl Walk {
         }
     }
 
-    /// Queues the manifests and tags that the caller found for the last [`Step::Read`].
+    /// Adds the children, referrers and attachment tags of the manifest `digest` to the walk. Call this after reading
+    /// that manifest for a [`Step::Read`].
     pub fn follow(&mut self, digest: Digest, links: Links) {
         self.stack.push(Step::Store(digest));
         self.stack

@@ -66,7 +66,7 @@ impl Plans for PlansService {
         calls::admit(&principal, &call)?;
         if !calls::is_planned(&call) {
             return Err(Status::invalid_argument(
-                "this call has no plan, so it does not support dry runs or other review options",
+                "this call cannot preview its changes, so it does not support a dry run, strict mode or a plan ID",
             ));
         }
         let review = Review::new(ReviewOptions {

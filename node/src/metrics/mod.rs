@@ -104,11 +104,11 @@ fn risks(page: &mut Page, domain: DomainKind, risks: Option<(usize, usize)>) {
     let (name, help) = match domain {
         DomainKind::Region => (
             "argosy_region_risks",
-            "Number of reasons why the cluster would not survive the loss of one of its regions.",
+            "Number of problems that would keep the cluster from surviving the loss of one of its regions.",
         ),
         DomainKind::Zone => (
             "argosy_zone_risks",
-            "Number of reasons why the cluster would not survive the loss of one of its zones.",
+            "Number of problems that would keep the cluster from surviving the loss of one of its zones.",
         ),
     };
     page.gauges(

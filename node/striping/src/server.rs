@@ -20,7 +20,8 @@ use crate::{Budget, Direction};
 
 type Pieces = BoxStream<'static, Result<Piece, Status>>;
 
-/// The bodies that can currently be striped, indexed by the call ID that the client chose.
+/// The bodies of the gRPC calls in progress that accept stripes (additional connections). The key is the call ID that
+/// the client chose.
 #[derive(Clone)]
 struct Bodies<T>(Arc<Mutex<HashMap<u64, T>>>);
 

@@ -1,4 +1,4 @@
-"""`init` and `join` make a cluster on IPv6 with the flags that they need on IPv4."""
+"""`init` and `join` need no additional flags to make a cluster on IPv6."""
 
 import json
 import re

@@ -98,7 +98,7 @@ def test_a_cluster_that_can_never_spare_a_node_says_so_at_once():
     with Cluster(nodes=1) as cluster:
         waited = attempt(cluster.nodes[0], "health", "--wait", "24h")
         assert waited.returncode == 1
-        assert "cannot spare a node: the cluster has 1 voter" in waited.stderr
+        assert "cannot tolerate stopping a node: the cluster has 1 voter" in waited.stderr
 
 
 def test_an_idle_http2_connection_is_closed():

@@ -68,7 +68,7 @@ pub(super) struct Entry {
     /// The text that precedes the key line. `after` is the text that follows the settings.
     pub(super) before: &'static str,
     pub(super) after: String,
-    /// The nested tables. Each is added only if the existing entry does not have it.
+    /// The tables nested in this one. If the file already has this table, only the missing nested tables are added.
     pub(super) children: Vec<Entry>,
 }
 

@@ -70,7 +70,7 @@ fn text(reply: &ImageExplanation) -> String {
     if reply.reasons.is_empty() && reply.storage.is_some() {
         facts.push((
             "kept:",
-            "only for now, because no tag or rule protects this image from deletion".to_owned(),
+            "the image is still stored, but no tag or rule protects it from deletion".to_owned(),
         ));
     }
     facts.extend(reply.deletions.iter().map(|one| ("due:", one.clone())));
@@ -88,6 +88,9 @@ fn text(reply: &ImageExplanation) -> String {
 
 fn change(change: &ImageChange) -> String {
     let mut text = change.action.clone();
+    if change.action == "set" {
+        text.insert_str(0, "the tag was ");
+    }
     if !change.by.is_empty() {
         text += &format!(" by {}", change.by);
     }

@@ -49,8 +49,8 @@ pub(crate) struct Arguments {
     /// inherited.
     #[arg(long, requires = "since", conflicts_with_all = ["repos", "tags", "platforms", "imageset"])]
     same_selection: bool,
-    /// Send changed layers as patches, even without a receipt that shows that the importing cluster supports them. That
-    /// cluster needs version 0.3 or later.
+    /// Send changed layers as patches, even if no receipt confirms that the importing cluster supports patches. The
+    /// importing cluster needs version 0.3 or later.
     #[arg(long, conflicts_with = "no_layer_deltas")]
     layer_deltas: bool,
     /// Send whole layers instead of patches, in the format that version 0.2 reads.

@@ -156,7 +156,8 @@ impl Compared for Retentions {
                     .or(overlapping::<Retentions>(view, name, true)?)
         {
             return Ok(vec![format!(
-                "overrides the rules of owners, such as {owners}, and may delete what they keep"
+                "overrides rules set by team owners, such as the rule {owners}, and may delete images that \
+                 those rules keep"
             )]);
         }
         Ok(Vec::from_iter(all_warning(name).or(overruled(

@@ -221,7 +221,7 @@ impl Governance {
             Ok(match (immutable.flatten(), full_quota(view, name)?) {
                 (Some(reason), _) => Some(format!("the tag is {reason}")),
                 (None, Some(full)) if may_push => Some(format!(
-                    "there is no room for new layers: {}",
+                    "even a new layer of 1 byte would not fit: {}",
                     AdminError::from(full)
                 )),
                 (None, full) => {

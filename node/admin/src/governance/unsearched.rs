@@ -82,8 +82,9 @@ pub(super) fn notes(
     if counts.outdated > 0 && !id.to_uppercase().starts_with("CVE-") {
         let images = plural(counts.outdated, "image has", "images have");
         notes.push(format!(
-            "{images} a scan result without source packages, and may be affected through a package \
-             with another name; run `clusterctl scan run IMAGE` to record the source packages"
+            "{images} a scan result that does not list source packages, so this search may have \
+             missed packages that are built from the one you named; run `clusterctl scan run IMAGE` \
+             to record the source packages"
         ));
     }
     Ok(notes)

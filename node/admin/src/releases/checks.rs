@@ -97,8 +97,8 @@ impl Governance {
                     refusal
                 } else {
                     format!(
-                        "the image's referrer or attachment {digest} is refused, and must be \
-                         signed, fixed or deleted first: {refusal}"
+                        "a scan or signature rule refuses the image's referrer or attachment \
+                         {digest}; sign, fix or delete it, and then retry. Reason: {refusal}"
                     )
                 };
                 return Err(AdminError::Forbidden(format!(

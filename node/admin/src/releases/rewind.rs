@@ -68,7 +68,7 @@ fn warnings(view: &dyn MetadataView, past: &Past) -> Result<Vec<String>> {
     }
     let threat = |rule: &str| {
         format!(
-            "the retention rule {rule} may delete what is restored; if it is wrong, change it now"
+            "the retention rule {rule} may delete the restored tags or images; if the rule is wrong, change it now"
         )
     };
     for one in &past.publish.repositories {

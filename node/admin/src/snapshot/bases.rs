@@ -14,9 +14,10 @@ use super::state::State;
 use crate::Result;
 
 const LAYER_MIN_BYTES: u64 = 32 << 10;
-/// The number of recent images in the same repository that are searched for patch bases. In each of up to
-/// `OTHER_REPOSITORIES` repositories, only the newest image is searched.
+/// The number of recent images in the same repository that are searched for patch bases.
 const OWN_IMAGES: usize = 20;
+/// The maximum number of other repositories that are searched for patch bases. Only the newest image of each is
+/// searched.
 const OTHER_REPOSITORIES: usize = 1000;
 const MANIFESTS_OF_AN_IMAGE: usize = 256;
 /// The number of candidate bases taken from each of three groups: the tag's previous image, the same repository, and

@@ -232,8 +232,8 @@ impl Snapshots {
             );
             tokio::task::coop::consume_budget().await;
         }
-        // A base that is only temporarily unreachable does not count as damaged. The import can be retried without a
-        // new snapshot.
+        // A patch's base layer does not count as damaged if it is only temporarily unreachable. In that case, the
+        // import can be retried later with the same snapshot.
         for patch in &inventory.patches {
             damaged.extend(
                 self.registry

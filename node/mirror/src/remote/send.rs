@@ -69,8 +69,8 @@ impl Remote {
                 return self.authorized(request, scopes).await;
             };
             match self.authorized(copy, scopes).await {
-                // Retry reads during a brief network failure. This also helps if the registry redirected to a node that
-                // it has not yet noticed is down.
+                // Retry reads during a brief network failure. A retry also helps if one of the registry's nodes has
+                // just gone down, and the registry still redirects requests to it.
                 Err(MirrorError::Unavailable(_))
                     if is_read
                         && (broke_at.is_some() || self.is_flapping())

@@ -27,7 +27,8 @@ pub struct Machine {
     /// Listen address of the registry [default: :5000, or :443 with ACME].
     #[arg(long, value_name = "ADDRESS")]
     http: Option<String>,
-    /// Listen address for peers and clusterctl. With only a port, both listeners use 0.0.0.0, or [::] where IPv6 is needed.
+    /// Listen address for peers and clusterctl. Here and in --http, :PORT means 0.0.0.0:PORT, or [::]:PORT if the node
+    /// needs IPv6.
     #[arg(long, value_name = "ADDRESS", default_value = ":5100")]
     grpc: String,
     /// Where peers reach this node [default: --grpc, or this machine's address].
@@ -184,7 +185,8 @@ struct Listeners {
     advertise: Option<String>,
 }
 
-/// Completes an address that has only a port. A socket on `[::]` accepts IPv4 connections too.
+/// Adds the wildcard host to an address that has only a port. A socket on `[::]` accepts IPv4 connections too, unless
+/// the sysctl `net.ipv6.bindv6only` is set.
 fn with_wildcard(listen: &str, is_ipv6: bool) -> String {
     if !listen.starts_with(':') {
         listen.to_owned()

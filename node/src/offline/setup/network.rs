@@ -4,12 +4,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket}
 
 use super::{SetupError, failed};
 
-/// The kernel's list of IPv6 addresses, which is the only source of their flags that needs no netlink socket.
+/// The kernel's list of IPv6 addresses with their flags. Reading the flags in any other way needs a netlink socket.
 const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
 /// The flags `IFA_F_TEMPORARY` and `IFA_F_DEPRECATED`. An address with either one disappears within days.
 const SHORT_LIVED: u32 = 0x01 | 0x20;
 
-/// The lasting addresses at which other machines may reach this one.
+/// The addresses at which other machines may reach this one, without temporary and deprecated IPv6 addresses.
 pub(super) struct Network {
     addresses: Vec<IpAddr>,
 }
@@ -38,7 +38,7 @@ impl Network {
         !self.addresses.is_empty() && self.addresses.iter().all(IpAddr::is_ipv6)
     }
 
-    /// Returns true if others can only reach the `advertised` address, or this machine, over IPv6.
+    /// Returns true if this machine has only IPv6 addresses, or if `advertised` resolves only to IPv6 addresses.
     pub(super) fn needs_ipv6(&self, advertised: &str) -> bool {
         let resolved = Vec::from_iter(advertised.to_socket_addrs().into_iter().flatten());
         self.has_only_ipv6() || (!resolved.is_empty() && resolved.iter().all(SocketAddr::is_ipv6))
@@ -47,7 +47,7 @@ impl Network {
     /// Returns the IP address to advertise: the source address of the route to a peer, or else the machine's only
     /// address. If there are several, the operator must choose, because the default route often uses the public address.
     ///
-    /// `any` is the wildcard address that the operator has chosen, if any. It limits the choice to its IP version.
+    /// If `--grpc` names `0.0.0.0` or `[::]`, `any` is that address, and the result has the same IP version.
     pub(super) fn own_address(
         &self,
         any: Option<IpAddr>,
@@ -59,7 +59,7 @@ impl Network {
                 .flat_map(ToSocketAddrs::to_socket_addrs)
                 .flatten(),
         );
-        // A peer's name may resolve to both versions, although the peer only listens on IPv4.
+        // Try IPv4 first, because a peer whose name also has an IPv6 address may listen only on IPv4.
         peers.sort_by_key(SocketAddr::is_ipv6);
         if let Some(own) = peers.into_iter().find_map(|peer| source_address(any, peer)) {
             return Ok(self.lasting(own));

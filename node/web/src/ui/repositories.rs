@@ -74,7 +74,7 @@ impl RepositoriesPage<'_> {
         let bytes: u64 = all.iter().map(|one| one.total_bytes).sum();
         let is_paged = self.list.next.is_some() || self.wanted.after.is_some();
         format!(
-            "{}{} with {}",
+            "{}{} with a total size of {}",
             if is_paged { "This page has " } else { "" },
             input::counted(all.len(), "repository"),
             bytes.size()
