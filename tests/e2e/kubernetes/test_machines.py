@@ -11,6 +11,7 @@ from e2e.kubernetes.manual import blocks
 from e2e.kubernetes.running import running
 from harness.cluster import wait_for
 from harness.remotes import BUCKET, KEY, SECRET, object_store
+from harness.shell import run
 
 pytestmark = [pytest.mark.full, pytest.mark.kubernetes, pytest.mark.timeout(2400)]
 
@@ -145,10 +146,13 @@ def test_pods_return_after_a_power_cut_and_a_dead_machine_is_replaced(site, rele
     release.wait_voters(1, 2, 3)
     wait_for(release.pull_all, "pulls work again", 30, 1)
 
+    dead_pod = release.api.get("pod", "argosy-1")["status"]["podIP"]
     with release.traffic("a machine dies"):
         site.destroy(machines[1])
         wait_ready_pods(release, 2)
     wait_for(lambda: all(release.pull_all() for _ in range(3)), "the Service leaves the dead pod out", 30, 1)
+    # For two minutes, the kernel would send each connection that reuses a failed one's source port to the dead pod.
+    run("conntrack", "--delete", "--reply-src", dead_pod)
     with release.no_failures("replacing the dead machine"):
         site.switch_on("worker-4")
         (command,) = blocks("Replace a dead machine")
