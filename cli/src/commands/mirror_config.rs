@@ -174,7 +174,8 @@ pub(crate) async fn run(
         .into_inner();
     if listed.mirrors.is_empty() {
         return Err(CommandError::Refused(
-            "the cluster has no upstream and no imported image set, so there is nothing to mirror"
+            "the cluster has no upstream and no imported image set, so there is nothing to mirror; \
+             an upstream at an IPv6 address only counts if its --namespace is a host name"
                 .to_owned(),
         ));
     }

@@ -80,6 +80,7 @@ impl Parts<'_> {
             disks: self.disks(),
             monitor: self.monitor.clone(),
             grpc_address: self.config.grpc_advertise.clone(),
+            grpc_listen: self.config.raw.grpc.listen.clone(),
             proxies: self.proxies.clone(),
             tls_hosts: self.config.raw.tls.host_list(),
             name_warning: self.remotes.name_warning.clone(),

@@ -57,6 +57,21 @@ fn describe(advertised: IpAddr, interfaces: &[IfAddr], is_reached: Option<bool>)
     ))
 }
 
+/// Returns a warning if the node advertises an IPv6 address but listens only on IPv4.
+pub(crate) fn listener_warning(advertised: &str, listen: &str) -> Option<String> {
+    let (advertised, listen) = advertised
+        .parse::<SocketAddr>()
+        .ok()
+        .zip(listen.parse::<SocketAddr>().ok())?;
+    (advertised.is_ipv6() && listen.is_ipv4()).then(|| {
+        format!(
+            "advertises the IPv6 address {advertised}, but listens only on IPv4; set `grpc.listen` to \
+             \"[::]:{}\", and restart the node",
+            listen.port()
+        )
+    })
+}
+
 /// Returns the addresses at which a program on this machine can reach this node, best first. The advertised address may
 /// be stale, or only valid from outside. `loopback` is the gRPC server's additional address.
 pub(crate) fn local_endpoints(config: &Config, loopback: Option<SocketAddr>) -> Vec<String> {
@@ -86,6 +101,19 @@ pub(crate) fn local_endpoints(config: &Config, loopback: Option<SocketAddr>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_ipv6_address_needs_a_listener_on_ipv6() {
+        let warning = listener_warning("[fd00::1]:5100", "0.0.0.0:5101");
+        assert!(warning.unwrap().contains("\"[::]:5101\""));
+        for (advertised, listen) in [
+            ("[fd00::1]:5100", "[::]:5100"),
+            ("10.0.0.1:5100", "[::]:5100"),
+            ("a.test:5100", "0.0.0.0:5100"),
+        ] {
+            assert_eq!(listener_warning(advertised, listen), None);
+        }
+    }
 
     #[test]
     fn a_missing_address_is_reported_unless_it_looks_like_nat() {

@@ -74,6 +74,7 @@ pub(crate) struct Checks {
     pub(crate) monitor: Arc<crate::services::monitor::Monitor>,
     /// The gRPC address that this node advertises.
     pub(crate) grpc_address: String,
+    pub(crate) grpc_listen: String,
     pub(crate) proxies: crate::http::Proxies,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) tls_hosts: String,
@@ -187,6 +188,7 @@ impl Checks {
             &self.grpc_address,
             (is_reached || is_missed).then_some(is_reached),
         )
+        .or_else(|| address::listener_warning(&self.grpc_address, &self.grpc_listen))
     }
 
     pub(crate) async fn findings(&self) -> Findings {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf, absolute};
 
 use toml::{Table, Value};
 
-use super::network::Network;
+use super::network::{Network, ipv6_problem};
 use super::{SetupError, failed};
 use crate::config::shared::set;
 use crate::config::{Config, RawConfig};
@@ -132,6 +132,16 @@ impl Machine {
     /// Chooses the addresses that the flags leave open. The node only listens on IPv6 if its peers or its clients need
     /// that, because a firewall may cover only IPv4.
     fn listeners(&self, settings: &Table, peers: &[String]) -> Result<Listeners, SetupError> {
+        let flags = [
+            ("--grpc", Some(&self.grpc)),
+            ("--advertise", self.advertise.as_ref()),
+            ("--http", self.http.as_ref()),
+        ];
+        for (flag, address) in flags {
+            if let Some(problem) = address.and_then(|address| ipv6_problem(address)) {
+                return Err(SetupError::Usage(format!("{flag}: {problem}")));
+            }
+        }
         let network = Network::of_this_machine()?;
         let listen = self.grpc.parse::<SocketAddr>().ok();
         let wildcard = match self.grpc.strip_prefix(':') {

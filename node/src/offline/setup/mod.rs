@@ -114,12 +114,12 @@ fn bare_host(text: &str) -> Result<String, String> {
         None if rest != text => Err(format!(
             "expected a bare name without a scheme or path; write --host {rest}"
         )),
-        None => Ok(text.to_owned()),
+        None => Ok(text.trim_matches(['[', ']']).to_owned()),
     }
 }
 
 fn balancer_address(text: &str) -> Result<String, &'static str> {
-    let text = text.trim();
+    let text = text.trim().trim_matches(['[', ']']);
     let range = text
         .parse::<IpNet>()
         .or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
@@ -318,6 +318,8 @@ mod tests {
         for name in ["registry.example.com", "10.0.0.1", "fd00::1"] {
             assert_eq!(bare_host(name).as_deref(), Ok(name));
         }
+        assert_eq!(bare_host("[fd00::1]").as_deref(), Ok("fd00::1"));
+        assert_eq!(balancer_address("[fd00::1]").as_deref(), Ok("fd00::1"));
         for (text, advice) in [
             (
                 "a.example:443",

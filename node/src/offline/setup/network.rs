@@ -68,6 +68,10 @@ impl Network {
         let candidates = self.addresses.iter().filter(|own| own.is_ipv6() == is_ipv6);
         match Vec::from_iter(candidates)[..] {
             [only] => Ok(*only),
+            [] if self.has_only_ipv6() => Err(SetupError::Usage(
+                "this machine has no IPv4 address; pass only a port as --grpc, such as :5100"
+                    .to_owned(),
+            )),
             ref all => {
                 let address = if is_ipv6 { "[ADDRESS]" } else { "ADDRESS" };
                 Err(SetupError::Usage(format!(
@@ -91,6 +95,19 @@ impl Network {
         addresses
             .find(|own| prefix(*own) == prefix(source))
             .unwrap_or(source)
+    }
+}
+
+/// Returns the reason why other machines could not use `address`, if it is an IPv6 address with a common mistake.
+pub(super) fn ipv6_problem(address: &str) -> Option<&'static str> {
+    match address.parse::<SocketAddr>() {
+        Ok(SocketAddr::V6(own)) if own.ip().is_unicast_link_local() => {
+            Some("a link-local address cannot be used; choose a global or unique local address")
+        }
+        Err(_) if address.matches(':').count() > 1 => {
+            Some("write an IPv6 address in brackets, followed by the port, such as [fd00::1]:5100")
+        }
+        Ok(_) | Err(_) => None,
     }
 }
 
@@ -149,6 +166,18 @@ mod tests {
                 .to_string()
                 .ends_with("--grpc [ADDRESS]:5100")
         );
+    }
+
+    #[test]
+    fn an_ipv6_address_that_peers_cannot_use_is_refused() {
+        for address in ["fd00::5", "fd00::5:5100", "[fd00::5]", "[fe80::1]:5100"] {
+            assert!(ipv6_problem(address).is_some(), "{address}");
+        }
+        for address in ["[fd00::5]:5100", "[::]:5100", ":5100", "a.test:5100"] {
+            assert_eq!(ipv6_problem(address), None, "{address}");
+        }
+        let error = network(&["fd00::1"]).own_address(Some(ip("0.0.0.0")), &[]);
+        assert!(error.unwrap_err().to_string().contains("no IPv4 address"));
     }
 
     #[test]
