@@ -45,16 +45,32 @@ pub(crate) struct Tree {
     /// Tar entries that have the same name as an earlier entry.
     repeated: Vec<(String, Entry)>,
     listed_bytes: usize,
+    /// The subdirectories that could not be listed, each with its error.
+    pub(crate) unlisted: Vec<(String, io::Error)>,
 }
 
 impl Tree {
     pub(crate) fn open(path: &Path, parts: &[Part], identities: &Identities) -> Result<Tree> {
+        let mut tree = Tree::open_partly(path, parts, identities)?;
+        match tree.unlisted.pop() {
+            Some((name, error)) => Err(error).at(&path.join(name)),
+            None => Ok(tree),
+        }
+    }
+
+    /// Like [`Tree::open`], but leaves out the subdirectories that cannot be listed, and records them in `unlisted`.
+    pub(crate) fn open_partly(
+        path: &Path,
+        parts: &[Part],
+        identities: &Identities,
+    ) -> Result<Tree> {
         let mut tree = Tree {
             path: path.to_owned(),
             stream: None,
             entries: BTreeMap::new(),
             repeated: Vec::new(),
             listed_bytes: 0,
+            unlisted: Vec::new(),
         };
         if path.is_dir() {
             tree.walk(String::new())?;
@@ -105,7 +121,14 @@ impl Tree {
         let mut pending = vec![start];
         while let Some(prefix) = pending.pop() {
             let directory = self.path.join(&prefix);
-            for found in std::fs::read_dir(&directory).at(&directory)? {
+            let listing = match (std::fs::read_dir(&directory), prefix.strip_suffix('/')) {
+                (Err(error), Some(name)) => {
+                    self.unlisted.push((name.to_owned(), error));
+                    continue;
+                }
+                (listing, _) => listing.at(&directory)?,
+            };
+            for found in listing {
                 let found = found.at(&directory)?;
                 let leaf = found.file_name().to_string_lossy().into_owned();
                 if leaf.starts_with('.') || IGNORED.contains(&leaf.as_str()) {

@@ -85,6 +85,18 @@ def test_an_image_whose_file_cannot_be_opened_is_skipped(origin, tmp_path):
     assert_only_broken_is_skipped(tmp_path / "storage", layer, UNPRIVILEGED)
 
 
+def test_an_unreadable_directory_is_skipped_unless_it_is_not_selected(origin, tmp_path):
+    for name in ("good", "team/bad"):
+        client(origin).image(name, "v1")
+    (tmp_path / "storage/docker/registry/v2/repositories/team").chmod(0)
+    with one_node() as node:
+        command = [*UNPRIVILEGED, binary("clusterctl"), "--endpoints", node.grpc, "import", tmp_path / "storage"]
+        done = run(*command, check=False)
+        assert (done.returncode, catalog(node)) == (1, {"good"})
+        assert "repositories/team: the directory cannot be read" in done.stderr
+        run(*command, "--repos", "good")
+
+
 @pytest.mark.full
 def test_an_image_whose_file_fails_a_checksum_of_btrfs_is_skipped(origin, tmp_path):
     layer, image, mounted = (push_three(origin), tmp_path / "disk.img", tmp_path / "mounted")
@@ -139,6 +151,9 @@ def test_empty_files_of_zot_get_their_content_from_other_repositories(tmp_path):
         assert digest_of(node.registry(), "team/a", "v1") == digests["team/a"]
         shutil.rmtree(root / "base")
         assert "skipped team/a:v1" in refused(node, "import", root)
+        write_zot(root, "team/b", layer=layer)
+        max((root / "team/b/blobs/sha256").iterdir(), key=lambda file: file.stat().st_size).write_bytes(b"")
+        assert "is an empty file" in refused(node, "import", root, "--repos", "team/b")
 
 
 @pytest.mark.parametrize(

@@ -23,6 +23,8 @@ enum Problem {
     Missing(Digest),
     #[error("{0} does not match its digest")]
     Damaged(Digest),
+    #[error("{0} is an empty file; if zot has deduplicated it, import zot's whole root directory")]
+    Empty(Digest),
     #[error("{0} cannot be read: {1}")]
     Unreadable(Digest, String),
     #[error("{0}: {1}")]
@@ -172,6 +174,9 @@ impl Reader<'_> {
         for (blob, is_required) in manifest.carried_blobs() {
             match self.locate(store, &blob.digest) {
                 Err(Problem::Missing(_)) if !is_required => {}
+                Ok((_, 0)) if blob.size_bytes > 0 && matches!(store, Store::Layout(_)) => {
+                    return Err(Problem::Empty(blob.digest));
+                }
                 Ok((_, size)) if size != blob.size_bytes => {
                     return Err(Problem::Damaged(blob.digest));
                 }

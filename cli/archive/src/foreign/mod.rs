@@ -24,8 +24,7 @@ use crate::encryption::Identities;
 use crate::tree::Tree;
 use crate::{ArchiveError, Result, layout};
 
-const UNFOLLOWED_LINK: &str =
-    "the path is a link, which is not followed; import a copy made with cp -aL";
+const UNFOLLOWED_LINK: &str = "the path is a link that is broken or not followed; if its target exists, import a copy made with cp -aL";
 
 /// An image or file that is left out of the import.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
@@ -104,6 +103,19 @@ fn may_select_below(selection: &Selection, name: &str) -> bool {
     is_selected(selection, name) || selection.repositories.iter().any(may_match)
 }
 
+/// Reports the directories that could not be listed, unless they belong to a repository that is not selected.
+fn skip_unlisted(tree: &Tree, selection: &Selection, found: &mut Found) {
+    for (path, error) in &tree.unlisted {
+        let name = path
+            .split_once("repositories/")
+            .map_or(&**path, |(_, below)| below);
+        let name = name.split("/_manifests").next().unwrap_or_default();
+        if may_select_below(selection, name) {
+            found.skip(path, format!("the directory cannot be read: {error}"));
+        }
+    }
+}
+
 /// The list of the images found in an archive that another tool wrote.
 pub struct Catalog {
     tree: Arc<Tree>,
@@ -135,7 +147,7 @@ impl Catalog {
                 path.display()
             )))
         };
-        let mut tree = Tree::open(path, &[], &Identities::default())?;
+        let mut tree = Tree::open_partly(path, &[], &Identities::default())?;
         if tree.size(layout::INVENTORY).is_some() {
             return unusable("this is a signed snapshot; use `clusterctl snapshot import`");
         }
@@ -174,6 +186,7 @@ impl Catalog {
                 );
             }
         }
+        skip_unlisted(&tree, selection, &mut found);
         if found.roots.is_empty() && found.skipped.is_empty() && selection.repositories.is_empty() {
             return unusable(
                 "no images found; expected a `docker save` archive, an OCI layout, or the storage of Docker's registry or zot",
