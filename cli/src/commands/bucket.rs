@@ -333,10 +333,7 @@ async fn report_restore(
                 "{rules_left_out} placement rules were not restored; set them again before anybody pushes"
             );
         }
-        println!(
-            "add the other nodes: {}",
-            endpoints.command("member add ID=HOST:PORT")
-        );
+        crate::commands::member::print_how_to_add(endpoints);
     }
     if format == Format::Table {
         broken.iter().for_each(|line| println!("{line}"));

@@ -384,6 +384,17 @@ impl NewNode {
     }
 }
 
+/// Prints the step that follows a restore into one node.
+pub(super) fn print_how_to_add(endpoints: &Endpoints) {
+    // The Helm chart sets this variable, and `kubectl exec` passes it on.
+    let step = if std::env::var_os("ARGOSY__KUBERNETES__STATEFUL_SET").is_some() {
+        "upgrade the Helm release with your usual replicas, and without awaitRestore".to_owned()
+    } else {
+        endpoints.command("member add ID=HOST:PORT")
+    };
+    println!("add the other nodes: {step}");
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -57,6 +57,7 @@ KEYS = {
         {"name": "AWS_SECRET_ACCESS_KEY", "value": "hush$$(x)"},
         {"name": "OTEL_EXPORTER_OTLP_HEADERS", "value": "authorization=hush"},
         {"name": "HTTP_PROXY", "value": "user:hush@proxy.example.com:3128"},
+        {"name": "GOOGLE_SERVICE_ACCOUNT", "value": '{"private_key": "hush"}'},
         {"name": "https_proxy", "value": "http://user:hush@proxy.example.com"},
         {"name": "AZURE_STORAGE_ACCOUNT_KEY", "value": "hush=="},
         {"name": "GOOGLE_SERVICE_ACCOUNT_KEY", "value": '{\n"private_key": "hush"}'},

@@ -153,8 +153,7 @@ async fn restore(
 }
 
 fn print_next_steps(endpoints: &Endpoints, store: &str, done: &Done) {
-    let add = endpoints.command("member add ID=HOST:PORT");
-    println!("add the other nodes: {add}");
+    crate::commands::member::print_how_to_add(endpoints);
     if done.unfilled.unfilled_blobs > 0 {
         let fill = format!("backup fill --from {}", input::shell_word(store));
         println!("then copy the blobs: {}", endpoints.command(&fill));

@@ -50,8 +50,8 @@ additional `env` entries, and the `data` of the Secret that those entries refer 
 {{- /* `bucket.options` may hold a session token, and a webhook's URL or headers may hold a token. */}}
 {{- $secret := list "bucket.access_key_id" "bucket.secret_access_key" "bucket.options" "mirror.username" "mirror.password" "notifications.endpoints" }}
 {{- $secretName := "(?i)KEY|SECRET|TOKEN|PASSWORD|OPTIONS|HEADERS|ENDPOINTS|CONNECTION_STRING|CREDENTIAL|USERNAME|^REGISTRY_[A-Z]+$" }}
-{{- /* A URL with a login or a signature, or an argument such as --password=VALUE. */}}
-{{- $secretValue := `(?i):[^/"\s]*@|://[^/"\s]*@|://[^"\s]*\?|--[a-z-]*(password|token)` }}
+{{- /* A URL with a login or a signature, an argument such as --password=VALUE, or a private key. */}}
+{{- $secretValue := `(?i):[^/"\s]*@|://[^/"\s]*@|://[^"\s]*\?|--[a-z-]*(password|token)|private.key` }}
 {{- $moved := dict }}
 {{- range $section, $keys := .Values.config }}
   {{- range $key, $value := $keys }}
