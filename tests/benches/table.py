@@ -47,7 +47,7 @@ def start_nginx(home: Path, identity: pki.Identity | None) -> Any:
         f"daemon off; user root; worker_processes auto; pid {home}/pid; error_log stderr;"
         "worker_rlimit_nofile 8192; events { worker_connections 4096; }"
         f"http {{ access_log off; sendfile on; keepalive_requests 1000000000; {temporary}"
-        f"server {{ listen 127.0.0.1:{port} backlog=4096 {tls}; ssl_protocols TLSv1.3; root {home};"
+        f"server {{ listen 127.0.0.1:{port} backlog=4096 reuseport {tls}; ssl_protocols TLSv1.3; root {home};"
         "location ~ /manifests/ { try_files /manifest =404; } location ~ /blobs/ { try_files /blob =404; } } }"
     )
     server.endpoints = [f"127.0.0.1:{port}"]
