@@ -26,6 +26,7 @@ use crate::store::Source as _;
 use crate::{MirrorError, Result};
 
 const LEVEL_TIMEOUT: Duration = Duration::from_secs(15);
+const REGISTRATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const REPOSITORIES_AT_ONCE: usize = 4;
 const TAGS_PER_ENTRY: usize = 1000;
 
@@ -202,7 +203,11 @@ impl Import {
     /// anything is copied, because the old registry often uses the same disk. If the import filled that disk, the
     /// operator could not switch back to the old registry.
     async fn require_room(&self) -> Result<()> {
-        let registry = &self.local.registry;
+        let (registry, me) = (&self.local.registry, self.local.log.node_id());
+        // A node that has not registered yet is no holder, so any size would seem to fit.
+        while self.local.look(|view| query::node(view, me))?.is_none() {
+            tokio::time::sleep(REGISTRATION_POLL_INTERVAL).await;
+        }
         // The total size includes unused blobs. If it fits, so does the import. Otherwise, count only the blobs in use.
         if registry.has_bucket()
             || registry
