@@ -42,7 +42,8 @@ def write_files(name: str, words: dict[str, str]) -> None:
 
 def test_every_strict_example_passes(tmp_path: Path) -> None:
     with_examples = {file.stem for file in MANUAL.rglob("*.md") if examples(file.read_text())}
-    assert with_examples == set(PAGES)
+    # takeover/test_from_harbor.py runs that page's example, which needs a cluster without other rules.
+    assert with_examples == {*PAGES, "from-harbor"}
     with Cluster(1) as cluster:
         node = cluster.nodes[0]
         wait_for_level(node, 6)

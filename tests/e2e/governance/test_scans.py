@@ -280,8 +280,9 @@ def test_only_an_administrators_rule_without_a_scanner_fails_the_scan_job():
         assert "no scanner is configured" in remote(node.url, token, "scan", "set", "shop/*").stderr
 
         def job():
-            return next(one for one in admin(node, "job", "list") if one["name"] == "scans")
+            return next((one for one in admin(node, "job", "list") if one["name"] == "scans"), {})
 
+        wait_for(job, "the job has noticed that the node leads", 20)
         before = job()["last_success_unix_ms"]
         wait_for(lambda: job()["last_success_unix_ms"] != before, "a round with the owner's rule", 20)
         admin(node, "scan", "set", "prod/*")
