@@ -33,6 +33,7 @@ mod program;
 mod progress;
 mod reference;
 mod review;
+mod small_files;
 mod transfer;
 mod values;
 mod voters;

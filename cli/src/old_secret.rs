@@ -1,7 +1,6 @@
 //! Recovers stored secrets, such as passwords, when a backup is restored into a cluster with a different cluster
 //! secret.
 
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -10,9 +9,7 @@ use proto::admin::{AdoptSecretsRequest, AuthorityRequest};
 use trust::ClusterSecret;
 
 use crate::client::{self, CommandError, Endpoints};
-
-/// A secret file has a few hundred bytes.
-const INPUT_MAX_BYTES: u64 = 64 << 10;
+use crate::small_files::read_text;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct OldSecret {
@@ -42,7 +39,8 @@ impl OldSecret {
             return Ok(Some(secret.clone()));
         }
         let secret = if file == Path::new("-") {
-            read_standard_input().map_err(|error| format!("standard input: {error}"))
+            ClusterSecret::parse(&read_text(Some(file))?)
+                .map_err(|error| format!("standard input: {error}"))
         } else {
             ClusterSecret::load(file).map_err(|error| error.to_string())
         };
@@ -80,14 +78,6 @@ impl OldSecret {
             old_secret: secret.map(|secret| secret.to_text()).unwrap_or_default(),
         }))
     }
-}
-
-fn read_standard_input() -> Result<ClusterSecret, String> {
-    let text = std::io::read_to_string(std::io::stdin().take(INPUT_MAX_BYTES));
-    ClusterSecret::parse(
-        text.map_err(|error| error.to_string())?
-            .trim_start_matches('\u{feff}'),
-    )
 }
 
 /// Asks the cluster to recover the stored secrets with the old cluster secret. If a secret cannot be decrypted although

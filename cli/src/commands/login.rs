@@ -9,13 +9,14 @@ use clap::{ArgMatches, Args};
 use proto::admin::{LoginRequest, LogoutRequest, WhoAmIRequest};
 use serde_json::json;
 
-use super::access::{read_password, read_text};
+use super::access::read_password;
 use crate::access::Access;
 use crate::client::server::{self, Server};
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::invocation::Invocation;
 use crate::logins::{Login, Logins};
 use crate::output::{self, Format};
+use crate::small_files::read_text;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {

@@ -20,9 +20,9 @@ use proto::admin::{AuthorityRequest, ListMirrorsRequest, Mirror, Mirrors};
 use serde_json::json;
 
 use self::files::{Client, File, Generated, Target};
-use super::access::read_text;
 use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format, remark};
+use crate::small_files::read_text;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {

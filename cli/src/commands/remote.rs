@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use proto::resource::RemoteEndpoint;
 
-use super::access::read_text;
 use crate::client::CommandError;
+use crate::small_files::read_text;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Connection")]

@@ -9,11 +9,12 @@ use proto::admin::{
 };
 use serde_json::json;
 
-use super::access::{change, read_text};
+use super::access::change;
 use super::policy;
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
 use crate::plan;
+use crate::small_files::read_text;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

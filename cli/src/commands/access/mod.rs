@@ -8,7 +8,7 @@ pub(crate) mod token;
 pub(crate) mod user;
 
 use std::collections::BTreeSet;
-use std::io::{IsTerminal as _, Read as _};
+use std::io::IsTerminal as _;
 use std::path::Path;
 
 use proto::admin::{AccessChange, ListAccessRequest};
@@ -20,6 +20,7 @@ use super::policy;
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
 use crate::plan;
+use crate::small_files::read_input;
 
 /// The maximum size of a password on standard input. It allows for OIDC ID tokens, which can be several kilobytes long.
 const PASSWORD_INPUT_MAX_BYTES: u64 = 16 << 10;
@@ -150,24 +151,6 @@ fn bare<'n>(kind: &str, name: &'n str) -> &'n str {
         .unwrap_or(name)
 }
 
-/// Reads a file, or standard input if `path` is `-`. Fails if the input exceeds `max_bytes`.
-pub(super) fn read_input(path: &Path, max_bytes: u64) -> Result<Vec<u8>, CommandError> {
-    let mut bytes = Vec::new();
-    let read = if path == Path::new("-") {
-        std::io::stdin().take(max_bytes + 1).read_to_end(&mut bytes)
-    } else {
-        std::fs::File::open(path).and_then(|file| file.take(max_bytes + 1).read_to_end(&mut bytes))
-    };
-    match read {
-        Ok(length) if length as u64 <= max_bytes => Ok(bytes),
-        Ok(_) => Err(CommandError::Usage(format!(
-            "{}: larger than {max_bytes} bytes",
-            path.display()
-        ))),
-        Err(error) => Err(CommandError::Usage(format!("{}: {error}", path.display()))),
-    }
-}
-
 /// Reads a password from standard input if `is_piped`, and otherwise prompts for it on the terminal.
 pub(super) fn read_password(is_piped: bool, prompt: &str) -> Result<String, CommandError> {
     let usage = |message: &str| CommandError::Usage(message.to_owned());
@@ -185,15 +168,4 @@ pub(super) fn read_password(is_piped: bool, prompt: &str) -> Result<String, Comm
             "there is no terminal to prompt on; use --password-stdin",
         ))
     }
-}
-
-/// Reads a small text file and strips its byte order mark. Returns an empty string if `path` is `None`.
-pub(super) fn read_text(path: Option<&Path>) -> Result<String, CommandError> {
-    let bytes = path
-        .map(|path| read_input(path, 64 << 10))
-        .transpose()?
-        .unwrap_or_default();
-    Ok(String::from_utf8_lossy(&bytes)
-        .trim_start_matches('\u{feff}')
-        .to_owned())
 }

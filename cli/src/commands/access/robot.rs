@@ -7,10 +7,11 @@ use proto::admin::{AddRobotRequest, ListAccessRequest, RemoveAccountRequest};
 use proto::resource::{Claim, OidcTrust, Robot};
 use serde_json::{Value, json};
 
-use super::{all, bare, disable, disabled, enable, read_input, report, subject, token, warn};
+use super::{all, bare, disable, disabled, enable, report, subject, token, warn};
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
 use crate::plan;
+use crate::small_files::read_input;
 
 const JWKS_MAX_BYTES: u64 = 128 * 1024;
 

@@ -8,12 +8,11 @@ use proto::admin::{ImportUsersRequest, PutUserRequest, RemoveAccountRequest};
 use proto::resource::{Membership, User};
 use serde_json::json;
 
-use super::{
-    all, bare, change, disable, disabled, enable, read_input, read_password, report, subject,
-};
+use super::{all, bare, change, disable, disabled, enable, read_password, report, subject};
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::commands::policy;
 use crate::output::{self, Format};
+use crate::small_files::read_input;
 
 const HTPASSWD_MAX_BYTES: u64 = 3 << 20;
 

@@ -10,10 +10,11 @@ use tonic::Request;
 
 use super::{Outcome, connect};
 use crate::client::{CommandError, Endpoints, request};
-use crate::commands::access::{read_input, report};
+use crate::commands::access::report;
 use crate::output::{self, Format};
 use crate::plan::{self, Change};
 use crate::review::Review;
+use crate::small_files::read_input;
 
 const FILE_MAX_BYTES: u64 = 2 << 20;
 const DEPTH_MAX: usize = 8;

@@ -7,9 +7,9 @@ use serde_json::json;
 
 use super::{Outcome, connect, image, list, remove, save, with_exempt};
 use crate::client::{CommandError, Endpoints, request};
-use crate::commands::access::read_text;
 use crate::output::Format;
 use crate::reference::with_tag_pattern;
+use crate::small_files::read_text;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Immutable {

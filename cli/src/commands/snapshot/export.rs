@@ -14,10 +14,10 @@ use trust::signing::SigningKey;
 use super::inspect::{counts, savings, summary, warn_of_sparse_indexes};
 use super::refused;
 use crate::client::{self, CommandError, Endpoints};
-use crate::commands::access::read_input;
 use crate::hold::{holding, interrupted};
 use crate::output::{self, Format};
 use crate::platforms::PlatformFlag;
+use crate::small_files::read_input;
 use crate::transfer::download::Cut;
 use crate::values;
 

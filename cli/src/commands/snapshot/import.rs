@@ -12,8 +12,8 @@ use proto::admin::{ImportOptions, ImportReport, ImportStatus};
 
 use super::{Source, refused, report};
 use crate::client::{CommandError, Endpoints};
-use crate::commands::access::read_input;
 use crate::output::Format;
+use crate::small_files::read_input;
 use crate::transfer;
 
 #[derive(Debug, Args)]
