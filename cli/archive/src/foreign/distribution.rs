@@ -7,6 +7,12 @@ use oci::distribution::{Link, blob_path, untagged_warning};
 use super::{Found, Root, Store};
 use crate::tree::{Entry, Tree};
 
+/// Returns the repository or namespace to which a path below `repositories/` belongs.
+pub(super) fn repository_of(path: &str) -> Option<&str> {
+    let (_, below) = path.split_once("repositories/")?;
+    below.split("/_manifests").next()
+}
+
 pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found) {
     let mut files = tree.files();
     let mut has_tags = BTreeMap::<&str, bool>::new();
@@ -17,12 +23,9 @@ pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found
             // Report symbolic links. Docker's registry follows them and this importer does not, so whole repositories
             // could otherwise be missed without notice.
             if !matches!(entry, Entry::File { .. })
-                && let Some((_, below)) = path.split_once("repositories/")
+                && repository_of(path).is_some_and(|name| super::may_select_below(selection, name))
             {
-                let name = below.split("/_manifests").next().unwrap_or_default();
-                if super::may_select_below(selection, name) {
-                    found.skip(path, super::UNFOLLOWED_LINK);
-                }
+                found.skip(path, super::UNFOLLOWED_LINK);
             }
             continue;
         };

@@ -106,10 +106,7 @@ fn may_select_below(selection: &Selection, name: &str) -> bool {
 /// Reports the directories that could not be listed, unless they belong to a repository that is not selected.
 fn skip_unlisted(tree: &Tree, selection: &Selection, found: &mut Found) {
     for (path, error) in &tree.unlisted {
-        let name = path
-            .split_once("repositories/")
-            .map_or(&**path, |(_, below)| below);
-        let name = name.split("/_manifests").next().unwrap_or_default();
+        let name = distribution::repository_of(path).unwrap_or(path);
         if may_select_below(selection, name) {
             found.skip(path, format!("the directory cannot be read: {error}"));
         }
