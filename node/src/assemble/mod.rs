@@ -259,7 +259,7 @@ impl Node {
             security,
             stores,
             registry: upper.registry,
-            handover: Handover::in_pod(config, monitor, &membership.autopilot),
+            handover: Handover::in_pod(monitor, &membership),
             membership,
             bucket,
             stopping,

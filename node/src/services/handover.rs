@@ -15,9 +15,9 @@ use replication::obstacles::Cause;
 use runtime::Age as _;
 
 use super::kubernetes::{ApiError, StatefulSet};
+use super::membership::Membership;
 use super::monitor::Monitor;
 use super::stop_check::{self, Remaining};
-use crate::config::Config;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum age of a peer's report. A pod announces its termination for this long before it decides, so that of two
@@ -32,20 +32,16 @@ const API_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Handover {
     monitor: Arc<Monitor>,
     autopilot: Arc<Autopilot>,
-    stateful_set: StatefulSet,
+    stateful_set: Arc<StatefulSet>,
 }
 
 impl Handover {
     /// Returns `None` if the node does not run in a pod. Such a node stops at once, because an operator decides when.
-    pub(crate) fn in_pod(
-        config: &Config,
-        monitor: Arc<Monitor>,
-        autopilot: &Arc<Autopilot>,
-    ) -> Option<Handover> {
+    pub(crate) fn in_pod(monitor: Arc<Monitor>, membership: &Membership) -> Option<Handover> {
         Some(Handover {
             monitor,
-            autopilot: autopilot.clone(),
-            stateful_set: StatefulSet::of(config)?,
+            autopilot: membership.autopilot.clone(),
+            stateful_set: membership.stateful_set.clone()?,
         })
     }
 

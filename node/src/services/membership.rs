@@ -43,7 +43,7 @@ pub(crate) struct Membership {
     registry: Arc<Registry>,
     replication: Arc<Replication>,
     credentials: LiveCredentials,
-    stateful_set: Option<Arc<StatefulSet>>,
+    pub(super) stateful_set: Option<Arc<StatefulSet>>,
     retired: CancellationToken,
 }
 
