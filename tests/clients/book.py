@@ -7,6 +7,7 @@ from pathlib import Path
 
 from harness.cluster import FORBIDDEN, binary, wait_for
 from harness.machines import InstalledMachines
+from harness.manual import sections
 from harness.registry import check
 from harness.shell import run
 from scenarios import scenario
@@ -39,7 +40,6 @@ STORIES = {
     "grow": (("install.md", ["From the tarball"]), ("membership.md", ["Grow a single node into a cluster"])),
 }
 NETWORK, NODES, BALANCER = "10.0.0", (1, 2, 3, 4, 5), 10
-BLOCK_OR_TITLE = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$|^##+ ([^\n]+)$", re.M | re.S)
 PLACE = re.compile(r"# (?:(?P<file>.+) )?on (?:every machine|the load balancer|machines? (?P<numbers>[\d, and]+))")
 # Commands that cannot be typed here, by their first line, and languages of what is only shown.
 LEFT_OUT = {"# in the source checkout": "a release build"}
@@ -54,19 +54,6 @@ UNTIL = "until it shows the following"
 TOKEN = re.compile(r"argosy join (\S+)")
 PASSWORD = re.compile(r"Password: (\S+)")
 READY = "curl -fs --retry 600 --retry-delay 1 --retry-connrefused http://127.0.0.1:5000/readyz"
-
-
-def sections():
-    """The (language, block) pairs of the guide, by page and nearest heading."""
-    found = {}
-    for page in sorted((DEPLOY / "docs").glob("*.md")):
-        title = ""
-        for _, language, block, heading in BLOCK_OR_TITLE.findall(page.read_text()):
-            if heading:
-                title = heading
-            else:
-                found.setdefault((page.name, title), []).append((language, textwrap.dedent(block)))
-    return found
 
 
 def story(name):

@@ -7,17 +7,17 @@ from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
-from markdown_it import MarkdownIt
 
 from harness import artifacts
 from harness.cluster import Cluster, binary
 from harness.logins import add_user, basic, caller
+from harness.manual import sections
 from harness.probes import admin, attempt
 from harness.registry import OCI_EMPTY, OCI_INDEX, expect, sha256
 from harness.remotes import client, tap
 from harness.shell import run
 
-PAGE = Path(__file__).resolve().parents[3] / "deploy/docs/from-harbor.md"
+PAGE = "from-harbor.md"
 SECRET = "Secret0fTheRobot"
 ROBOT = basic("robot$argosy", SECRET)
 SBOM = "application/spdx+json"
@@ -74,8 +74,7 @@ def respond(exchange, status, document, media_type="application/json"):
 
 def block(section, language):
     """The only code block of this language under a heading of the page."""
-    text = PAGE.read_text().partition(f"\n## {section}\n")[2].partition("\n## ")[0]
-    (found,) = [one.content for one in MarkdownIt().parse(text) if one.type == "fence" and one.info == language]
+    (found,) = [text for kind, text in sections(PAGE)[PAGE, section] if kind == language]
     return found
 
 
