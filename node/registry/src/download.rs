@@ -107,6 +107,16 @@ impl Client<'_> {
             && self.is_one_of(&REFUSES_PRIVATE_ADDRESSES)
     }
 
+    /// Returns true if `url` has an IPv6 address as its host and the client connected over IPv4, or the reverse. The
+    /// client may then have no route to that host. A client on the loopback interface shares this node's routes.
+    pub(crate) fn has_other_ip_version(&self, url: &str) -> bool {
+        let (Some(own), Ok(target)) = (self.address, host_of(url).parse::<IpAddr>()) else {
+            return false;
+        };
+        let own = own.to_canonical();
+        !own.is_loopback() && own.is_ipv4() != target.to_canonical().is_ipv4()
+    }
+
     /// Returns true if this client would forward its `Authorization` header to `url`. An object store rejects a request
     /// for a presigned URL that has this header.
     fn sends_login_to(&self, url: &str) -> bool {
@@ -152,6 +162,8 @@ impl Registry {
         if let Some(url) = self.blob_redirect(caller, repository, digest).await? {
             if client.refuses(&url) {
                 count("bucket", "private-address");
+            } else if client.has_other_ip_version(&url) {
+                count("bucket", "ip-version");
             } else if client.sends_login_to(&url) {
                 count("bucket", "same-host");
             } else {
@@ -175,6 +187,29 @@ mod tests {
             user_agent,
             has_login: true,
             ..Client::default()
+        }
+    }
+
+    #[test]
+    fn a_client_is_kept_from_an_address_of_the_other_ip_version() {
+        for (address, url, expected) in [
+            ("10.0.0.9", "https://[fd00::4]:5000", true),
+            ("::ffff:10.0.0.9", "https://[fd00::4]:5000", true),
+            ("fd00::9", "http://10.0.0.4:9000/bucket?signed", true),
+            ("::ffff:10.0.0.9", "https://10.0.0.4:5000", false),
+            ("fd00::9", "https://[fd00::4]:5000", false),
+            ("10.0.0.9", "https://edge.example.com", false),
+            ("::1", "https://10.0.0.4:5000", false),
+        ] {
+            let client = Client {
+                address: Some(address.parse().unwrap()),
+                ..Client::default()
+            };
+            assert_eq!(
+                client.has_other_ip_version(url),
+                expected,
+                "{address} {url}"
+            );
         }
     }
 

@@ -80,7 +80,12 @@ impl Registry {
         *self.proxied.0.lock() = Some(runtime::now());
     }
 
-    fn route_targets(&self, topology: &Topology, route: &Route) -> Vec<Target> {
+    fn route_targets(
+        &self,
+        topology: &Topology,
+        network: Option<IpNet>,
+        route: &Route,
+    ) -> Vec<Target> {
         let own = self.own_offer();
         let proxied = *self.proxied.0.lock();
         let connection = if proxied.is_some_and(|at| at.age() < PROXY_REMEMBERED) {
@@ -92,6 +97,7 @@ impl Registry {
         };
         let routed = Routed {
             client: &Client {
+                address: network.map(|network| network.addr()),
                 connection,
                 ..Client::default()
             },
@@ -134,7 +140,7 @@ impl Registry {
     }
 
     fn explanation(&self, topology: &Topology, network: IpNet, route: Route) -> RouteExplanation {
-        let targets = self.route_targets(topology, &route);
+        let targets = self.route_targets(topology, Some(network), &route);
         let describe = |(node, url, verdict): Target| {
             let (obstacle, warning) = match verdict {
                 Verdict::Blocked(obstacle) => (obstacle.to_string(), String::new()),
@@ -168,7 +174,8 @@ impl Registry {
     /// # Errors
     /// Fails if the state cannot be read.
     pub fn warnings_of_route(&self, network: &str, route: &Route) -> Result<Vec<String>> {
-        let targets = self.route_targets(&self.look(Topology::load)?.value, route);
+        let topology = self.look(Topology::load)?.value;
+        let targets = self.route_targets(&topology, network.parse().ok(), route);
         if targets.is_empty() {
             return Ok(Vec::new());
         }
@@ -186,9 +193,13 @@ impl Registry {
     pub fn route_warnings(&self) -> Result<Vec<String>> {
         let (table, topology) = (self.route_table()?, self.look(Topology::load)?.value);
         let mut alike = BTreeMap::<_, Vec<_>>::new();
-        for entry @ (_, route) in &table.routes {
+        for entry @ (network, route) in &table.routes {
             alike
-                .entry((&route.region, route.clients_trust_ca))
+                .entry((
+                    &route.region,
+                    route.clients_trust_ca,
+                    network.addr().is_ipv6(),
+                ))
                 .or_default()
                 .push(entry);
         }
@@ -209,7 +220,7 @@ impl Registry {
             all.extend(warnings(
                 &name,
                 &route.region,
-                &self.route_targets(&topology, route),
+                &self.route_targets(&topology, Some(*network), route),
             ));
         }
         all.dedup();

@@ -41,6 +41,11 @@ pub(super) enum Obstacle {
     OtherCa,
     #[error("the client refuses redirects to private addresses")]
     PrivateAddress,
+    #[error(
+        "its http.advertise and the route's network differ in their IP version; advertise an \
+         address or a DNS name that these clients can reach"
+    )]
+    IpVersion,
 }
 
 const VOUCH: &str = "if they do, add the route again with --clients-trust-ca";
@@ -56,6 +61,7 @@ impl Obstacle {
             Obstacle::Certificate | Obstacle::Expired | Obstacle::PlainHttp => "certificate",
             Obstacle::BehindProxy | Obstacle::OtherCa => "untrusted",
             Obstacle::PrivateAddress => "private-address",
+            Obstacle::IpVersion => "ip-version",
         }
     }
 
@@ -129,6 +135,10 @@ impl Routed<'_> {
             (is_expired, Obstacle::Expired),
             (needs_tls && !is_https(offer), Obstacle::PlainHttp),
             (self.client.refuses(&offer.url), Obstacle::PrivateAddress),
+            (
+                self.client.has_other_ip_version(&offer.url),
+                Obstacle::IpVersion,
+            ),
         ];
         checks
             .into_iter()
@@ -186,6 +196,7 @@ mod tests {
         };
         change(&mut offer);
         let client = &Client {
+            address: Some([10, 0, 0, 9].into()),
             connection,
             ..Client::default()
         };
@@ -212,7 +223,7 @@ mod tests {
 
     #[test]
     fn a_sure_failure_stops_every_route() {
-        let cases: [(fn(&mut Downloads), _); 6] = [
+        let cases: [(fn(&mut Downloads), _); 7] = [
             (|offer| offer.is_ready = false, Obstacle::NotReady),
             (|offer| state(offer).is_behind = true, Obstacle::Behind),
             (|offer| state(offer).unix_ms += 360_000, Obstacle::Clock),
@@ -224,6 +235,10 @@ mod tests {
             (
                 |offer| offer.url = "http://a".to_owned(),
                 Obstacle::PlainHttp,
+            ),
+            (
+                |offer| offer.url = "https://[fd00::4]:5000".to_owned(),
+                Obstacle::IpVersion,
             ),
         ];
         for (change, obstacle) in cases {
