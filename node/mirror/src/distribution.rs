@@ -61,18 +61,48 @@ impl Storage {
         }
     }
 
-    async fn directories(&self, below_root: &str) -> Result<Vec<String>> {
-        // Report every listing error as unavailable, so that a failed listing is not mistaken for an empty directory.
-        let listed = self
-            .store
-            .list_with_delimiter(Some(&path(below_root)))
+    /// Returns the subdirectories and the files in `directory`. If only this directory cannot be listed, it is recorded
+    /// in `unreadable`, and counts as empty for the rest of the attempt.
+    async fn list(&self, directory: &Path) -> Result<(Vec<Path>, Vec<ObjectMeta>)> {
+        if self.unreadable.is_unlisted(directory) {
+            return Ok(Default::default());
+        }
+        let error = match self.store.list_with_delimiter(Some(directory)).await {
+            Ok(listed) => return Ok((listed.common_prefixes, listed.objects)),
+            Err(error) => error,
+        };
+        // If the top directory fails too, the whole store has an outage.
+        self.store
+            .list_with_delimiter(Some(&path("repositories")))
             .await
             .map_err(MirrorError::unavailable)?;
-        Ok(listed
-            .common_prefixes
+        self.unreadable.note_unlisted(directory, &error);
+        Ok(Default::default())
+    }
+
+    async fn directories(&self, below_root: &str) -> Result<Vec<String>> {
+        let (directories, _) = self.list(&path(below_root)).await?;
+        Ok(directories
             .iter()
             .filter_map(|prefix| Some(prefix.filename()?.to_owned()))
             .collect())
+    }
+
+    /// Returns the files at any depth below `top`.
+    async fn files(&self, top: Path) -> Result<Vec<ObjectMeta>> {
+        if !self.unreadable.has_unlisted_within(&top)
+            && let Ok(files) = self.store.list(Some(&top)).try_collect().await
+        {
+            return Ok(files);
+        }
+        // Listing each directory takes more requests, but one unreadable directory then cannot hide the others.
+        let (mut pending, mut found) = (vec![top], Vec::new());
+        while let Some(directory) = pending.pop() {
+            let (directories, files) = self.list(&directory).await?;
+            pending.extend(directories);
+            found.extend(files);
+        }
+        Ok(found)
     }
 
     async fn read(&self, path: &Path, limit_bytes: u64) -> Result<Bytes> {
@@ -96,6 +126,21 @@ impl Storage {
         match self.store.get(path).await {
             Ok(object) => Ok(object),
             Err(error) => Err(self.unreadable.classify(path, error).await),
+        }
+    }
+
+    /// An unreadable file counts as existing, so that its image is reported as skipped.
+    async fn exists(&self, path: &Path) -> Result<bool> {
+        if self.unreadable.check(path).is_err() {
+            return Ok(true);
+        }
+        let Err(error) = self.store.head(path).await else {
+            return Ok(true);
+        };
+        match self.unreadable.classify(path, error).await {
+            MirrorError::NotFound(_) => Ok(false),
+            error if error.is_retryable() => Err(error),
+            _ => Ok(true),
         }
     }
 
@@ -169,14 +214,10 @@ impl Storage {
     /// Returns all tags and manifest revisions of a repository. Untagged revisions are included because clients may
     /// pull them by digest.
     pub(crate) async fn roots(&self, repository: &str) -> Result<Vec<Root>> {
-        let files = self.store.list(Some(&path(&format!(
-            "repositories/{repository}/_manifests"
-        ))));
-        let roots = files
-            .map_err(MirrorError::unavailable)
-            .map_ok(|file| self.root(file));
-        let roots = roots
-            .try_buffered(LINKS_AT_ONCE)
+        let manifests = path(&format!("repositories/{repository}/_manifests"));
+        let roots = futures::stream::iter(self.files(manifests).await?)
+            .map(|file| self.root(file))
+            .buffered(LINKS_AT_ONCE)
             .try_filter_map(|root| std::future::ready(Ok(root)));
         roots.try_collect().await
     }
@@ -193,14 +234,7 @@ impl Storage {
             (Err(error), _) if error.is_retryable() => return Err(error.clone()),
             (_, Some(tag)) => format!("{}:{tag}", link.repository),
             (Ok((_, digest)), None) => {
-                let exists = optional(
-                    self.store
-                        .head(&data(digest))
-                        .await
-                        .map_err(MirrorError::from),
-                )?
-                .is_some();
-                if link.is_leftover(exists) {
+                if link.is_leftover(self.exists(&data(digest)).await?) {
                     return Ok(None);
                 }
                 format!("{}@{digest}", link.repository)

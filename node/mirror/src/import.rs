@@ -177,6 +177,10 @@ impl Import {
                 "importing the previous registry's storage: {done} of {count} repositories"
             )));
         }
+        for (directory, reason) in self.storage.unreadable.confirm_unlisted().await? {
+            tracing::error!(%directory, error = reason, "failed to list a directory; its images are skipped");
+            note_skipped(&mut total, directory.as_ref(), &reason);
+        }
         tracing::info!(
             repositories = count,
             tags = total.tags,
@@ -208,12 +212,13 @@ impl Import {
         while self.local.look(|view| query::node(view, me))?.is_none() {
             tokio::time::sleep(REGISTRATION_POLL_INTERVAL).await;
         }
-        // The total size includes unused blobs. If it fits, so does the import. Otherwise, count only the blobs in use.
-        if registry.has_bucket()
-            || registry
-                .space_lacking(self.storage.total_bytes().await?)
-                .await
-                == 0
+        if registry.has_bucket() {
+            return Ok(());
+        }
+        // The total size includes unused blobs. If it fits, so does the import. If it is too large, or unknown because
+        // of an unreadable directory, count only the blobs in use.
+        if let Ok(total_bytes) = self.storage.total_bytes().await
+            && registry.space_lacking(total_bytes).await == 0
         {
             return Ok(());
         }

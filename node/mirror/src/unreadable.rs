@@ -1,7 +1,7 @@
-//! Distinguishes an unreadable file from an outage of the whole store. An import skips the images that need an
-//! unreadable file, but waits for the end of an outage.
+//! Distinguishes an unreadable file or directory from an outage of the whole store. An import skips the images that
+//! need such a file or directory, but waits for the end of an outage.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ pub(crate) struct UnreadableFiles {
     readable: Mutex<Option<Path>>,
     /// The error of each file that has been found unreadable.
     errors: Mutex<HashMap<Path, MirrorError>>,
+    /// The error of each directory that could not be listed during this attempt.
+    unlisted: Mutex<BTreeMap<Path, String>>,
 }
 
 impl UnreadableFiles {
@@ -30,6 +32,7 @@ impl UnreadableFiles {
             store,
             readable: Mutex::default(),
             errors: Mutex::default(),
+            unlisted: Mutex::default(),
         }
     }
 
@@ -41,9 +44,43 @@ impl UnreadableFiles {
         self.errors.lock().len()
     }
 
-    /// Forgets the unreadable files. Call this before each attempt, because an outage may have caused their errors.
+    /// Forgets all errors. Call this before each attempt, because an outage may have caused them.
     pub(crate) fn clear(&self) {
         self.errors.lock().clear();
+        self.unlisted.lock().clear();
+    }
+
+    pub(crate) fn note_unlisted(&self, directory: &Path, error: &object_store::Error) {
+        let reason = format!("the directory cannot be read: {error}");
+        self.unlisted.lock().insert(directory.clone(), reason);
+    }
+
+    pub(crate) fn is_unlisted(&self, directory: &Path) -> bool {
+        self.unlisted.lock().contains_key(directory)
+    }
+
+    pub(crate) fn has_unlisted_within(&self, directory: &Path) -> bool {
+        let unlisted = self.unlisted.lock();
+        unlisted.keys().any(|path| path.prefix_matches(directory))
+    }
+
+    /// Returns the directories that could not be listed, each with the reason. Call this at the end of an attempt, when
+    /// some file has been read. Returns a retryable error unless all of them keep failing while the store works.
+    pub(crate) async fn confirm_unlisted(&self) -> Result<BTreeMap<Path, String>> {
+        let unlisted = self.unlisted.lock().clone();
+        if unlisted.is_empty() {
+            return Ok(unlisted);
+        }
+        for _ in 0..FAILURES_MIN {
+            tokio::time::sleep(PAUSE).await;
+            for (directory, reason) in &unlisted {
+                let listing = self.store.list_with_delimiter(Some(directory)).await;
+                if listing.is_ok() || !self.store_works().await {
+                    return Err(MirrorError::Unavailable(format!("{directory}: {reason}")));
+                }
+            }
+        }
+        Ok(unlisted)
     }
 
     /// Fails if the file has already been found unreadable.
@@ -134,5 +171,22 @@ mod tests {
             files.clear();
             assert_eq!(files.count(), 0);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_directory_that_can_be_listed_again_is_retried_and_not_skipped() {
+        let (store, other) = (Arc::new(InMemory::new()), Path::from("other"));
+        store.put(&other, "content".into()).await.unwrap();
+        let files = UnreadableFiles::new(store);
+        files.note_readable(&other);
+        let cause = object_store::Error::Generic {
+            store: "test",
+            source: "Input/output error".into(),
+        };
+        files.note_unlisted(&Path::from("team/app"), &cause);
+        assert!(files.has_unlisted_within(&Path::from("team")));
+        assert!(files.confirm_unlisted().await.unwrap_err().is_retryable());
+        files.clear();
+        assert!(files.confirm_unlisted().await.unwrap().is_empty());
     }
 }

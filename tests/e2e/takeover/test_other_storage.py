@@ -97,6 +97,22 @@ def test_an_unreadable_directory_is_skipped_unless_it_is_not_selected(origin, tm
         run(*command, "--repos", "good")
 
 
+def test_the_first_start_skips_only_what_is_in_unreadable_directories(origin, tmp_path):
+    old, root = client(origin), tmp_path / "storage/docker/registry/v2"
+    for name, tag in (("app", "good"), ("app", "hidden"), ("team/bad", "v1")):
+        old.image(name, tag)
+    lost = old.image("app", "lost").digest
+    directories = ["repositories/team", "repositories/app/_manifests/tags/hidden"]
+    for directory in (*directories, f"blobs/sha256/{lost[7:9]}/{lost[7:]}"):
+        (root / directory).chmod(0)
+    with one_node(tmp_path / "storage", UNPRIVILEGED) as node:
+        assert (catalog(node), node.registry().tag_names("app")) == ({"app"}, ["good"])
+        (source,) = admin(node, "skipped", "list")
+        skipped = {image["name"].removeprefix("docker/registry/v2/") for image in source["images"]}
+        assert skipped == {*directories, "app:lost"}
+        assert attempt(node, "health").returncode == 1
+
+
 @pytest.mark.full
 def test_an_image_whose_file_fails_a_checksum_of_btrfs_is_skipped(origin, tmp_path):
     layer, image, mounted = (push_three(origin), tmp_path / "disk.img", tmp_path / "mounted")
