@@ -79,6 +79,11 @@ impl Parts<'_> {
             tls: self.security.tls.clone(),
             disks: self.disks(),
             monitor: self.monitor.clone(),
+            pods: if self.config.is_pod() {
+                self.config.raw.cluster.members.len()
+            } else {
+                0
+            },
             grpc_address: self.config.grpc_advertise.clone(),
             grpc_listen: self.config.raw.grpc.listen.clone(),
             proxies: self.proxies.clone(),

@@ -72,6 +72,8 @@ pub(crate) struct Checks {
     pub(crate) registry: Arc<Registry>,
     pub(crate) disks: crate::services::disks::Disks,
     pub(crate) monitor: Arc<crate::services::monitor::Monitor>,
+    /// The number of pods that the Helm chart has configured, or zero outside Kubernetes.
+    pub(crate) pods: usize,
     /// The gRPC address that this node advertises.
     pub(crate) grpc_address: String,
     pub(crate) grpc_listen: String,
@@ -171,12 +173,10 @@ impl Checks {
             Ok((Topology::load(view)?, query::blob_groups(view)?))
         });
         let (topology, groups) = read.ok()?;
-        Some(stop_check::check(
-            &self.raft.status().voter_sets,
-            autopilot_voters,
-            &topology,
-            &groups,
-        ))
+        let voter_sets = self.raft.status().voter_sets;
+        let mut check = stop_check::check(&voter_sets, autopilot_voters, &topology, &groups);
+        stop_check::await_pods(&mut check, self.pods, &topology);
+        Some(check)
     }
 
     fn address_warning(&self) -> Option<String> {

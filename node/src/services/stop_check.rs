@@ -82,6 +82,17 @@ pub(crate) fn check(
     check
 }
 
+/// Keeps the check open while pods of the StatefulSet have yet to join, for example after a recovery. Those pods may
+/// bring the missing voters and room for the missing copies.
+pub(crate) fn await_pods(check: &mut StopCheck, pods: usize, topology: &Topology) {
+    let absent = pods.saturating_sub(topology.nodes.len());
+    if check.is_permanent && pods >= VOTERS_MIN && absent > 0 {
+        check.is_permanent = false;
+        let absent = plural(absent as u64, "pod has", "pods have");
+        check.reasons.push(format!("{absent} not joined yet"));
+    }
+}
+
 /// The nodes that would still work if this node stopped.
 #[derive(Debug, Default)]
 pub(crate) struct Remaining {
@@ -164,6 +175,22 @@ mod tests {
             let voters = [(1..=voters).map(NodeId).collect()];
             let check = check(&voters, autopilot_voters, &topology, &[group]);
             assert_eq!((check.may_stop, check.is_permanent), expected, "{why}");
+        }
+    }
+
+    #[test]
+    fn a_lack_of_voters_is_not_permanent_while_pods_have_yet_to_join() {
+        let (mut topology, _) = cluster(2, &[1]);
+        topology.nodes.retain(|node, _| *node == NodeId(1));
+        for (pods, is_permanent) in [(0, true), (1, true), (2, true), (3, false)] {
+            let mut check = check(&[vec![NodeId(1)]], 5, &topology, &[]);
+            await_pods(&mut check, pods, &topology);
+            assert_eq!((check.may_stop, check.is_permanent), (false, is_permanent));
+            let reasons = check.reasons.join("; ");
+            assert_eq!(
+                reasons.ends_with("2 pods have not joined yet"),
+                !is_permanent
+            );
         }
     }
 

@@ -175,6 +175,7 @@ def test_the_manual_recovers_from_the_loss_of_two_volumes(release):
     assert "recovered as cluster" in release.type(recover)
     for step in rest:
         release.type(step)
+    release.api.kubectl("exec", "argosy-0", "--", "clusterctl", "health", "--wait=5m")
     release.wait_voters(1, 1001, 1002)
     release.images["new"] = release.registry().image("app", "new")
     assert release.pull_all()
