@@ -189,6 +189,9 @@ fn hosts(given: &[String], advertised: &str) -> Result<Vec<String>, ConfigError>
             .into_iter()
             .filter(is_host),
     );
+    if own.parse::<std::net::Ipv6Addr>().is_ok() {
+        hosts.push("::1".to_owned());
+    }
     hosts.sort();
     hosts.dedup();
     Ok(hosts)

@@ -209,7 +209,8 @@ impl Node {
         let refill = monitoring::open_refill(&disk.stores).await?;
         let listeners = http_listeners(config, &*host).await?;
         let grpc_listener = host.listen_grpc(&raw.grpc.listen).await?;
-        let socket = LocalSocket::open(config, grpc_listener.loopback_address())?;
+        let loopback = grpc_listener.loopback_address();
+        let socket = LocalSocket::open(config, loopback)?;
         let credentials = credentials::of(config, &disk.directory.disk_id()).await?;
         let credentials = credentials.over(host.network());
         let dialer = Dialer::live(&credentials);
@@ -218,7 +219,7 @@ impl Node {
         let stores = disk.stores;
         tend_reserve(disk.reserve, &work);
         let security = Security::start(config, &raft, &credentials, &work)?;
-        crate::services::backups::start(config, &security.admin, &credentials);
+        crate::services::backups::start(config, loopback, &security.admin, &credentials);
         let keeper = serve_credentials(config, &raft, &credentials, socket, &work);
         let clients = Clients::default();
         let upper = floors::start(config, &raft, &stores.blobs, &dialer, &clients, &work)?;

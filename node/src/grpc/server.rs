@@ -71,9 +71,12 @@ pub(crate) struct GrpcSockets {
 }
 
 impl GrpcSockets {
-    /// Adds a free loopback port if `configured` is bound to one address of the network.
+    /// Adds a free loopback port if `configured` is bound to one address of the network, or if it accepts only IPv6
+    /// because the sysctl `net.ipv6.bindv6only` is set.
     pub(crate) async fn around(configured: TcpListener) -> GrpcSockets {
-        let is_on_loopback = |own: SocketAddr| own.ip().is_loopback() || own.ip().is_unspecified();
+        let accepts_ipv4 = rustix::net::sockopt::ipv6_v6only(&configured) != Ok(true);
+        let is_on_loopback =
+            |own: SocketAddr| own.ip().is_loopback() || (own.ip().is_unspecified() && accepts_ipv4);
         let loopback = if configured.local_addr().is_ok_and(is_on_loopback) {
             None
         } else {

@@ -37,7 +37,13 @@ pub(crate) fn clusterctl() -> PathBuf {
         .unwrap_or_else(|| "clusterctl".into())
 }
 
-pub(crate) fn start(config: &Config, admin: &Admin, credentials: &LiveCredentials) {
+/// Starts the scheduled backups. `loopback` is the gRPC server's additional address, if it has one.
+pub(crate) fn start(
+    config: &Config,
+    loopback: Option<SocketAddr>,
+    admin: &Admin,
+    credentials: &LiveCredentials,
+) {
     let any = config
         .raw
         .grpc
@@ -45,14 +51,12 @@ pub(crate) fn start(config: &Config, admin: &Admin, credentials: &LiveCredential
         .parse::<SocketAddr>()
         .ok()
         .filter(|address| address.ip().is_unspecified());
+    let local = loopback.or(any.map(|any| (Ipv4Addr::LOCALHOST, any.port()).into()));
     let identity = config.raw.node.data_dir.join("snapshots/backup-identity");
     drop(std::fs::remove_file(&identity));
     let runner = Clusterctl {
         program: clusterctl(),
-        endpoint: any.map_or_else(
-            || config.raw.grpc.listen.clone(),
-            |any| format!("{}:{}", Ipv4Addr::LOCALHOST, any.port()),
-        ),
+        endpoint: local.map_or_else(|| config.raw.grpc.listen.clone(), |local| local.to_string()),
         credentials: credentials.clone(),
         identity: Arc::new(Mutex::new(identity)),
     };

@@ -36,11 +36,11 @@ class Machine:
         return (config.get("http", {}).get("listen"), config["grpc"]["listen"], config["grpc"]["advertise"])
 
     def start(self):
-        script = '"$0" serve --config "$1" >"$1.log" 2>&1 &'
+        script = 'ARGOSY__GRPC__SOCKET_FILE="$1.socket" "$0" serve --config "$1" >"$1.log" 2>&1 &'
         self.run("sh", "-c", script, binary(), self.config)
 
     def admin(self, *words):
-        return json.loads(self.run(binary("clusterctl"), "--output=json", *words))
+        return json.loads(self.run(binary("clusterctl"), f"--socket={self.config}.socket", "--output=json", *words))
 
 
 def test_a_cluster_on_ipv6_takes_a_push_survives_its_leader_and_makes_a_backup(tmp_path):
@@ -52,7 +52,10 @@ def test_a_cluster_on_ipv6_takes_a_push_survives_its_leader_and_makes_a_backup(t
             token, password = re.findall(r"(?:argosy join|Password:) (\S+)", report)
             first.start()
             wait_for(lambda: first.admin("health"), "the first node is healthy", 30)
+            first.run("curl", "--fail", "--cacert", first.config.with_suffix(".ca.crt"), "https://[::1]:5000/readyz")
             for node in (second, dual):
+                # The local clusterctl and the scheduled backup must then work without IPv4 on the gRPC port.
+                node.run("sysctl", "-w", "net.ipv6.bindv6only=1")
                 node.set_up("join", token)
                 node.start()
             for node in nodes:
