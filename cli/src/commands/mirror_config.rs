@@ -80,6 +80,18 @@ fn write(directory: &Path, files: &[File], target: &Target) -> Result<Vec<PathBu
     Ok(texts.into_iter().map(|(path, _)| path).collect())
 }
 
+fn warn_of_omitted_upstreams(listed: &Mirrors) {
+    for name in &listed.omitted_upstreams {
+        remark(
+            "warning",
+            &format!(
+                "the upstream {name} is left out, because clients select a mirror by host name and \
+                 the upstream has none; add the upstream again with --replace --namespace HOST"
+            ),
+        );
+    }
+}
+
 fn explain_docker(listed: &Mirrors) {
     remark(
         "note",
@@ -172,10 +184,11 @@ pub(crate) async fn run(
         .list_mirrors(request(ListMirrorsRequest {}))
         .await?
         .into_inner();
+    warn_of_omitted_upstreams(&listed);
     if listed.mirrors.is_empty() {
         return Err(CommandError::Refused(
-            "the cluster has no upstream and no imported image set, so there is nothing to mirror; \
-             an upstream at an IPv6 address only counts if its --namespace is a host name"
+            "the cluster has no upstream with a host name and no imported image set, so there is \
+             nothing to mirror"
                 .to_owned(),
         ));
     }

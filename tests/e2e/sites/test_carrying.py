@@ -13,6 +13,7 @@ from harness.engine import isolated_machine
 from harness.fleet import Fleet
 from harness.images import root_file_system, write_layout
 from harness.logins import basic, bearer, caller
+from harness.probes import attempt
 from harness.registry import expect
 from harness.remotes import distribution
 from harness.shell import run
@@ -169,6 +170,19 @@ def test_mirror_config_replaces_only_its_own_files(near, name, outside):
     assert list(tomllib.loads(edited.read_text())["host"]) == ["https://registry.test:5000", "https://own.test"]
     Path("k3s/registries.yaml").write_text("mirrors: {}")
     assert "was not written by this command" in near.refusal("mirror-config", "k3s", "--to", "k3s")
+
+
+def test_mirror_config_warns_of_an_upstream_that_has_no_host_name():
+    with Cluster(1) as cluster:
+        (node,) = cluster.nodes
+        for name, namespace in (("named", ["--namespace", "named.test"]), ("bare", [])):
+            added = attempt(node, "upstream", "add", name, "http://[::1]:9", *namespace)
+            assert added.returncode == 0, added.stderr
+        done = attempt(node, "mirror-config", "containerd", "--to", "files")
+    assert done.returncode == 0
+    assert Path("files/named.test/hosts.toml").exists()
+    assert "the upstream bare is left out" in done.stderr
+    assert "the upstream named" not in done.stderr
 
 
 def test_a_charts_images_run_beyond_the_gap_after_six_commands(name, tmp_path):

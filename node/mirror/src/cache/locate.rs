@@ -198,11 +198,12 @@ impl Cache {
         // would retry under the second.
         let has_one_prefix = feature_level::is_active(view, SELECTIONS_LEVEL)?;
         let table = self.table()?;
-        for entry in table
-            .entries
-            .iter()
-            .filter(|entry| oci::is_host(entry.namespace()))
-        {
+        let mut omitted_upstreams = Vec::new();
+        for entry in &table.entries {
+            if !oci::is_host(entry.namespace()) {
+                omitted_upstreams.push(entry.name.clone());
+                continue;
+            }
             let host = &entry.namespace().to_owned();
             let mirror = mirrors.entry(host.clone()).or_insert_with(|| Mirror {
                 host: host.clone(),
@@ -230,6 +231,7 @@ impl Cache {
             requires_login: resource::is_login_required(view)?,
             mirrors: mirrors.into_values().collect(),
             has_pull_rules: false,
+            omitted_upstreams,
         })
     }
 }
