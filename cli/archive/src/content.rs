@@ -46,8 +46,8 @@ impl Location {
     }
 }
 
-/// An opened archive. Its structure and signature have been verified, but the content of its blobs and manifests has
-/// not.
+/// An opened archive. Its structure and signature have been verified. The content of its blobs and manifests has not
+/// been verified yet.
 pub struct Archive {
     /// The list of the repositories, tags and files in the archive.
     pub inventory: Inventory,
@@ -55,8 +55,8 @@ pub struct Archive {
     pub signature: Option<(Vec<u8>, PublicKey)>,
     /// The numbered files of a split archive. Empty if the archive is not split.
     pub parts: Vec<Part>,
-    /// The time at which each tag was set, in the order of the inventory's tags, or 0 if that time is unknown. The list
-    /// is empty unless the archive holds the storage of Docker's registry.
+    /// The time at which each tag was set, in the order of the inventory's tags. An unknown time is 0. The list is
+    /// empty unless the archive holds the storage of Docker's registry.
     pub tag_unix_ms: Vec<u64>,
     pub(crate) tree: Arc<Tree>,
     pub(crate) inventory_at: Location,

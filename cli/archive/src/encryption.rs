@@ -32,8 +32,8 @@ impl Recipient {
         }
     }
 
-    /// Parses `text` as an age public key (`age1...`). If it is not a key, reads it as the path of a file with one key
-    /// on each line.
+    /// Parses `text` as an age public key (`age1...`). If `text` is not a key, it is treated as the path of a file that
+    /// has one key on each line.
     pub fn resolve(text: &str) -> Result<Vec<Recipient>> {
         if let Some(recipient) = Recipient::parse(text.trim()) {
             return Ok(vec![recipient]);

@@ -157,7 +157,7 @@ pub fn archive_of(path: &Path) -> Option<PathBuf> {
     (is_part && !path.is_dir()).then(|| path.with_extension(""))
 }
 
-/// Opens all parts of a split archive. `path` is either one of the parts, or their name without the number. Returns an
+/// Opens all parts of a split archive. `path` is the path of any part, with or without the part number. Returns an
 /// empty list if the archive is not split.
 pub(crate) fn find(path: &Path) -> Result<Vec<Part>> {
     let archive = match archive_of(path) {

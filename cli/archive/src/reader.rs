@@ -1,4 +1,4 @@
-//! Opens a snapshot, and refuses one that differs from what was signed.
+//! Opens a snapshot, and rejects it if it was modified after it was signed.
 
 use std::collections::BTreeMap;
 use std::io::{BufReader, Read as _};
@@ -16,8 +16,8 @@ use crate::parts::{self, Part};
 use crate::tree::{Entry, Files, Tree};
 use crate::{ArchiveError, Result, stream};
 
-/// Opens a snapshot and verifies its signature. `path` is a directory or a tar file. For a split archive, it is any
-/// part, or the parts' name without the number.
+/// Opens a snapshot and verifies its signature. `path` is a directory or a tar file. For a split archive, `path` is the
+/// path of any part, with or without the part number.
 pub fn open_snapshot(path: &Path, identities: &Identities) -> Result<Archive> {
     let parts = parts::find(path)?;
     match Tree::open(path, &parts, identities).and_then(|tree| read(tree, &parts)) {

@@ -85,7 +85,8 @@ impl Tree {
         Ok(tree)
     }
 
-    /// Returns true if the entry `name` is a link that leads to no file, so that it may stand for a directory.
+    /// Returns true if the link `name` might point to a directory. This is assumed for every link that does not resolve
+    /// to a file.
     pub(crate) fn may_link_to_directory(&self, name: &str) -> bool {
         let is_other_file = || {
             self.path
@@ -106,7 +107,8 @@ impl Tree {
         self.walk(format!("{name}/")).map(|()| true)
     }
 
-    /// Returns true if the link `name` leads to a directory, and following the link cannot lead back to it.
+    /// Returns true if the link `name` points to a directory that does not contain the link, so that following the link
+    /// causes no loop.
     fn leads_to_other_directory(&self, name: &str) -> bool {
         let link = self.path.join(name);
         let Some(target) = link.canonicalize().ok().filter(|target| target.is_dir()) else {
@@ -116,7 +118,7 @@ impl Tree {
         above.all(|directory| !directory.starts_with(&target))
     }
 
-    /// Lists the files below `start`, which is empty or ends with a slash.
+    /// Lists the files below the directory `start`. The path `start` is empty or ends with a slash.
     fn walk(&mut self, start: String) -> Result<()> {
         let mut pending = vec![start];
         while let Some(prefix) = pending.pop() {

@@ -58,8 +58,8 @@ pub(super) fn read(
             .files
             .read(MANIFEST, Inventory::MANIFEST_MAX_BYTES)?,
     )?;
-    // Since Docker 25, the archive also has an `index.json` with the original manifests. It may omit some images, and
-    // only those need to be converted.
+    // Since Docker 25, the archive also has an `index.json` with the original manifests. That index may omit some
+    // images, and only the omitted images need to be converted.
     let indexed: BTreeSet<_> = found
         .roots
         .iter()

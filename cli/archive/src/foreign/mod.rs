@@ -60,7 +60,8 @@ struct Root {
 struct Found {
     roots: Vec<Root>,
     known: BTreeMap<Digest, Location>,
-    /// zot replaces duplicates of a blob by empty files. This map gives the file that has the content.
+    /// The location of the real content of each deduplicated blob. zot stores such a blob once, and replaces its
+    /// duplicates with empty files.
     deduplicated: BTreeMap<Digest, Location>,
     /// The error of each blob whose file cannot be read.
     unreadable: BTreeMap<Digest, String>,
@@ -125,7 +126,8 @@ pub struct Selected {
     pub archive: Archive,
     /// The images that cannot be imported, each with the reason.
     pub skipped: Vec<Skipped>,
-    /// Signs that the source is incomplete, such as a multi-platform index that lacks some of its manifests.
+    /// Warnings that the source may be incomplete, for example because a multi-platform index lacks some of its
+    /// manifests.
     pub warnings: Vec<String>,
 }
 

@@ -12,12 +12,14 @@ use crate::tree::{Entry, Tree};
 
 /// The databases that zot keeps in its root directory, unless its configuration turns them off.
 const ROOT_FILES: [&str; 2] = ["cache.db", "meta.db"];
-/// The root directory of zot's packages and container images, as a tar names it.
+/// The directory in which zot's packages and container images store their data. It has no leading slash, like the paths
+/// in a tar file.
 const DEFAULT_ROOT: &str = "var/lib/zot/";
-/// The maximum number of links that are followed on the way to one repository.
+/// The maximum number of symbolic links that are followed to reach one repository.
 const LINK_DEPTH_MAX: usize = 8;
 
-/// Adds the files of the selected repositories that are links to other directories.
+/// Follows the symbolic links to the directories of selected repositories, and adds the files in those directories to
+/// `tree`.
 pub(super) fn follow_links(tree: &mut Tree, selection: &Selection, found: &mut Found) {
     // Each round follows the links that the previous round has found.
     for _ in 0..LINK_DEPTH_MAX {
@@ -64,7 +66,8 @@ pub(super) fn read(tree: &Tree, selection: &Selection, found: &mut Found) {
     find_deduplicated(tree, found);
 }
 
-/// Returns a warning if a source that is itself a layout or a `docker save` tar has more layouts in subdirectories.
+/// Returns a warning if the source has OCI layouts in subdirectories, because those are not imported. This is for a
+/// source that is itself an OCI layout or a `docker save` tar.
 pub(super) fn nested_warning(tree: &Tree) -> Option<String> {
     let first = layouts(tree)
         .into_iter()
@@ -74,7 +77,8 @@ pub(super) fn nested_warning(tree: &Tree) -> Option<String> {
     ))
 }
 
-/// Returns the directories that contain a layout. A layout that has lost its marker is recognised by its index.
+/// Returns the directories that contain an OCI layout. If a layout's `oci-layout` file is missing, the layout is
+/// recognised by its `index.json` and its blobs.
 fn layouts(tree: &Tree) -> BTreeSet<&str> {
     let with_blobs = BTreeSet::from_iter(
         tree.entries()
@@ -93,8 +97,8 @@ fn is_internal(name: &str) -> bool {
         .any(|component| component.starts_with(['.', '_']))
 }
 
-/// Returns the path of zot's root directory in a tar, which is empty or ends with a slash. Returns `None` if no directory
-/// above all layouts looks like the root, or if the source is no tar.
+/// Returns the path of zot's root directory within a tar file. The path is empty or ends with a slash. Returns `None`
+/// if the source is not a tar file, or if no common parent directory of the layouts looks like zot's root.
 fn root_in_tar<'t>(tree: &Tree, layouts: &BTreeSet<&'t str>) -> Option<&'t str> {
     let first = layouts.first().filter(|_| !tree.is_directory())?;
     let is_root = |directory: &&str| {
@@ -121,7 +125,7 @@ fn links<'t>(
     names.filter(|name| !is_internal(name) && may_select_below(selection, name))
 }
 
-/// Returns the layout's directory and the digest, if `path` is a blob's file.
+/// If `path` is the path of a blob in an OCI layout, returns the layout's directory and the blob's digest.
 fn blob_at(path: &str) -> Option<(&str, Digest)> {
     let (directory, rest) = path.rsplit_once("/blobs/")?;
     Some((directory, Digest::parse(&rest.replacen('/', ":", 1)).ok()?))
@@ -148,8 +152,8 @@ fn find_deduplicated(tree: &Tree, found: &mut Found) {
     }
 }
 
-/// Returns a warning if all repositories of a tar are in one top-level directory. That directory becomes part of their
-/// names, which is wrong if it is zot's root directory.
+/// Returns a warning if all repositories of a tar are in one top-level directory. That directory becomes part of the
+/// repository names. If the directory is zot's root, those names are wrong.
 fn naming_warning(tree: &Tree, layouts: &BTreeSet<&str>) -> Option<String> {
     let first = layouts.iter().find(|path| !is_internal(path))?;
     let (top, _) = first.split_once('/')?;

@@ -23,7 +23,7 @@ impl Directory {
     pub(super) fn create(root: &Path) -> io::Result<Directory> {
         let is_new = !root.exists();
         fs::create_dir_all(root)?;
-        // This acts as a lock: if two exports write to the same directory, the second fails here.
+        // Creating `blobs` acts as a lock: if two exports write to the same directory, the second export fails here.
         fs::create_dir(root.join("blobs"))?;
         Ok(Directory {
             root: root.to_owned(),
