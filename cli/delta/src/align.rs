@@ -6,8 +6,8 @@ use crate::anchors::MIXER;
 use crate::bits::word;
 use crate::segment::common;
 
-/// The distance in bytes between the indexed positions of the base data. Each is indexed by a hash of the 12 bytes that
-/// start there.
+/// The base data is indexed at every `STRIDE`th byte. The index key of a position is a hash of the 12 bytes that start
+/// there.
 const STRIDE: usize = 4;
 const HASH_BITS: u32 = 20;
 const CANDIDATES: usize = 4;
@@ -17,8 +17,7 @@ const COMPARED_MAX: usize = 1024;
 const SCORE_MIN: isize = 32;
 /// A span stops growing when its similarity score falls more than this far below its best score.
 const LOSS_MAX: isize = 48;
-/// The minimum number of additional equal bytes that a new match must offer before the search abandons the current span
-/// for it.
+/// The search abandons the current span for a new match only if the new match has at least this many more equal bytes.
 const GAIN_MIN: usize = 10;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,8 +37,8 @@ impl Span {
 
 struct Index<'a> {
     old: &'a [u8],
-    /// For each hash, the most recently indexed slot plus 1, or 0 if there is none. A slot is a position divided by
-    /// `STRIDE`.
+    /// The hash table of the index. Each entry is `slot + 1` for the latest slot with that hash, or 0 if no slot has
+    /// that hash. A slot is a position divided by `STRIDE`.
     heads: Vec<u32>,
     earlier: Vec<u32>,
 }

@@ -92,8 +92,8 @@ impl Anchors {
         for key in keys(bytes).into_iter().filter(|key| *key < self.ceiling) {
             if let Some(page) = self.find(key, near) {
                 *hits.entry(page).or_default() += 1;
-                // Move `near` only after two hits close together. Otherwise one stray hit would redirect the search to
-                // a different copy of repeated content.
+                // Update `near` only if two consecutive hits are on nearby pages. Otherwise one stray hit would
+                // redirect the search to a different copy of repeated content.
                 if page.abs_diff(previous) <= 2 {
                     near = page;
                 }

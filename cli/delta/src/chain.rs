@@ -24,9 +24,10 @@ pub(crate) struct Chain<'a> {
     plain: &'a [u8],
     /// The minimum match length that the original compressor searched for: 3 bytes for zlib, 4 for Go's compressor.
     shortest: usize,
-    /// For each hash, the most recent position with that hash plus 1, or 0 if there is none.
+    /// The hash table. Each entry is `position + 1` for the latest position with that hash, or 0 if no position has
+    /// that hash.
     heads: Box<[u32; 1 << HASH_BITS]>,
-    /// The distance to the previous position with the same hash.
+    /// For each position, the distance back to the previous position with the same hash.
     links: Box<[u16; 2 * HISTORY]>,
     inserted: usize,
     /// The candidates of the last two positions. They are cached because lazy matching looks one byte ahead, and so

@@ -9,8 +9,8 @@ use crate::error::{DeltaError, Result, require};
 use crate::segment::{MATCH_MAX, SEGMENT_BYTES, common};
 
 const PLAIN_MAX: usize = SEGMENT_BYTES + MATCH_MAX;
-/// The maximum size of a segment's edits before compression. It suffices because fewer than half of the copied bytes
-/// need a correction, and a correction takes two bytes.
+/// The maximum size of a segment's edits before compression. This size is enough, because fewer than half of the copied
+/// bytes need a correction, and a correction takes two bytes.
 const EDITS_MAX_BYTES: usize = 6 << 20;
 /// The minimum number of new bytes for which zstd gets the base data as a dictionary. For fewer bytes, the saving is
 /// not worth the time that indexing the dictionary takes.

@@ -18,8 +18,8 @@ pub(crate) struct Code {
     /// The decoding table, indexed by the next `TABLE_BITS` input bits. Each entry is `symbol << 4 | length`, or 0 if
     /// no codeword of at most `TABLE_BITS` bits matches.
     table: Box<[u16; 1 << TABLE_BITS]>,
-    /// The number of codewords of each length. Together with `sorted`, the symbols in canonical order, it decodes
-    /// codewords that are too long for the table.
+    /// The number of codewords of each length. Codewords that are too long for the table are decoded with these counts
+    /// and with `sorted`, which lists the symbols in canonical order.
     counts: [usize; 16],
     sorted: Vec<u16>,
 }

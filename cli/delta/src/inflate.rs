@@ -154,8 +154,8 @@ impl<'a> Inflater<'a> {
             }
             State::Block => segment.pieces.push(self.block_header()?),
             State::Coded(codes, _) => {
-                // A literal or match takes at most 48 bits. While more input remains, stop that far before the end of
-                // the buffer, so that none is cut off.
+                // A literal or match takes at most 48 bits. While more input remains, stop 48 bits before the end of
+                // the buffer, so that no literal or match is cut off.
                 let end = self.buffer.len() * 8 - if self.is_drained { 0 } else { 48 };
                 let (mut bits, start) = (self.bits(), segment.plain.len());
                 let has_ended = tokens(codes, &mut bits, end, segment)?;

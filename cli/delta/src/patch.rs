@@ -15,8 +15,9 @@ use crate::{align, deflate, edits, recipe};
 
 const MAGIC: &[u8] = b"ARGOSYP1";
 const FRAME_MAX_BYTES: usize = 12 << 20;
-/// The minimum number of bytes that every frame but the last must produce. A full segment cannot compress to less. The
-/// limit keeps the work for a malicious patch proportional to the layer's size.
+/// The minimum size of a frame's output, in bytes. Only the last frame may produce less. A valid patch meets this
+/// limit, because a full segment never compresses to fewer bytes. The limit keeps the work for a malicious patch
+/// proportional to the layer's size.
 const OUTPUT_MIN_BYTES: usize = 2048;
 /// The maximum number of worker threads, each of which uses about 40 MiB. More workers would only wait for the single
 /// thread that decompresses the layer.
