@@ -44,7 +44,8 @@ impl Deletion<'_> {
                 works_without_plan: false,
             };
             let (deleted, planned, refusal) = match change.send(endpoints, request()).await {
-                // A node without plans can delete a repository, but cannot delete tags by a pattern.
+                // The node is too old to support plans. It can still delete a whole repository, so ask for confirmation
+                // without a plan. It cannot delete tags by a pattern.
                 Err(CommandError::NoPlans) if !review.strict && !self.lists_effects => {
                     confirm(
                         &format!("delete all of {}?", self.repository),

@@ -22,8 +22,8 @@ pub(crate) fn is_installed() -> bool {
 
 /// Returns the secret file of a node started in this directory without a configuration file.
 ///
-/// If the service is installed too, the file is only used while that node is running. Otherwise the leftovers of a
-/// trial run would take precedence over the service.
+/// If the systemd service is installed too, the file is used only while the node that created it is running. Otherwise
+/// a secret left over from a trial run would take precedence over the service's credentials.
 pub(crate) fn own_secret() -> Option<&'static Path> {
     let is_running = || File::open(OWN_LOCK).is_ok_and(|lock| lock.try_lock_shared().is_err());
     Some(Path::new(OWN_SECRET)).filter(|path| path.exists() && (!is_installed() || is_running()))

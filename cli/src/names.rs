@@ -1,7 +1,9 @@
-//! Lets every command take images, principals and durations as people type them, and explains an empty answer.
+//! Normalizes the image names, principals and durations on the command line, so that every command accepts their common
+//! spellings. If a search finds nothing, this module also prints what was searched for.
 //!
 //! A node converts the images and principals, because their meaning depends on the cluster's names and on the caller's
-//! rights. The command line is then parsed again with the converted values, so the commands see only the usual forms.
+//! rights. The command line is then parsed again with the converted values, so the commands see only the canonical
+//! forms.
 
 mod arguments;
 
@@ -16,7 +18,7 @@ use self::arguments::{Argument, Grammar};
 use crate::client::{self, CommandError, Endpoints};
 use crate::{invocation, output};
 
-/// The typed images, principals and durations of one command line.
+/// The image names, principals and durations that the user typed on one command line.
 pub(crate) struct Names {
     /// The words of the command, such as `tag` and `list`.
     path: Vec<String>,
@@ -43,8 +45,8 @@ fn needs_node(kind: NameKind, text: &str) -> bool {
     }
 }
 
-/// Sends a name to a node. Returns `None` if that fails, for example because the node is older than 0.6.0. The command
-/// then uses the name as it was typed, and reports any error of its own.
+/// Asks a node to normalize a name. Returns `None` if the request fails, for example because the node is older than
+/// 0.6.0. The command then uses the name as it was typed, and reports any error of its own.
 pub(crate) async fn read(endpoints: &Endpoints, request: ReadNameRequest) -> Option<NameReading> {
     let request = ReadNameRequest {
         host: endpoints.registry_host().to_owned(),
@@ -100,7 +102,7 @@ impl Names {
         invocation::read(&substituting(program, &self.path, &changes), words).map(Some)
     }
 
-    /// Says what the command searched for, because an empty list could also mean that a name was not understood.
+    /// Prints the filters of a search that found nothing, because the cause may be a name that was misinterpreted.
     pub(crate) fn note_empty_answer(&self) {
         let filters = Vec::from_iter(self.arguments.iter().map(Argument::shown));
         let is_search = self.path.last().is_some_and(|verb| {
@@ -150,8 +152,8 @@ fn report(argument: &mut Argument, reading: NameReading) -> String {
     reading.name
 }
 
-/// Makes the command at `path` replace values while it parses them. `changes` maps each argument's ID to its typed
-/// values and their replacements.
+/// Configures the subcommand at `path` to replace argument values during parsing. `changes` is keyed by argument ID,
+/// and maps each value that the user typed to its replacement.
 fn substituting(
     command: Command,
     path: &[String],

@@ -20,7 +20,7 @@ pub(crate) struct OldSecret {
     /// Do not recover the stored secrets. Used by `argosy init --restore`, which recovers them itself.
     #[arg(long, hide = true)]
     skip_secrets: bool,
-    /// The secret is kept after the first reading, because a pipe can only be read once.
+    /// The secret from `--old-secret-file`. It is cached because that file may be a pipe, which can be read only once.
     #[arg(skip)]
     loaded: OnceLock<ClusterSecret>,
 }
@@ -80,8 +80,8 @@ impl OldSecret {
     }
 }
 
-/// Asks the cluster to recover the stored secrets with the old cluster secret. If a secret cannot be decrypted although
-/// an old secret was given, this fails. Without an old secret, it only warns. An unreadable CA is handled by
+/// Asks the cluster to recover the stored secrets with the old cluster secret. If a stored secret cannot be decrypted,
+/// this function fails when `--old-secret-file` was given, and only warns otherwise. An unreadable CA is handled by
 /// `replace_authority` instead.
 pub(crate) async fn adopt(
     endpoints: &Endpoints,

@@ -91,7 +91,7 @@ pub(crate) fn leader(first: &StatusReply, rows: &[Row]) -> Option<u64> {
     with_quorum(first, rows)?.leader_id
 }
 
-/// Returns one line with the reason for each node that is not ready.
+/// For each node that is not ready, returns a line that says why.
 pub(crate) fn unready(rows: &[Row]) -> Vec<String> {
     let reason = |row: &Row| match &row.reply {
         Some(reply) => reply.unready_line(),
@@ -103,7 +103,8 @@ pub(crate) fn unready(rows: &[Row]) -> Vec<String> {
     rows.iter().filter_map(reason).collect()
 }
 
-/// Returns one line for each obstacle that is not already the reason why its node is not ready, such as read-only mode.
+/// Returns one line for each obstacle, which is a condition that keeps a node from accepting pushes, such as read-only
+/// mode. Skips an obstacle if the node already gives it as its reason for not being ready.
 pub(crate) fn obstacles(rows: &[Row]) -> impl Iterator<Item = String> {
     let replies = rows.iter().filter_map(|row| row.reply.as_ref());
     replies.flat_map(|reply| {
@@ -119,7 +120,8 @@ pub(crate) fn obstacles(rows: &[Row]) -> impl Iterator<Item = String> {
     })
 }
 
-/// Returns the node's obstacles, or null if the node is too old to report them.
+/// Returns the conditions that keep the node from accepting pushes, as JSON. Returns null if the node is too old to
+/// report them.
 pub(crate) fn obstacles_as_json(reply: &StatusReply) -> serde_json::Value {
     let as_json = |obstacle: &proto::admin::Obstacle| serde_json::json!({"cause": obstacle.cause, "reason": obstacle.reason, "blocks_pulls": obstacle.blocks_pulls});
     let obstacles = reply.obstacles.as_ref();
@@ -213,7 +215,8 @@ pub(crate) fn survival_lines(
     let mut lines = Vec::new();
     for (kind, survives, risks) in reports.into_iter().flatten() {
         lines.extend(survives.then(|| format!("any one {kind} can be lost")));
-        // A zone that is a whole region has the same risks as that region.
+        // Skip duplicate lines. They occur if a region has only one zone, because the zone then has the same risks as
+        // the region.
         for risk in risks {
             if !lines.contains(risk) {
                 lines.push(risk.clone());

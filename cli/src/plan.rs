@@ -15,7 +15,8 @@ use crate::output::{self, Format, printable};
 use crate::review::Review;
 
 const REPLY_MAX_BYTES: usize = 256 << 20;
-/// How long a release waits for its scans. It equals the default of `scan wait --timeout`.
+/// How long a release waits for the vulnerability scans of its images. This equals the default of `scan wait
+/// --timeout`.
 const SCANS_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// A protobuf request or response of the admin API.

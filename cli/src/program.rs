@@ -1,4 +1,5 @@
-//! Adds to clusterctl's command tree what clap cannot derive: commands grouped by task, examples and the plan options.
+//! Adds the parts of clusterctl's command tree that clap cannot derive: the grouping of commands by task, the examples,
+//! and the options `--dry-run`, `--strict` and `--plan`.
 
 use std::fmt::Write as _;
 
@@ -121,7 +122,8 @@ fn complete_at(mut command: Command, parents: &str) -> Command {
 /// Hides the global options in the help of every subcommand, and adds a line that refers to the main help instead.
 /// Completions and man pages are generated from the unmodified `Command`, so that they still list those options.
 pub(crate) fn for_help(program: Command) -> Command {
-    // When a subcommand has its own copy of a global option, clap keeps that copy and passes it further down.
+    // Give each subcommand a hidden copy of every global option. clap uses that copy instead of the original, and also
+    // passes it on to nested subcommands.
     let globals = program
         .get_arguments()
         .filter(|option| option.is_global_set());

@@ -26,11 +26,11 @@ pub(crate) struct Progress {
     bar: ProgressBar,
     /// A separate byte counter, present only if the main bar counts blobs.
     bytes: Option<ProgressBar>,
-    /// Present if a scheduled backup runs this command.
+    /// The state for reporting the remaining bytes to the leader. `None` unless a scheduled backup runs this command.
     report: Option<Arc<Mutex<Report>>>,
 }
 
-/// Tells the leader's schedule how many bytes are left.
+/// Reports the remaining bytes of a scheduled backup on standard error, where the leader reads them.
 struct Report {
     left_bytes: u64,
     printed: Instant,

@@ -1,4 +1,4 @@
-//! Reads the small files that flags name, or standard input in their place.
+//! Reads small files whose paths are given on the command line. The path `-` stands for standard input.
 
 use std::io::Read as _;
 use std::path::Path;

@@ -75,7 +75,8 @@ async fn probe(channel: &Channel) -> Option<StatusReply> {
     status.ok().map(tonic::Response::into_inner)
 }
 
-/// Returns why another node would be a better endpoint, or `None` if this one is fine or does not respond in time.
+/// Returns the reason to skip this node: it lags, or it has no quorum. Returns `None` if the node has neither problem,
+/// or if it does not respond in time.
 async fn reason_to_skip(channel: &Channel) -> Option<String> {
     let status = probe(channel).await?;
     if status.is_lagging {
@@ -226,8 +227,8 @@ impl Endpoints {
         others
     }
 
-    /// Makes the next connection start with the following address. This is needed because a node that accepts
-    /// connections may still be partitioned or hung.
+    /// Makes the next connection attempt start at the next address in the list. This is needed because a node that
+    /// accepts connections may still be partitioned or hung.
     pub(crate) fn pass_over(&self) {
         self.first.fetch_add(1, Ordering::Relaxed);
     }
@@ -275,9 +276,9 @@ impl Endpoints {
         })
     }
 
-    /// Connects to a node. On the first call, it skips nodes that have no quorum or have stalled in applying the Raft log.
-    /// Such a node accepts connections, but fails every request that needs up-to-date state. If every reachable node is
-    /// like that, the first one is used.
+    /// Connects to a node. The first call skips nodes that have no quorum or have stalled in applying the Raft log.
+    /// Such a node accepts connections, but fails every request that needs up-to-date state. If every reachable node
+    /// has one of these problems, the first reachable node is used.
     async fn connect_past_stalled(&self) -> Result<Channel, CommandError> {
         let first_channel = self.connect(None).await?;
         if self.is_probed.swap(true, Ordering::Relaxed) || self.addresses.len() < 2 {
@@ -287,7 +288,7 @@ impl Endpoints {
             return Ok(first_channel);
         };
         let (first, count) = (self.first.load(Ordering::Relaxed), self.addresses.len());
-        // The others are tried together, so that dead machines delay the command only once.
+        // Try the other addresses concurrently, so that several dead machines cost only one timeout.
         let others = (1..count)
             .map(|offset| (first + offset) % count)
             .map(|number| async move {

@@ -161,13 +161,15 @@ pub(crate) async fn check_objects(endpoints: &Endpoints) -> Result<(), CommandEr
     each_page(async |cursor| client.check_objects(cursor).await).await
 }
 
-/// Asks the node to record the objects that a lifecycle rule has archived. That takes one request for each object.
+/// Asks the node to find and record the objects that a lifecycle rule of the bucket has archived. The search takes one
+/// request for each object.
 pub(crate) async fn find_archived(endpoints: &Endpoints) -> Result<(), CommandError> {
     let mut client = BucketClient::new(endpoints.channel().await?);
     each_page(async |cursor| client.find_archived(cursor).await).await
 }
 
-/// Repeats a call until its cursor is at the end. Does nothing if the node is too old to know the call.
+/// Repeats a paginated call until it has processed the last page. Does nothing if the node is too old to support the
+/// call.
 async fn each_page(
     mut call: impl AsyncFnMut(ObjectCursor) -> tonic::Result<tonic::Response<ObjectCursor>>,
 ) -> Result<(), CommandError> {
@@ -234,8 +236,8 @@ async fn report_claim(endpoints: &Endpoints, format: Format) -> Result<(), Comma
     require_all(lost_blobs)
 }
 
-/// Fails if the node's bucket prefix belongs to another cluster, or if its owner cannot be determined. Restoring a
-/// backup writes only to the disk, and would not notice this by itself.
+/// Fails if the node's bucket prefix belongs to another cluster, or if the prefix's owner cannot be determined. A
+/// restore from a backup needs this check, because it writes only to the disk and so would not notice either problem.
 pub(crate) async fn require_unfenced(endpoints: &Endpoints) -> Result<(), CommandError> {
     let status = BucketClient::new(endpoints.channel().await?)
         .status(request(BucketStatusRequest {}))

@@ -93,7 +93,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// A cluster status and its source, as (endpoints that responded, (member list, status as JSON)).
+/// The endpoints that responded, together with the cluster's member list and its status as JSON.
 type Status = (Endpoints, (Vec<Member>, Value));
 
 /// Fetches the cluster status from the first node that provides it. Also returns the addresses of the nodes that

@@ -117,14 +117,14 @@ pub(crate) async fn run(
     )))
 }
 
-/// Repeats the health check until a node may stop, until it is clear that none ever may, or until the time is up.
-/// Returns the last report.
+/// Repeats the health check until it is safe to stop a node, and returns the last report. Gives up when `limit` has
+/// passed, or when it is clear that this cluster can never tolerate stopping a node.
 async fn wait(
     nodes: impl Fn() -> Result<Endpoints, CommandError>,
     limit: Duration,
 ) -> Result<HealthVerdict, CommandError> {
     let started = Instant::now();
-    // The cap keeps an absurd duration from overflowing the clock.
+    // Cap the limit, so that a huge duration does not overflow the `Instant`.
     let deadline = started + limit.min(Duration::from_secs(u32::MAX.into()));
     loop {
         let next = Instant::now() + POLL_INTERVAL;
@@ -134,7 +134,8 @@ async fn wait(
         let is_last = Instant::now() >= deadline;
         let why = match checked {
             Ok(Ok(verdict)) => {
-                // Without a quorum, the node may not know the current members.
+                // Accept that no node can ever stop only if the reporting node has a quorum. Without a quorum, its list
+                // of members may be outdated.
                 let is_decided = |check: &StopCheck| {
                     check.may_stop || (check.is_permanent && verdict.has_quorum)
                 };

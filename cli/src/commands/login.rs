@@ -166,8 +166,8 @@ fn print_login(format: Format, origin: &str, principal: &str, expires_unix_ms: u
     }
 }
 
-/// Asks the server to revoke the login's token, and returns whether it did. Returns `None` if the server rejects the
-/// token, which may be temporary, for example while the account is disabled.
+/// Asks the server to revoke the login's token, and returns whether the token was revoked. Returns `None` if the server
+/// rejects the token. Such a rejection may be temporary, for example while the account is disabled.
 async fn revoke(login: &Login, origin: &str) -> Result<Option<bool>, CommandError> {
     match access(login.at(origin)?)
         .await?

@@ -1,11 +1,11 @@
-//! Warns of the failures that a cluster no longer survives after a change of its members.
+//! Prints warnings if a membership change has reduced the cluster's fault tolerance.
 
 use proto::admin::{Member, StatusReply};
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::printable;
 
-/// Runs a promotion or a demotion, and warns of the risks that it adds.
+/// Promotes or demotes a node by running `change`, and then warns if the cluster tolerates fewer failures than before.
 pub(super) async fn around_vote_change(
     endpoints: &Endpoints,
     change: impl Future<Output = Result<(), CommandError>>,
@@ -16,8 +16,8 @@ pub(super) async fn around_vote_change(
     Ok(())
 }
 
-/// Runs a drain or a removal, and warns of the risks that it adds. If a region or a zone is lost, it first explains why
-/// the change will wait.
+/// Drains or removes a node by running `change`, and then warns if the cluster tolerates fewer failures than before. If
+/// a region or a zone is lost, first prints why the change will have to wait.
 pub(super) async fn around_removal(
     endpoints: &Endpoints,
     change: impl Future<Output = Result<(), CommandError>>,
@@ -69,7 +69,8 @@ async fn warn_of_new_risks(endpoints: &Endpoints, before: &StatusReply) {
     }
 }
 
-/// Returns each risk of losing a node, a zone or a region once.
+/// Returns the messages about the losses of a node, a zone or a region that the cluster would not survive, without
+/// duplicates.
 fn risks(status: &StatusReply) -> Vec<String> {
     let mut risks = status.survival.clone().unwrap_or_default().risks;
     let mut zones = status
@@ -82,7 +83,8 @@ fn risks(status: &StatusReply) -> Vec<String> {
     risks
 }
 
-/// Returns true if the failure of any one holder stops pushes. A witness keeps the quorum safe, but takes no copies.
+/// Returns true if a push needs every node that stores blobs, so that pushes stop if any of those nodes fails. A
+/// witness helps to keep the quorum, but stores no blobs and so does not count.
 fn needs_every_holder(status: &StatusReply) -> bool {
     let holders = status.members.iter().filter(|member| is_holder(member));
     status.write_copies > 1 && holders.count() == status.write_copies as usize

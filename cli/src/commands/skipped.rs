@@ -95,8 +95,7 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
     Ok(())
 }
 
-/// Reports the images that an import skipped to the cluster. An empty list clears the earlier report for the same
-/// source.
+/// Tells the cluster which images an import skipped. An empty list clears the earlier report for the same source.
 pub(crate) async fn record(
     endpoints: &Endpoints,
     (path, selection, map): (&Path, &Selection, &PrefixMap),

@@ -1,4 +1,4 @@
-//! Finds the images of one Kubernetes object or Compose file.
+//! Finds the images that one Kubernetes object or Compose file refers to.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ struct Finder<'a> {
     /// True if invalid image names are skipped instead of causing an error, so that one bad pod does not invalidate a
     /// listing of a whole Kubernetes cluster.
     is_lenient: bool,
-    /// True while searching YAML that is embedded in a ConfigMap's value. YAML embedded in that YAML is not parsed.
+    /// True while searching YAML that is embedded in a ConfigMap's value. Only one level of embedded YAML is parsed.
     is_embedded: bool,
     has_seen_secret: bool,
 }

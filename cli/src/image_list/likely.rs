@@ -62,8 +62,8 @@ pub(super) fn images(label: &str, text: &str) -> Vec<ImageName> {
         .lines()
         .filter(|line| line.contains([':', '/']) && !line.trim_start().starts_with('#'));
     for line in lines {
-        // Ignore the label of multi-line text. It is then usually a file name, which says little about the individual
-        // lines.
+        // If the text has several lines, ignore its label. The label is then usually a file name, which says little
+        // about the individual lines.
         let mut before = if text.contains('\n') { "" } else { label };
         let words = line.split(|letter| !is_part_of_name(letter));
         for word in

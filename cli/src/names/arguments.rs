@@ -1,5 +1,5 @@
-//! Says which arguments take an image, a principal or a duration. `tests/e2e/changes/test_grammar.py` tries every spelling
-//! in every such argument, and fails for an argument that it does not know.
+//! Lists the arguments that take an image, a principal or a duration. `tests/e2e/changes/test_grammar.py` tries every
+//! spelling in each of these arguments. That test fails if it finds an argument that it does not know.
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
@@ -8,12 +8,13 @@ use proto::admin::{NameKind, ReadNameRequest};
 
 use self::Grammar::{Account, Deleted, Name};
 
-/// How the value of an argument is read.
+/// The kind of value that an argument takes, which determines how the value is normalized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Grammar {
-    /// A node converts the value.
+    /// The name of an image, a repository or a principal. A node converts the name to its canonical form.
     Name(NameKind),
-    /// The value selects what the command deletes, so it is used as typed. The converted name is only suggested.
+    /// A name that selects what the command deletes. For safety, the name is used as typed, and its normalized form is
+    /// only printed as a suggestion.
     Deleted(NameKind),
     /// The name of an account of the given kind, such as `user`. The value may have that kind as a prefix, as in
     /// `user:ann`.
@@ -21,7 +22,7 @@ pub(super) enum Grammar {
     /// A tag or a search for tags, in the repository that another argument names.
     Tag,
     Duration,
-    /// Any other value that narrows a list.
+    /// Any other value that filters the output of a listing.
     Filter,
 }
 
@@ -90,7 +91,7 @@ pub(super) struct Argument {
     flag: Option<String>,
     pub(super) grammar: Grammar,
     pub(super) text: String,
-    /// True if the user has already been told which name they may mean.
+    /// True if a "you may mean" suggestion has already been printed for this argument.
     pub(super) has_suggestion: bool,
 }
 
@@ -129,7 +130,8 @@ fn grammar_of(path: &[String], argument: &Arg) -> Grammar {
     found.map_or(Grammar::Filter, |(.., grammar)| *grammar)
 }
 
-/// Returns the words of the command, and the values that were typed for its own arguments.
+/// Returns the subcommand's path, such as `["tag", "list"]`, and the values that the user typed for that subcommand's
+/// own arguments.
 pub(super) fn typed(program: &Command, matches: &ArgMatches) -> (Vec<String>, Vec<Argument>) {
     let (mut path, mut command, mut matches) = (Vec::new(), program, matches);
     while let Some((name, inner)) = matches.subcommand()
@@ -158,10 +160,10 @@ pub(super) fn typed(program: &Command, matches: &ArgMatches) -> (Vec<String>, Ve
     (path, arguments)
 }
 
-/// Removes a prefix such as `user:` from the name of an account of that kind.
+/// Removes the prefix `KIND:` from an account name. For example, if `kind` is `user`, `user:ann` becomes `ann`.
 pub(super) fn without_kind(kind: &str, text: &str) -> String {
     match text.split_once(':') {
-        // Keep the prefix if the rest has another colon, because a group's name may itself contain one.
+        // Keep the prefix if another colon follows it, because a group's name may itself contain a colon.
         Some((prefix, name)) if prefix.eq_ignore_ascii_case(kind) && !name.contains(':') => {
             name.to_owned()
         }

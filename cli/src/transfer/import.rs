@@ -22,7 +22,8 @@ use crate::progress::Progress;
 
 /// The number of blobs that are uploaded concurrently.
 const PARALLEL: usize = 4;
-/// How long the process may take after a signal to release its hold on garbage collection, before it exits anyway.
+/// After a signal, the process has this long to release its hold on garbage collection. It then exits, even if the hold
+/// is still open.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of an import.
@@ -31,8 +32,9 @@ pub(crate) struct Outcome {
     /// The number of blobs that were sent, or that a dry run would send.
     pub(crate) blobs: u64,
     pub(crate) bytes: u64,
-    /// The blobs in another tool's archive that could not be uploaded. If there are any, nothing was committed. Such a
-    /// blob in a signed snapshot causes an error instead.
+    /// The blobs that could not be uploaded because they are corrupt or unreadable. If there are any, nothing was
+    /// committed. This applies only to the archives of other tools. In a signed snapshot, such a blob causes an error
+    /// instead.
     pub(crate) damaged: BTreeMap<Digest, Damage>,
 }
 

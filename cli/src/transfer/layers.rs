@@ -1,4 +1,4 @@
-//! Connects the blocking calls of the crate `delta` to the cluster's blobs and to temporary files.
+//! Supplies the `delta` crate, whose calls are blocking, with blobs from the cluster and with temporary files.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

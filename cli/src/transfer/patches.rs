@@ -1,5 +1,5 @@
-//! Creates the layer patches of an export. They are buffered in a temporary file, because the signed inventory lists
-//! their digests and must be written before them.
+//! Creates the layer patches of an export. The patches are buffered in a temporary file, because the signed inventory
+//! lists their digests but must precede them in the archive.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Seek as _, SeekFrom, Write as _};

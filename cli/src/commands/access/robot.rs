@@ -154,8 +154,8 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Fails if the node is too old to support teams, because version 0.2.0 would silently ignore the robot's team. To
-/// detect that version, we list the resource kind `disabled`, which 0.2.0 does not know.
+/// Fails if the node is too old to support teams. Version 0.2.0 would silently ignore the robot's team. To detect that
+/// version, we list the resource kind `disabled`, which 0.2.0 does not know.
 async fn require_teams(endpoints: &Endpoints) -> Result<(), CommandError> {
     let probe = request(ListAccessRequest {
         kind: "disabled".to_owned(),

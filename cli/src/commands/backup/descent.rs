@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use super::layout::Summary;
 
 impl Summary {
-    /// Returns true if `later` is a newer backup of the same cluster, or a backup of a cluster that forked from this
-    /// backup's cluster at or after this backup's log index.
+    /// Returns true if this backup comes before `later` in the same history. If the backups are of different clusters,
+    /// the cluster of `later` must have forked from this backup's cluster, at or after this backup's log index.
     fn precedes(&self, later: &Summary) -> bool {
         if self.cluster_id == later.cluster_id {
             return (self.log_index, &self.id) < (later.log_index, &later.id);
@@ -26,8 +26,8 @@ impl Summary {
         ancestor.map(|ancestor| ancestor.log_index)
     }
 
-    /// Returns true if `cluster_id` is this backup's cluster, or a predecessor that it replaced by restarting from the
-    /// same bucket without losing data.
+    /// Returns true if `cluster_id` names this backup's cluster or one of its predecessors. A predecessor counts only
+    /// if it was replaced by a restart from the same bucket, without loss of data.
     fn continues(&self, cluster_id: &str) -> bool {
         let mut ended = self.ancestors.iter().rev().take_while(|one| one.has_ended);
         self.cluster_id == cluster_id || ended.any(|one| one.cluster_id == cluster_id)
@@ -61,17 +61,18 @@ fn line<'a>(all: &'a [Summary], tip: &Summary) -> Vec<&'a Summary> {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Pruning<'a> {
     pub(super) deleted: BTreeSet<&'a str>,
-    /// The clusters that have more backups than `--keep` allows, but are not pruned because they kept making backups
-    /// after another cluster was restored or recovered from them.
+    /// The clusters that were not pruned although they have more backups than `--keep` allows. Each of these clusters
+    /// kept making backups after another cluster was restored or recovered from it.
     pub(super) spared: Vec<&'a str>,
 }
 
 /// Selects the backups to delete, keeping the newest `count` of every branch of history.
 ///
-/// By default, a branch is left alone if another cluster was restored or recovered from its cluster.
+/// By default, a branch is not pruned if another cluster was restored or recovered from that branch's cluster.
 ///
 /// If `cluster` is given, only that cluster's backups are pruned, including those from before its restarts from a
-/// bucket. The cluster may be a test restore whose parent still needs its own backups.
+/// bucket. Backups of its other ancestors are kept, because the cluster may be a test restore of a cluster that still
+/// needs them.
 pub(super) fn prune<'a>(all: &'a [Summary], count: usize, cluster: Option<&str>) -> Pruning<'a> {
     let (mut pruning, mut kept) = (Pruning::default(), BTreeSet::new());
     for tip in tips(all) {

@@ -1,5 +1,5 @@
-//! Implements `clusterctl backup fill`, which copies the blobs that a running cluster lacks from a backup store. Each
-//! blob goes to one node, and repair makes its other copies.
+//! Implements `clusterctl backup fill`, which copies missing blobs from a backup store into a running cluster. Each
+//! blob is sent to one node, and the cluster's repair then replicates it.
 
 mod damaged;
 mod plan;
@@ -34,7 +34,8 @@ struct Filled {
     restored_bytes: u64,
     /// One message for each blob that could not be restored, with the reason.
     missing: Vec<String>,
-    /// The number of blobs that a pending restore still lacks, such as those of other repositories.
+    /// The number of blobs that an unfinished restore still lacks, for example because `--repos` excluded their
+    /// repositories.
     unfilled_blobs: u64,
 }
 
@@ -56,8 +57,8 @@ pub(super) async fn run(
     if is_restoring {
         needs.require(&targets.rooms())?;
     }
-    // Mark blobs as lost only if this store holds the backup that is being restored. If `--from` names another store,
-    // the blobs that it lacks may still be in the right one.
+    // Mark blobs as lost only if this store holds the backup that is being restored. If `--from` names a different
+    // store, a blob that is missing there may still exist in the backup's own store.
     let is_source = is_restoring
         && layout::backup_ids(&place)
             .await?
@@ -107,7 +108,8 @@ pub(super) async fn run(
     require_reachable_copies(endpoints).await
 }
 
-/// Tells the cluster that the store lacks these blobs, and returns what a pending restore has left.
+/// Tells the cluster that the backup store lacks these blobs. Returns the status of the unfinished restore, if there is
+/// one.
 async fn note_absent(
     client: &BackupClient<Channel>,
     digests: &[Digest],
@@ -121,10 +123,11 @@ async fn note_absent(
     }
 }
 
-/// Removes the marker that protects this cluster's restored backup from pruning. Does nothing while blobs are still lost.
+/// Removes the marker that keeps a backup from being pruned while this cluster is restored from it. Does nothing while
+/// the cluster still has lost blobs.
 ///
-/// It looks for the marker in every backup, because the cluster forgets the backup's ID when the restore ends, and that
-/// may have happened before this command started.
+/// This function looks for the marker in every backup, because the cluster forgets the backup's ID when the restore
+/// ends, and that may have happened before this command started.
 async fn release_backups(endpoints: &Endpoints, place: &Place) -> Result<(), CommandError> {
     let status = client::status(endpoints).await?;
     if status.totals.unwrap_or_default().lost_blobs > 0 {

@@ -26,7 +26,8 @@ impl<'a> Merged<'a> {
         Ok(Merged { lists })
     }
 
-    /// Skips the blobs up to and including `last`, and returns their total size in all lists.
+    /// Skips the blobs up to and including `last`, and returns their total size. A blob is counted once for each list
+    /// that contains it.
     pub(super) async fn skip_through(&mut self, last: Option<Digest>) -> Result<u64, CommandError> {
         let mut bytes = 0;
         for (_, entries, head) in &mut self.lists {

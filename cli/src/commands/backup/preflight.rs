@@ -18,7 +18,7 @@ pub(super) struct Target {
     /// The key IDs of the cluster secrets that are available for decrypting the backup's stored secrets.
     pub(super) key_ids: Vec<String>,
     pub(super) is_secret_given: bool,
-    /// The files of earlier cluster secrets that were found next to `--old-secret-file`, each with its key IDs.
+    /// The files next to `--old-secret-file` that hold earlier cluster secrets, each with the key IDs of its secret.
     pub(super) earlier: Vec<(PathBuf, Vec<String>)>,
     /// True if the restore may proceed even though the backup's CA and stored passwords cannot be decrypted.
     pub(super) accepts_loss: bool,

@@ -108,7 +108,8 @@ async fn set(
     endpoints: &Endpoints,
     arguments: SetArguments,
 ) -> Result<BackupScheduleStatus, CommandError> {
-    // Reject a URL with credentials in the client, because a node of version 0.4.0 would accept the URL and store them.
+    // Reject a URL that contains credentials before sending it, because a node of version 0.4.0 would accept the URL
+    // and store the credentials.
     input::cloud::require_no_login(&arguments.to)
         .map_err(|error| CommandError::Usage(error.to_string()))?;
     let scheme = arguments

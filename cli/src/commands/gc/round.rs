@@ -156,7 +156,8 @@ fn print_unfinished(done: &GcRunNowReply) {
              the space now"
         );
     } else if done.kept_for_pushes > 0 {
-        // No repositories are listed if images also use the kept blobs, or if the node is older than 0.5.0.
+        // Print only the number of blobs. The reply names no repositories if images also use the kept blobs, or if the
+        // node is older than 0.5.0.
         let kept = plural(done.kept_for_pushes, "blob is", "blobs are");
         println!("{kept} kept for unfinished pushes of the last hour");
     }

@@ -1,5 +1,5 @@
-//! Reads the configuration that a machine already has. The generated files hide parts of it from the client, so they
-//! have to repeat those parts.
+//! Reads a machine's existing client configuration. Once the generated files are installed, the client ignores some of
+//! the existing settings, so those settings must be copied into the generated files.
 
 use std::path::Path;
 
@@ -33,7 +33,7 @@ pub(super) fn items(value: Option<&Value>) -> Vec<Value> {
     }
 }
 
-/// Returns the sorted names of a directory's entries. A directory that cannot be read has none.
+/// Returns the sorted names of a directory's entries. Returns an empty list if the directory cannot be read.
 pub(super) fn names_in(directory: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let mut names = Vec::from_iter(entries.flat_map(|entry| entry.file_name().into_string()));
@@ -62,7 +62,7 @@ pub(super) fn certificates(directory: &Path, path: &str) -> Table {
     settings
 }
 
-/// Adds the values that the list `key` lacks.
+/// Appends `values` to the list `settings[key]`, skipping any value that is already in the list.
 pub(super) fn append(settings: &mut Table, key: &str, values: impl IntoIterator<Item = Value>) {
     let mut list = items(settings.get(key));
     for value in values {
@@ -80,8 +80,8 @@ pub(super) fn append(settings: &mut Table, key: &str, values: impl IntoIterator<
 /// Writes a value as TOML on one line.
 pub(super) fn inline(value: &Value) -> String {
     match value {
-        // A JSON string is also a basic string of TOML, and never takes several lines. Unlike JSON, TOML also
-        // requires DEL to be escaped.
+        // Format the string as JSON, because a JSON string is also a valid TOML string and always fits on one line. The
+        // only exception is the DEL character, which must be escaped in TOML.
         Value::String(text) => serde_json::Value::from(text.as_str())
             .to_string()
             .replace('\x7f', "\\u007F"),

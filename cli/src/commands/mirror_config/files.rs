@@ -1,4 +1,4 @@
-//! The clients that can be configured, and the description of a generated file. Hosts and repository prefixes are
+//! Defines the supported clients, and the types that describe a generated file. Hosts and repository prefixes are
 //! inserted into the files as they are, because they contain no characters that need escaping.
 
 use std::net::IpAddr;
@@ -96,7 +96,7 @@ impl Client {
     }
 }
 
-/// The files for one client, with what the operator must know about them.
+/// The files generated for one client, and the warnings and notes to show to the operator.
 #[derive(Default)]
 pub(super) struct Generated {
     pub(super) files: Vec<File>,

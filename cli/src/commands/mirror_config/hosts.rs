@@ -1,8 +1,9 @@
-//! Generates a `hosts.toml` for each registry. containerd reads these files, and so does Docker from version 28, for
-//! builds and with its containerd image store.
+//! Generates a `hosts.toml` for each registry. containerd reads these files. Docker 28 and later also read them for
+//! builds, and when the containerd image store is in use.
 //!
-//! Such a file hides the certificate files beside it and the directory `_default`. For Docker it also hides the
-//! settings `insecure-registries` and `registry-mirrors`. The generated file repeats what those did for the registry.
+//! If a registry has a `hosts.toml`, the client ignores the certificate files next to it, and the directory `_default`.
+//! Docker also ignores the settings `insecure-registries` and `registry-mirrors`. This module therefore copies the
+//! ignored settings into the generated file.
 
 use std::net::ToSocketAddrs as _;
 use std::path::{Path, PathBuf};
@@ -23,7 +24,7 @@ const CAPABILITIES: &str = "capabilities";
 /// A `[host]` table: a server's URL and its settings.
 type Host = (String, Table);
 
-/// How the client reaches one registry without the generated file.
+/// The servers and settings that the client would use for one registry if the generated file did not exist.
 #[derive(Clone, Default)]
 struct Route {
     /// The servers that are tried before the registry.
@@ -36,7 +37,7 @@ struct Machine {
     is_docker: bool,
     /// The directory that has a subdirectory for each registry.
     root: PathBuf,
-    /// The route of a registry that has no subdirectory.
+    /// The route that the client uses for any registry without its own subdirectory.
     default: Route,
     /// Docker's `daemon.json`.
     daemon: serde_json::Value,
@@ -72,7 +73,8 @@ fn hosts_of(text: &str, settings: &Table) -> Vec<Host> {
     hosts
 }
 
-/// Makes the relative paths in a value of `_default/hosts.toml` valid in a sibling directory.
+/// Rewrites the relative paths in a setting from `_default/hosts.toml`, so that they stay valid when the setting is
+/// copied to a registry's directory.
 fn rebase(value: &mut Value) {
     match value {
         Value::String(path) if !path.is_empty() && !path.starts_with('/') => {
@@ -143,7 +145,7 @@ fn merged(mut settings: Table, more: Table) -> Table {
     settings
 }
 
-/// Returns the top-level settings of a file whose last server is `url`.
+/// Returns the top-level settings of a `hosts.toml`, with `server` set to `url`. The client tries that server last.
 fn with_server(url: String, settings: Table) -> Table {
     merged(
         Table::from_iter([("server".to_owned(), url.into())]),
@@ -180,7 +182,8 @@ impl Machine {
         listed.filter_map(serde_json::Value::as_str)
     }
 
-    /// Returns true if Docker's `insecure-registries` names the host, or a range with one of the host's addresses.
+    /// Returns true if Docker's `insecure-registries` lists the host, or an IP range that contains one of the host's
+    /// addresses.
     fn is_insecure(&self, host: &str) -> bool {
         let (name, _) = host.rsplit_once(':').unwrap_or((host, ""));
         self.daemon_list("insecure-registries").any(|listed| {
@@ -213,8 +216,8 @@ impl Machine {
         let server = previous
             .as_ref()
             .and_then(|file| file.get("server")?.as_str());
-        // The client ignores `_default` for a registry whose directory has certificates. If an earlier run blocked the
-        // registry, it stays blocked even if a certificate was added since.
+        // The client ignores `_default` for a registry whose directory has certificates. However, if an earlier run of
+        // this command blocked the registry, keep it blocked even if a certificate was added since.
         let was_blocked = server.is_some_and(|url| host_of(url) != host);
         let mut route = if own.is_empty() || (was_blocked && self.default.origin.is_none()) {
             self.default.clone()
@@ -282,7 +285,8 @@ impl Machine {
             }
         });
         for (_, settings) in hosts.iter_mut().filter(|_| self.is_docker) {
-            // A server with the default capabilities would be asked for referrers before the cluster.
+            // List the capabilities explicitly. Otherwise Docker would ask this server for referrers before it asks the
+            // cluster.
             if items(settings.get(CAPABILITIES)).is_empty() {
                 set_capabilities(settings, &["pull", "resolve", "push"]);
             }
@@ -291,7 +295,8 @@ impl Machine {
         set_capabilities(&mut limited, &["pull", "resolve"]);
         hosts.insert(0, (target.url(), limited));
         let mut top = match origin {
-            // Without `server`, the client would fall back to the registry that `_default` has replaced.
+            // `_default` replaces the registry with another server. Set `server`, because the client would otherwise
+            // fall back to the registry itself.
             None => with_server(target.url(), self.cluster(target)),
             Some(origin) => {
                 generated.can_fall_back = true;
@@ -315,12 +320,13 @@ impl Machine {
         [top].into_iter().chain(hosts.iter().map(entry)).collect()
     }
 
-    /// Returns the last `[host]` tables of a file with which Docker 29 asks the cluster for referrers. Returns `None` if
-    /// they would lift a block, or send pushes to the cluster.
+    /// Returns the `[host]` tables to append to the file, so that Docker 29 asks the cluster for referrers. Returns
+    /// `None` if those tables would unblock a blocked registry, or send pushes to the cluster.
     ///
-    /// Only a table without `capabilities` serves referrers, because older versions discard a file that names that
-    /// capability. Such a table also takes pushes, so it must follow a table for the registry itself. That table cannot
-    /// come first in the file, because containerd downloads from every table in order, whatever its capabilities.
+    /// The cluster's table for referrers must omit `capabilities`, because older versions discard a file that names the
+    /// referrers capability. A table without `capabilities` also receives pushes, so it must come after a table for the
+    /// original registry. The registry's table cannot be the first in the file, because containerd tries every table in
+    /// order for downloads, whatever its capabilities.
     fn hosts_for_referrers(
         &self,
         host: &str,
@@ -354,7 +360,8 @@ impl Machine {
         if listed.is_some_and(|(_, listed)| !has_capability(listed, "push")) {
             return None;
         }
-        // The path makes the second table's key differ from that of the cluster's first table.
+        // The cluster already has a table in this file. Append `/v2` to the URL, so that its second table gets a
+        // different key.
         let tables = listed.is_none().then_some((url, settings)).into_iter();
         Some(
             tables
@@ -373,7 +380,8 @@ impl Machine {
         )
     }
 
-    /// Warns if containerd's other spelling of a directory for a host with a port exists, because it takes precedence.
+    /// Returns a warning if the directory `NAME_PORT_` exists for the host `NAME:PORT`. containerd prefers that
+    /// directory to the generated one.
     fn check_precedence(&self, host: &str) -> Option<String> {
         let (name, port) = host.rsplit_once(':')?;
         let other = self.root.join(format!("{name}_{port}_"));

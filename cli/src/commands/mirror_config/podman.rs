@@ -15,27 +15,29 @@ use super::files::{CA_FILE, Content, Entry, File, Generated, Target, is_loopback
 
 const DROP_INS: &str = "registries.conf.d";
 const OWN_FILE: &str = "argosy.conf";
-/// The ports at which another registry is most likely to share a mirrored registry's host name.
+/// The most common ports for a second registry that runs under the same host name as a mirrored registry.
 const USUAL_PORTS: [u16; 2] = [443, 5000];
 
 /// One `[[registry]]` table.
 #[derive(Clone, Default)]
 struct Registry {
-    /// The location that replaces the matched prefix. It is empty if a wildcard leaves names unchanged.
+    /// The location that replaces the matched prefix. It is empty if the prefix is a wildcard and image names are not
+    /// rewritten.
     location: String,
     is_insecure: bool,
     is_blocked: bool,
     mirrors: Vec<Table>,
     file: PathBuf,
-    /// True if the table's file is loaded after the generated one.
+    /// True if podman loads the file with this table after the generated file.
     is_later: bool,
 }
 
 #[derive(Default)]
 struct Machine {
-    /// The tables that are in effect without the generated file, by prefix.
+    /// The machine's existing `[[registry]]` tables, keyed by prefix. The generated file's tables are not included.
     registries: BTreeMap<String, Registry>,
-    /// The text of the machine's files and the names in `certs.d`, which are searched for the ports that are in use.
+    /// The text of the machine's configuration files, joined with the names in `certs.d`. This text is searched for
+    /// `HOST:PORT`, to find the ports that are in use.
     mentions: String,
 }
 
@@ -56,14 +58,15 @@ fn tables(table: &Table, key: &str) -> Vec<Table> {
         .collect()
 }
 
-/// Returns the tables of one file by prefix.
+/// Returns the `[[registry]]` tables of one file, keyed by prefix.
 fn registries_in(settings: &Table) -> BTreeMap<String, Registry> {
     let mut found = BTreeMap::<String, Registry>::new();
     for table in tables(settings, "registry") {
         let location = text_of(&table, "location").unwrap_or_default();
         let prefix = text_of(&table, "prefix").unwrap_or_else(|| location.clone());
         let mut mirrors = tables(&table, "mirror");
-        // `mirror-by-digest-only` would also apply to the cluster, so each existing mirror gets that limit instead.
+        // `mirror-by-digest-only` applies to all mirrors of a table, so it would also restrict the cluster once that is
+        // added as a mirror. Set the equivalent option on each existing mirror instead.
         for mirror in mirrors
             .iter_mut()
             .filter(|_| is_set(&table, "mirror-by-digest-only"))
@@ -96,7 +99,8 @@ fn registries_in(settings: &Table) -> BTreeMap<String, Registry> {
     found
 }
 
-/// Returns the length of the part of `name` that `prefix` matches. A match may end before a port.
+/// Returns the length of the part of `name` that `prefix` matches. A prefix without a port also matches a name that has
+/// a port.
 fn matched_length(prefix: &str, name: &str) -> Option<usize> {
     let length = match prefix.strip_prefix('*') {
         Some(domain) => name.split('/').next()?.find(domain)? + domain.len(),
@@ -106,7 +110,8 @@ fn matched_length(prefix: &str, name: &str) -> Option<usize> {
 }
 
 impl Machine {
-    /// Returns `None` if `registries.conf` is absent, or if any of the files cannot be read.
+    /// Reads the machine's `registries.conf` and its drop-in files. Returns `None` if `registries.conf` is absent, or
+    /// if any of the files cannot be read.
     fn read(directory: &Path) -> Option<Machine> {
         let mut paths = vec![(directory.join("registries.conf"), false)];
         for name in existing::names_in(&directory.join(DROP_INS)) {
@@ -132,14 +137,14 @@ impl Machine {
         Some(machine)
     }
 
-    /// Returns the table that podman uses for `host` without the generated file, with its prefix.
+    /// Returns the prefix and the table that podman would use for `host` if the generated file did not exist.
     fn table_for(&self, host: &str) -> Option<(&String, &Registry)> {
         let matching = self.registries.iter().rev();
         let matching = matching.filter(|(prefix, _)| matched_length(prefix, host).is_some());
         matching.max_by_key(|(prefix, _)| prefix.len())
     }
 
-    /// Returns a table for exactly `host` that does what the machine's tables do for it.
+    /// Builds a table for `host` alone, with the settings that the machine's existing configuration applies to `host`.
     fn inherited(&self, host: &str) -> Registry {
         let (prefix, registry) = self.table_for(host).unzip();
         let mut registry = registry.cloned().unwrap_or_default();
@@ -172,7 +177,7 @@ impl Machine {
         })
     }
 
-    /// Warns of each table that podman prefers to the generated one for some images of `host`.
+    /// Returns a warning for each existing table that would override the generated table for some images of `host`.
     fn overrides(&self, host: &str) -> impl Iterator<Item = String> {
         self.registries.iter().filter_map(move |(prefix, registry)| {
             let wins = if prefix == host {
@@ -238,8 +243,8 @@ fn with_cluster(mut registry: Registry, target: &Target, mirror: &Mirror) -> Reg
     registry
 }
 
-/// Adds tables for the other ports of `host` that do not use the cluster as a mirror. Podman would otherwise apply the
-/// table of `host`, and append the port to the mirror's path, which gives an invalid reference.
+/// Adds a table without the cluster's mirror for each other port of `host`. Podman would otherwise apply the table of
+/// `host` to those ports too. It would then append the port to the mirror's path, which gives an invalid reference.
 fn add_other_ports(
     tables: &mut Vec<(String, Registry)>,
     machine: Option<&Machine>,
@@ -248,7 +253,8 @@ fn add_other_ports(
 ) {
     let own = target.host.strip_prefix(&format!("{host}:"));
     let mut ports = BTreeSet::from_iter(own.and_then(|port| port.parse::<u16>().ok()));
-    // If the machine's files are unknown, a table for another port might lift a block.
+    // Add further ports only if the machine's configuration is known. Otherwise a new table might unblock a registry
+    // that the machine blocks.
     if let Some(machine) = machine.filter(|_| oci::canonical_host(host) != DOCKER_HUB) {
         ports.extend(machine.ports_of(host).chain(USUAL_PORTS));
     }
@@ -262,7 +268,7 @@ fn add_other_ports(
     }
 }
 
-/// Fails if two tables have one location but different settings, because podman would then reject the whole file.
+/// Fails if two tables have the same location but different settings, because podman would then reject the whole file.
 fn require_consistent(tables: &[(String, Registry)]) -> Result<(), String> {
     let mut seen = BTreeMap::new();
     for (host, registry) in tables {
@@ -299,7 +305,8 @@ pub(super) fn generate(
         }
         let registry = match &machine {
             Some(machine) => machine.inherited(host),
-            // A table without a block would lift any block that the machine has.
+            // The machine's configuration is unknown, so block direct access. Otherwise this table might unblock a
+            // registry that the machine blocks.
             None => Registry {
                 location: host.clone(),
                 is_blocked: true,

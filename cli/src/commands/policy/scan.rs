@@ -80,7 +80,7 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
             exempt,
         } => {
             let mut rule = json!({ "repositories": repositories, "every": every, "block": block, "allow": allow });
-            // Older nodes refuse unknown keys, so the key is sent only if it is set.
+            // Send `ignore_unfixed` only if it is true, because older nodes reject keys that they do not know.
             if ignore_unfixed {
                 rule["ignore_unfixed"] = true.into();
             }

@@ -1,8 +1,10 @@
-//! Deletes backups from a store that is too full to accept the lock object, even after the reserve has been deleted.
+//! Deletes backups from a store that is too full to accept the lock object, even after the placeholder file that
+//! reserves space for the lock has been deleted.
 //!
-//! A new backup must write its list of blobs before it relies on any blob. While the store refuses to write the lock,
-//! it refuses that list too, so no new backup can start. This module therefore tries to take the lock before each small
-//! batch of deletes. As soon as it gets the lock, it deletes the rest in the usual way.
+//! Deleting blobs without the lock is safe only while no new backup can start. A new backup must write its list of
+//! blobs before it relies on any blob, and a store that is too full for the lock is too full for that list. This module
+//! therefore tries to take the lock before each small batch of deletes. As soon as it gets the lock, it deletes the
+//! remaining blobs in the usual way.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +52,7 @@ pub(super) async fn delete(
 }
 
 /// Returns the backups that have an in-use marker. A running process cannot renew its marker in a full store, so a
-/// marker counts as in use even if it never changes.
+/// backup counts as in use even if its marker is never renewed.
 async fn marked_in_use(place: &Place, ids: &[String]) -> Result<BTreeSet<String>, CommandError> {
     let mut marked = BTreeSet::new();
     for id in ids {
@@ -61,12 +63,13 @@ async fn marked_in_use(place: &Place, ids: &[String]) -> Result<BTreeSet<String>
     Ok(marked)
 }
 
-/// Leaves out the unfinished backups that have not saved their list of blobs yet.
+/// Returns `ids` without the unfinished backups that have not saved their list of blobs yet.
 async fn with_lists(place: &Place, ids: Vec<String>) -> Result<Vec<String>, CommandError> {
     let mut found = Vec::new();
     for id in ids {
         let has_list = place.size(&layout::list_path(&id)).await?.is_some();
-        // A complete backup without its list stays in the result, so that opening the lists reports the damage.
+        // If a complete backup has lost its list of blobs, keep the backup in the result. The attempt to open its list
+        // then reports the damage.
         if has_list || Summary::load(place, &id).await?.is_some() {
             found.push(id);
         }
@@ -74,7 +77,8 @@ async fn with_lists(place: &Place, ids: Vec<String>) -> Result<Vec<String>, Comm
     Ok(found)
 }
 
-/// Deletes blobs in batches, and returns the lock once the store accepts it. Returns `None` if no blob is left to delete.
+/// Deletes unused blobs in batches until the store has room for the lock, and then returns the lock. Returns `None` if
+/// all unused blobs were deleted before the lock could be taken.
 async fn delete_until_locked(
     place: &Place,
     listed: &[String],

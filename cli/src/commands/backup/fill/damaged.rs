@@ -1,5 +1,5 @@
-//! Finds the other nodes that hold a corrupt last copy of a blob. Only such a node knows of the damage, so it alone lists
-//! the blob as lost and accepts a replacement.
+//! Finds the nodes whose copy of a blob is corrupt and is the last copy in the cluster. The other nodes do not know of
+//! the damage, so only the affected node lists the blob as lost and accepts a replacement.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -17,12 +17,12 @@ use crate::client::{self, CommandError, Endpoints};
 pub(super) struct DamagedNode {
     endpoints: Endpoints,
     client: BackupClient<Channel>,
-    /// Sends every blob to this node.
+    /// A sender that uploads every blob to this node, and never to another node.
     target: Targets,
 }
 
 impl DamagedNode {
-    /// Connects to every such node, except the one that `endpoints` reaches.
+    /// Connects to every node that reports damaged blobs, except the node that `endpoints` already connects to.
     pub(super) async fn find_all(
         endpoints: &Endpoints,
         place: &Place,

@@ -1,4 +1,4 @@
-//! Lists the blobs that a fill should copy. The list can have millions of entries, so it is read page by page.
+//! Lists the blobs that `backup fill` should copy. The list can have millions of entries, so it is read page by page.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// A node older than 0.6.0 can only list the lost blobs, and must receive them all itself.
+    /// Fetches a page of the list from a node older than 0.6.0. Such a node can list the lost blobs, but cannot assign
+    /// them to nodes, so all blobs are sent to that node.
     async fn unplaced_page(&self, after: String) -> Result<FillPage, CommandError> {
         if !self.repositories.is_empty() {
             return Err(CommandError::Refused(
@@ -84,7 +85,8 @@ impl<'a> Plan<'a> {
             .try_flatten()
     }
 
-    /// Reads the whole list. Returns the disk space that it needs, and the address of each node that may receive a blob.
+    /// Reads the whole list. Returns the disk space that the listed blobs need, and the address of each node that may
+    /// receive a blob.
     pub(super) async fn needs(&self) -> Result<(Needs, BTreeMap<u64, String>), CommandError> {
         let (mut needs, mut addresses) = (Needs::default(), BTreeMap::new());
         let mut pages = Box::pin(self.clone().pages());

@@ -1,4 +1,5 @@
-//! Checks that the nodes have room for all copies of the blobs that a fill will copy.
+//! Checks that the nodes have enough free space for the blobs that `backup fill` will restore, including their
+//! replicas.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +9,13 @@ use proto::admin::PlannedBlob;
 use crate::client::CommandError;
 use crate::output;
 
-/// The disk space that a fill needs.
+/// The disk space that `backup fill` needs.
 #[derive(Default)]
 pub(super) struct Needs {
     /// The total size of the blobs, each counted once.
     pub(super) bytes: u64,
-    /// The total size of all their copies, for each set of nodes that may store them. Placement rules can confine some
-    /// blobs to a few nodes, so that room elsewhere does not help them.
+    /// The size of the blobs and their replicas, grouped by the set of nodes that may store them. Placement rules can
+    /// confine a blob to a few nodes, and free space on other nodes is of no use for that blob.
     by_nodes: BTreeMap<Vec<u64>, Share>,
 }
 
@@ -39,8 +40,8 @@ impl Needs {
         self.by_nodes.keys().any(|nodes| nodes.contains(&node))
     }
 
-    /// Returns how many more free bytes `nodes` need to hold the blobs that only they may store. A node can hold only
-    /// one copy of each blob, so a large disk does not compensate for a small one.
+    /// Returns how many bytes of free space `nodes` lack for the blobs that no other node may store. A node can hold
+    /// only one copy of each blob, so a large disk does not compensate for a small disk.
     fn lacking_bytes(&self, nodes: &[u64], rooms: &BTreeMap<u64, u64>) -> u64 {
         let is_confined = |allowed: &[u64]| allowed.iter().all(|node| nodes.contains(node));
         let shares = || {
@@ -57,7 +58,8 @@ impl Needs {
         needed_bytes.saturating_sub(nodes.iter().map(usable_bytes).sum())
     }
 
-    /// Fails unless the copies fit. `rooms` has the free bytes of each node that responds.
+    /// Fails unless all copies of the blobs fit on the nodes. `rooms` maps each reachable node to its free space in
+    /// bytes.
     pub(super) fn require(&self, rooms: &BTreeMap<u64, u64>) -> Result<(), CommandError> {
         let sets = self.by_nodes.keys();
         let shortages = sets.map(|nodes| (self.lacking_bytes(nodes, rooms), nodes.len()));

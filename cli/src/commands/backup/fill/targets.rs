@@ -1,4 +1,5 @@
-//! Sends each blob to the first of its planned nodes that takes it.
+//! Sends each blob to one node. The nodes that the cluster proposed for the blob are tried in order, until one accepts
+//! it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,8 +19,8 @@ use crate::client::{self, CommandError, Endpoints};
 use crate::output;
 use crate::progress::Progress;
 
-/// For this long after a node has failed to store a blob, the other nodes are tried first. Otherwise every blob would
-/// be delayed by the retries against the failing node.
+/// How long a node is tried last after it has failed to store a blob. Without this, the retries against the failing
+/// node would delay every blob.
 const SHUNNED_FOR: Duration = Duration::from_secs(60);
 
 struct Target {
