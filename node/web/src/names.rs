@@ -1,4 +1,5 @@
-//! Converts the images and principals in a request's filters from the forms that people type.
+//! Normalizes the image names and principals in a request's query parameters, so that their common spellings are
+//! accepted.
 
 use admin::AdminError;
 use axum::response::Response;
@@ -10,10 +11,11 @@ use responses::headers;
 use crate::call::Call;
 use crate::error::Result;
 
-/// The maximum number of parameters that are converted. No route has more such parameters.
+/// The maximum number of query parameters that are normalized in one request. No route takes more names than this.
 const CONVERTED_MAX: usize = 2;
 
-/// A response extension with the sentences that say how the filters were read. The UI shows them above the page.
+/// A response extension with notes that tell the user how the names in the query were interpreted. The UI shows the
+/// notes above the page.
 #[derive(Clone, Default)]
 pub(crate) struct Notes(pub(crate) Vec<String>);
 
@@ -28,7 +30,7 @@ fn kind_of(path: &str, parameter: &str) -> Option<NameKind> {
     }
 }
 
-/// Rewrites the query of `uri`, so that handlers receive the names as the services take them.
+/// Replaces the names in the query of `uri` with their canonical forms, which the services expect.
 pub(crate) async fn convert(call: &Call, uri: &mut Uri) -> Result<Notes> {
     let query = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
     let (mut pairs, mut notes) = (Vec::from_iter(query.into_owned()), Notes::default());

@@ -30,7 +30,7 @@ impl Default for Routes {
 }
 
 impl Routes {
-    /// Runs the handler of a request whose caller is identified.
+    /// Runs the handler for a request. The caller must already have been identified.
     pub async fn handle(
         &self,
         parts: &Parts,

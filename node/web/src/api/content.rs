@@ -38,7 +38,7 @@ pub(super) fn routes() -> OpenApiRouter {
 
 #[derive(Deserialize, IntoParams)]
 struct Search {
-    /// Only names that contain this text, or that match it if it has a `*`.
+    /// Return only the names that contain this text. If the text has a `*`, it is matched as a pattern instead.
     q: Option<String>,
     /// The pagination cursor: the `next` value of the previous page.
     after: Option<String>,
@@ -92,14 +92,14 @@ struct Rollback {
 
 #[derive(Serialize, ToSchema)]
 struct Restored {
-    /// The tags that point to the image again.
+    /// The tags that were restored together with the image.
     tags: Vec<String>,
 }
 
 #[derive(Deserialize, IntoParams)]
 struct Find {
-    /// A part of a repository's name or of a tag, `REPOSITORY:TAG`, or a digest or its first 12 digits. The digest of a
-    /// platform or a layer finds the images that use it.
+    /// The text to search for: part of a repository name or tag, `REPOSITORY:TAG`, a digest, or the first 12 digits of
+    /// a digest. The digest of a platform manifest or a layer finds the images that use it.
     q: String,
     /// The pagination cursor: the `next` value of the previous page.
     after: Option<String>,
@@ -232,7 +232,7 @@ async fn list_tags(
     ))
 }
 
-/// Delete a tag or, with a `*` in it, all matching tags in one step. Their images stay.
+/// Delete a tag. If the tag contains `*`, delete all matching tags in one step. The images are not deleted.
 #[utoipa::path(delete, path = "/repositories/{name}/-/tags/{tag}", tag = "content", responses((status = NO_CONTENT)))]
 async fn delete_tag(
     call: Extension<Call>,

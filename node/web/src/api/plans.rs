@@ -313,8 +313,8 @@ impl Operation {
             .ok()
             .and_then(|()| input::members(text).ok())
         else {
-            // A handler that takes a body rejects a malformed one itself. If the operation takes no body, it has to be
-            // checked here.
+            // If the operation takes a body, its handler rejects a malformed body. If the operation takes no body, the
+            // handler never reads it, so the body must be checked here.
             if matches!(self.body, Body::None) && text.starts_with(['{', '[']) && text != "[]" {
                 reading.object("the body is not a valid JSON object".to_owned());
             } else if matches!(self.body, Body::None) && text != "null" {

@@ -320,7 +320,7 @@ struct CopyTarget {
     target: String,
 }
 
-/// Promote an image: point a tag to it, in the same or another repository, with the checks of a release.
+/// Promote an image by pointing a tag to it, in the same or another repository. The same checks apply as for a release.
 #[utoipa::path(post, path = "/repositories/{name}/-/images/{reference}/copy", tag = "policies", responses((status = OK, body = ReleasedTag)))]
 async fn copy_tag(
     call: Extension<Call>,
@@ -363,7 +363,7 @@ async fn block_image(
     )
 }
 
-/// Lift the blocks of an image's digest that the caller may lift.
+/// Unblock an image's digest. Only the blocks that the caller has permission to manage are removed.
 #[utoipa::path(delete, path = "/repositories/{name}/-/images/{reference}/block", tag = "policies", responses((status = OK, body = AccessChange)))]
 async fn unblock_image(
     call: Extension<Call>,

@@ -131,7 +131,7 @@ struct AuditedRepositoryPage {
     access: RepositoryAccess,
 }
 
-/// Returns true if the caller is an auditor who may not pull from the repository.
+/// Returns true if the caller can see the repository only through the `auditor` role, and may not pull from it.
 fn is_only_audited(call: &Call, name: &str) -> bool {
     let may_pull = |name| call.who.require(&name, access::Role::Pull).is_ok();
     call.who.is_auditor() && !RepositoryName::parse(name).is_ok_and(may_pull)
@@ -223,7 +223,7 @@ async fn tags(
 pub(super) fn pull_command(host: &str, name: &str, reference: &str, kind: &str) -> String {
     let separator = if reference.contains(':') { '@' } else { ':' };
     match kind {
-        // Helm stores the `+` of a version as `_`.
+        // Helm replaces `+` with `_` when it turns a chart's version into a tag, so reverse that replacement.
         "chart" if separator == ':' => format!(
             "helm pull oci://{host}/{name} --version {}",
             reference.replace('_', "+")

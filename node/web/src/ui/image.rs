@@ -144,7 +144,7 @@ impl ImagePage<'_> {
     }
 }
 
-/// If the requested tag or image was deleted, adds to the error how it was deleted and by whom.
+/// If the requested tag or image was deleted, extends the error message to say who deleted it and how.
 fn with_deletion(error: HttpError, explanation: Option<&ImageExplanation>) -> HttpError {
     let deleted = explanation.filter(|one| one.state == "deleted");
     let Some(change) = deleted.and_then(|one| one.last_change.as_ref()) else {

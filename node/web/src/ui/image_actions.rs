@@ -50,7 +50,7 @@ async fn copy(
         Err(_) => page_of(&name, &reference),
     };
     let notice = copied.map(|one| format!("Copied the image to {}:{}.", one.repository, one.tag));
-    // A rule's refusal is shown on the image's page, where the user can try another target.
+    // If a rule forbids the copy, show the error on the image's page, where the user can try another target.
     let notice = notice
         .map_err(HttpError::from)
         .map_err(|error| match error.status() {

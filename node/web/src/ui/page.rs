@@ -32,7 +32,7 @@ struct Layout<'a> {
     who: Option<&'a Principal>,
     /// The notice to show above the page: true for a success or false for an error, and the message.
     notice: Option<(bool, String)>,
-    /// The sentences that say how the page's filters were read.
+    /// Notes that tell the user how the names in the page's filters were interpreted.
     notes: Vec<String>,
     here: &'a str,
     version: &'a str,

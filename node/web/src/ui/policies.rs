@@ -193,7 +193,7 @@ struct RulesPage {
     draft: Draft,
     example: String,
     is_admin: bool,
-    /// False for an auditor, who only reads the rules.
+    /// True if the user may change rules. An auditor may only read them.
     is_manager: bool,
 }
 

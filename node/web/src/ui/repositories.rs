@@ -50,7 +50,7 @@ impl Order {
 struct Wanted {
     q: String,
     after: Option<String>,
-    /// The cursor of the list of found images, which has its own pages.
+    /// The pagination cursor for the images that the search found. They are paginated separately from the repositories.
     image: Option<String>,
     all: bool,
     sort: Order,
@@ -82,7 +82,8 @@ impl RepositoriesPage<'_> {
     }
 }
 
-/// Returns the text to search for in repository names, and the images that the search finds by their tags or digests.
+/// Runs a search. Returns the normalized search text, which is used to filter repository names, and the images whose
+/// tags or digests match.
 async fn search(call: &Call, wanted: &Wanted) -> Result<(String, FoundImages)> {
     if wanted.q.trim().is_empty() {
         return Ok(Default::default());
