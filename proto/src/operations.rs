@@ -1,7 +1,7 @@
 //! Lists every administrative operation with its gRPC call, its REST routes, its commands, the required role and its
 //! support for dry runs.
 //!
-//! Tests in `rpc`, `web` and `cli` fail unless each call, route and command is here exactly once.
+//! Tests in `rpc`, `web` and `cli` fail unless each call, route and command is listed here exactly once.
 
 use Planning::{Adds, Deletes, NoPlan};
 use Role::{Account, Admin, Maintain, Operator, Owner, Pull, Push};
@@ -19,7 +19,7 @@ pub struct Operation {
     pub planning: Planning,
     /// The OpenAPI operation IDs of the equivalent REST routes.
     pub routes: &'static [&'static str],
-    /// The `clusterctl` commands for which this is the main call.
+    /// The `clusterctl` commands that do their main work through this call.
     pub commands: &'static [&'static str],
 }
 
@@ -45,8 +45,8 @@ pub enum Role {
     Operator,
 }
 
-/// Whether an operation computes a plan of its effects, which makes a dry run possible. Operations that delete, move a
-/// tag or change a rule do.
+/// Whether an operation computes a plan of its effects, which makes a dry run possible. An operation has a plan if it
+/// deletes something, moves a tag or changes a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planning {
     /// The operation has no plan, so dry runs are refused.

@@ -1,4 +1,5 @@
-//! Formats plans, and the reasons to keep an image, so that `clusterctl` and the web UI use the same wording.
+//! Formats the plans of changes, and the reasons why an image is kept. `clusterctl` and the web UI both use this
+//! module, so that their wording is the same.
 
 use crate::admin::{Effect, KeepReason, Plan};
 

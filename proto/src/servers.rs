@@ -1,7 +1,8 @@
-//! gRPC servers for the unary administrative services, which compile faster than the generated servers.
+//! Replacements for tonic's generated gRPC servers that take less time to compile. They serve the unary administrative
+//! services.
 //!
 //! A generated server instantiates tonic's framing code for each pair of message types. These servers pass encoded
-//! messages through a single instance of that code, and behave the same. See decision 70.
+//! messages through a single instance of that code, and behave the same. See design decision 70.
 
 use std::convert::Infallible;
 use std::marker::PhantomData;
@@ -16,7 +17,7 @@ use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::{Grpc, NamedService, UnaryService};
 use tonic::{Request, Response, Status};
 
-/// Writes a reply into tonic's buffer, so that a large one is not copied.
+/// A closure that encodes a reply directly into tonic's buffer, which avoids copying a large reply.
 type Reply = Box<dyn FnOnce(&mut EncodeBuf<'_>) -> Result<(), EncodeError> + Send>;
 type Outcome = BoxFuture<Response<Reply>, Status>;
 type Dispatch = Arc<dyn Fn(&'static str, Request<Bytes>) -> Outcome + Send + Sync>;

@@ -2,9 +2,10 @@
 
 use crate::admin::{Member, StatusReply};
 
-/// The name of the obstacle that a node reports in read-only mode.
+/// The value of `Obstacle::cause` that a node reports while it is in read-only mode.
 pub const READ_ONLY: &str = "read-only";
-/// The cause of the obstacle that a node reports while it does not vote, because it started from an old copy.
+/// The value of `Obstacle::cause` that a node reports while it refuses to vote because it was started from a copy of
+/// its data that may be out of date.
 pub const VOTE_WITHHELD: &str = "vote-withheld";
 /// The prefix of the lines on standard error in which `clusterctl backup` reports its remaining bytes to the leader.
 pub const BYTES_LEFT: &str = "bytes left: ";
@@ -31,7 +32,8 @@ impl StatusReply {
         Some(obstacles.iter().any(|obstacle| obstacle.cause == READ_ONLY))
     }
 
-    /// Returns a message for each obstacle that is a problem, unless [`StatusReply::unready_line`] already names it.
+    /// Returns a message for each obstacle (a condition that keeps the node from accepting pushes) that has
+    /// `is_problem` set. Skips an obstacle that [`StatusReply::unready_line`] already names.
     pub fn obstacle_lines(&self) -> impl Iterator<Item = String> {
         let obstacles = self.obstacles.iter().flat_map(|obstacles| &obstacles.all);
         obstacles
@@ -52,8 +54,9 @@ impl StatusReply {
         (!self.ready).then(|| format!("node {node_id} is not ready: {reason}"))
     }
 
-    /// Withdraws the claims that any one region or zone can be lost, if they count on a voter or spare that has not
-    /// responded to the caller. A node needs a few seconds to notice that another node has failed.
+    /// Corrects this status if it still counts on a voter or spare that has not responded to the caller. The status
+    /// then stops claiming that the cluster survives the loss of any one region or zone. This is needed because a node
+    /// takes a few seconds to notice that another node has failed.
     #[must_use]
     pub fn confirmed_by(mut self, has_responded: impl Fn(u64) -> bool) -> StatusReply {
         let mut members = self.members.iter();
