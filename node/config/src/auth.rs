@@ -81,7 +81,7 @@ pub struct LdapSection {
     pub group_base: String,
     /// The LDAP filter that finds a user's groups. `{dn}` stands for the user's DN, and `{user}` for the login name.
     pub group_filter: String,
-    /// The timeout for all LDAP requests of one login together.
+    /// The total time that the LDAP requests of one login may take.
     #[serde(deserialize_with = "values::millis")]
     pub timeout_ms: u64,
     /// How long a successful login is remembered.
@@ -126,7 +126,7 @@ pub struct TokenServerSection {
 pub(super) fn check(raw: &RawConfig) -> Result<AccessOptions, ConfigError> {
     let auth = &raw.auth;
     // The lower limit exists because Docker assumes that every token lasts at least a minute. The upper limit exists
-    // because a signing key is only kept for a day after it was rotated.
+    // because a signing key is only kept for a day after the key was rotated.
     if !(60_000..=12 * 3_600_000).contains(&auth.token_lifetime_ms) {
         return invalid(
             "auth",

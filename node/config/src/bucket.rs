@@ -28,13 +28,13 @@ pub struct BucketSection {
     /// Additional settings for the storage client, each as `KEY=VALUE`.
     #[serde(deserialize_with = "values::list")]
     pub options: Vec<Secret>,
-    /// Send clients to presigned URLs for blobs that are not cached.
+    /// True if clients are redirected to presigned URLs for blobs that are not cached.
     #[serde(deserialize_with = "values::flag")]
     pub redirect: bool,
     /// The interval at which the cluster renews its lease on the bucket's prefix.
     #[serde(deserialize_with = "values::millis")]
     pub heartbeat_ms: u64,
-    /// Keep tags, manifests and accounts in the bucket too.
+    /// True if tags, manifests and accounts are kept in the bucket too.
     #[serde(deserialize_with = "values::flag")]
     pub metadata: bool,
     /// True if a scrub downloads and verifies every object. Otherwise it only compares sizes.

@@ -54,42 +54,43 @@ pub use web::{OidcSection, UiSection};
 
 use metadata::profile::NodeProfile;
 
-/// A checked configuration. Built only by [`load`] or [`Config::try_from`].
+/// A validated configuration. Only [`load`] and [`Config::try_from`] can build this type.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// All keys, with defaults filled in.
+    /// The values of all configuration keys, with defaults filled in.
     pub raw: RawConfig,
-    /// `[gc]` as the registry wants it.
+    /// The `[gc]` section, converted to the registry's garbage collection options.
     pub gc: registry::GcOptions,
-    /// R: copies a blob converges to.
+    /// The replication factor (R): the number of copies that the cluster eventually keeps of each blob.
     pub copies: u32,
-    /// W: copies that must be durable before a push is acknowledged.
+    /// The number of copies (W) that must be durable before a push is acknowledged.
     pub write_copies: u32,
-    /// `[repair]` and `[scrub]` as the registry wants them.
+    /// The `[repair]` and `[scrub]` sections, converted to the registry's options.
     pub heal: registry::HealOptions,
-    /// `[edge]` as the registry wants it.
+    /// The `[edge]` section, converted to the registry's prefetch options.
     pub prefetch: registry::PrefetchOptions,
-    /// `[tls]` and `[acme]`; `None`: plain HTTP.
+    /// The HTTPS options from the `[tls]` and `[acme]` sections, or `None` if the node serves plain HTTP.
     pub tls: Option<::tls::TlsOptions>,
-    /// The login sources.
+    /// The options for authenticating clients, including login sources such as LDAP or an htpasswd file.
     pub access: access::AccessOptions,
-    /// `http.trusted_proxies`.
+    /// The address ranges of trusted proxies, parsed from `http.trusted_proxies`.
     pub trusted_proxies: Vec<ipnet::IpNet>,
-    /// Address other nodes and clients are told for HTTP.
+    /// The HTTP address that this node advertises to other nodes and to clients.
     pub http_advertise: String,
-    /// Address other nodes are told for gRPC.
+    /// The gRPC address that this node advertises to other nodes.
     pub grpc_advertise: String,
-    /// gRPC addresses of the other nodes in `cluster.members`.
+    /// The gRPC addresses of the other nodes in `cluster.members`.
     pub seeds: Vec<String>,
-    /// The node runs inside `init --restore`, and changes nothing outside its data directory but the bucket's lease.
+    /// True if the node runs as part of `argosy init --restore`. The node then changes nothing outside its data
+    /// directory, except for the bucket's lease.
     pub is_secluded: bool,
     /// The keys that a file, a variable or a flag has set, as `section.key`.
     pub given_keys: std::collections::BTreeSet<String>,
 }
 
 impl Config {
-    /// Returns true if the operator has set `section.key`, even if to its default. Some defaults adapt to the node's
-    /// load or size, whereas a configured value is a fixed limit.
+    /// Returns true if the operator has set `section.key`, even if the value equals the default. Some defaults adapt to
+    /// the node's load or size, whereas a configured value is a fixed limit.
     pub fn is_set(&self, key: &str) -> bool {
         self.given_keys.contains(key)
     }
@@ -99,7 +100,8 @@ impl Config {
         !self.raw.kubernetes.stateful_set.is_empty()
     }
 
-    /// The scheme and host under which clients know the registry, as far as this node can tell.
+    /// Returns the scheme and host at which clients reach the registry. The result is `http.external_url` if that is
+    /// set, and this node's advertised HTTP address otherwise.
     pub fn origin(&self) -> String {
         match self.raw.http.external_url.trim_end_matches('/') {
             "" if self.tls.is_some() => format!("https://{}", self.http_advertise),
@@ -108,7 +110,7 @@ impl Config {
         }
     }
 
-    /// What this node tells the others of itself.
+    /// Returns the profile that this node reports to the other nodes, with its region, zone and capacity, for example.
     pub fn profile(&self) -> NodeProfile {
         let node = &self.raw.node;
         NodeProfile {

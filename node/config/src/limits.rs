@@ -14,7 +14,8 @@ pub struct LimitsSection {
     /// The maximum size of a blob, or 0 for no limit. An upload that exceeds it fails with 413.
     #[serde(deserialize_with = "values::bytes")]
     pub blob_max_bytes: u64,
-    /// The maximum number of entries on one page of a list. A request for more gets this many.
+    /// The maximum number of entries on one page of a list. If a client requests more entries, the page is cut to this
+    /// limit.
     pub page_max: usize,
     /// The size of the in-memory cache of list responses, or 0 to disable it. A cached page is used until its list
     /// changes.

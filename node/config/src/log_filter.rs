@@ -26,8 +26,8 @@ const CRATES: &[&str] = &[
     "rustls",
 ];
 
-/// Returns the filter with standard level names. If it only names modules, `warn` is added as the level of all other
-/// modules.
+/// Returns the filter with standard level names. If the filter only names modules, `warn` is added as the level of all
+/// other modules.
 ///
 /// # Errors
 ///

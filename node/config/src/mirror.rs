@@ -15,7 +15,7 @@ use super::values;
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct MirrorSection {
-    /// `NAME=PROGRAM` for each credential helper that upstreams and sync rules may use.
+    /// The credential helpers that upstreams and sync rules may use, each as `NAME=PROGRAM`.
     #[serde(deserialize_with = "values::list")]
     pub credential_helpers: Vec<String>,
     /// The URL of this node's default upstream registry. If it is empty, none is configured.
@@ -31,7 +31,7 @@ pub struct MirrorSection {
     /// How long a cached tag is served before it is checked against the upstream again.
     #[serde(deserialize_with = "values::millis")]
     pub ttl_ms: u64,
-    /// Cached images that were not pulled for this long are evicted. With 0, idle images are kept.
+    /// Cached images are evicted after this long without a pull. If the value is 0, idle images are kept.
     #[serde(deserialize_with = "values::period")]
     pub max_idle_ms: u64,
     /// The cache size above which images are evicted, or 0 for no limit.

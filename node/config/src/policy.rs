@@ -15,11 +15,11 @@ use super::{RawConfig, values};
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RetentionSection {
-    /// The interval at which this node applies the retention rules while it is the leader. With 0, they only run on
-    /// request.
+    /// The interval at which this node applies the retention rules while it is the leader. If the interval is 0, the
+    /// rules only run on request.
     #[serde(deserialize_with = "values::millis")]
     pub interval_ms: u64,
-    /// The interval at which this node writes the pulls that it has served to the Raft log.
+    /// The interval at which this node writes to the Raft log which images clients have pulled from it.
     #[serde(deserialize_with = "values::millis")]
     pub pull_interval_ms: u64,
 }

@@ -26,7 +26,7 @@ pub struct TlsSection {
     /// A file with the CAs that issue client certificates. If the path is empty, clients are not asked for a
     /// certificate.
     pub client_ca_file: PathBuf,
-    /// Refuse clients without a certificate.
+    /// True if clients without a certificate are refused.
     #[serde(deserialize_with = "values::flag")]
     pub client_certificate_required: bool,
     /// True if a client certificate authenticates the client as the user named in its common name (CN).
@@ -41,7 +41,7 @@ pub struct AcmeSection {
     /// The DNS names to order a certificate for. An empty list disables ACME.
     #[serde(deserialize_with = "values::list")]
     pub domains: Vec<String>,
-    /// Agree to the CA's terms of service.
+    /// True if the operator agrees to the CA's terms of service.
     #[serde(deserialize_with = "values::flag")]
     pub accept_terms: bool,
     /// The contact address of the ACME account.
@@ -50,7 +50,7 @@ pub struct AcmeSection {
     pub directory_url: String,
     /// A file with the root certificate to trust when connecting to the ACME server, instead of the system's roots.
     pub ca_file: PathBuf,
-    /// How control of the domains is proved.
+    /// The type of ACME challenge that proves control of the domains.
     #[serde(deserialize_with = "values::choice")]
     pub challenge: AcmeChallenge,
 }
@@ -144,8 +144,8 @@ impl TlsSection {
     }
 
     /// Returns the names for which the cluster's CA issues a certificate, as a sorted, comma-separated list that can be
-    /// compared between nodes. Their certificates cannot be compared instead, because each also contains its node's own
-    /// address.
+    /// compared between nodes. Comparing the nodes' certificates would not work, because each certificate also contains
+    /// its node's own address.
     pub fn host_list(&self) -> String {
         if !self.uses_cluster_ca() {
             return String::new();

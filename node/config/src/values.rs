@@ -113,7 +113,7 @@ pub(super) fn file(path: &Path) -> Option<PathBuf> {
     (!path.as_os_str().is_empty()).then(|| path.to_owned())
 }
 
-/// Whether `text` is a URL with one of these schemes.
+/// Returns true if `text` is a URL whose scheme is one of `schemes`.
 pub(super) fn is_url(text: &str, schemes: &[&str]) -> bool {
     let uri = text.parse::<http::Uri>();
     uri.is_ok_and(|uri| {

@@ -67,8 +67,8 @@ impl Default for OidcSection {
 }
 
 pub(super) fn check(raw: &RawConfig) -> Result<(), ConfigError> {
-    // A session cannot last longer than a day, because the key that signed it is only kept for a day after it was
-    // rotated.
+    // A session cannot last longer than a day, because the key that signed it is only kept for a day after a key
+    // rotation.
     if !(60_000..=24 * 3_600_000).contains(&raw.ui.session_lifetime_ms) {
         return invalid(
             "ui",

@@ -126,8 +126,8 @@ impl Translator {
                     "this setting is outside its section; check the indentation",
                 ));
             }
-            // Empty sections are ignored. An empty storage driver or authentication scheme is not, because naming it
-            // selects it.
+            // Ignore empty sections. The exception is an empty section for a storage driver or an authentication
+            // scheme, because the section's name alone selects that driver or scheme.
             let is_unknown_scheme =
                 is_under(&["auth."]) && !is_under(&["auth.htpasswd.", "auth.token."]);
             if is_under(&HARMLESS)

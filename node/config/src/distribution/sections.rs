@@ -162,8 +162,8 @@ impl Translator {
         self.accept("auth", &["htpasswd", "token", "none"]);
         self.accept("auth.none", &[""]);
         if let Some(scheme) = self.take("auth") {
-            let message = "the value names no known scheme for authentication; use htpasswd, token or none. \
-                 If the value is a registry client's credentials, unset it for this server";
+            let message = "the value is not a known scheme for authentication; use htpasswd, token or none. \
+                 If the value holds a registry client's credentials, unset this setting for the server";
             return Err(refuse("auth", &scheme, message));
         }
         if htpasswd {
@@ -260,8 +260,8 @@ impl Translator {
                 &bucket,
             );
         }
-        // Redirects stay off unless they are enabled explicitly, because clients often cannot reach the bucket at the
-        // address that the registry uses.
+        // Redirects to the bucket stay off unless they are enabled explicitly, because clients often cannot reach the
+        // bucket at the address that the registry uses.
         if let Some((is_disabled, setting)) = self.flag("storage.redirect.disable")? {
             self.set("bucket.redirect", !is_disabled, &setting);
         }
