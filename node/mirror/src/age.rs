@@ -16,8 +16,8 @@ pub(crate) const IMPORT_SUBJECT: &str = "import";
 /// follows it.
 pub const SYNC_SUBJECT_PREFIX: &str = metadata::event::SYNC_SUBJECT_PREFIX;
 
-/// Returns the last change of a tag. If the tag was copied or reverted to an earlier digest, and its original time was
-/// not recorded, `source_time` is zero (unknown).
+/// Returns the last change of a tag. A tag that was copied, or reverted to an earlier digest, may have no record of
+/// when it was originally set. In that case, `source_time` is zero, which means unknown.
 pub fn last_change(
     view: &dyn MetadataView,
     name: &RepositoryName,

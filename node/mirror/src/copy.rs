@@ -27,7 +27,7 @@ pub(crate) const WARNINGS_MAX: usize = 20;
 pub(crate) type Sibling<'a> =
     Box<dyn Fn(&Pair, &Digest) -> Result<Option<RepositoryName>> + Send + Sync + 'a>;
 
-/// Is asked before a copy moves a tag, and can veto the move.
+/// A check that runs before a copy moves a tag at the destination. The check can veto the move.
 #[async_trait::async_trait]
 pub(crate) trait MoveGuard: Send + Sync {
     /// Returns true if the tag at the destination may be set to `digest`.
@@ -36,7 +36,7 @@ pub(crate) trait MoveGuard: Send + Sync {
 
 pub(crate) struct Copier<'a> {
     pub(crate) source: &'a dyn Source,
-    /// The source for a [`Pair`] with `is_named`, if it differs from `source`.
+    /// The source to read from when [`Pair::is_named`] is true. It is `None` if such pairs use `source` too.
     pub(crate) named_source: Option<Box<dyn Source>>,
     pub(crate) destination: &'a dyn Destination,
     /// If true, the copier writes nothing and returns an error at the first difference between source and destination.
@@ -68,7 +68,8 @@ pub(crate) struct Pair {
     /// such tags are probed for each manifest, because some registries serve them without listing them.
     pub(crate) attached: Arc<HashMap<Digest, Vec<Tag>>>,
     pub(crate) overwrites: bool,
-    /// True while copying a tag that a sync rule names in full. A cache at the source fetches such a tag if it has to.
+    /// True while copying a tag that a sync rule lists by its exact name rather than by a pattern. If the source is a
+    /// pull-through cache, it may fetch such a tag from its upstream.
     pub(crate) is_named: bool,
 }
 
@@ -135,7 +136,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// The bytes of blobs copied since the last call.
+    /// Returns the number of blob bytes that were copied since the last call.
     pub(crate) fn take_bytes(&self) -> u64 {
         self.bytes.swap(0, Ordering::Relaxed)
     }
@@ -320,7 +321,7 @@ impl<'a> Copier<'a> {
     }
 
     /// Fails if an index cannot be copied because too many of its manifests are missing at the source. Returns true if
-    /// some are missing only because the source is a cache.
+    /// some of the manifests are missing because the source is a pull-through cache that has not stored them.
     async fn check_children(
         &self,
         pair: &Pair,

@@ -22,7 +22,7 @@ pub enum MirrorError {
     /// The remote registry responded with 429. Holds the `Retry-After` delay, if one was sent.
     #[error("the remote registry's rate limit is reached")]
     RateLimited(Option<Duration>),
-    /// Wrong or unacceptable content.
+    /// The content or the request is invalid or unacceptable.
     #[error("{0}")]
     Invalid(String),
     /// A temporary failure, after which a retry may succeed.
@@ -31,7 +31,7 @@ pub enum MirrorError {
 }
 
 impl MirrorError {
-    /// Whether the same request may succeed later.
+    /// Returns true if the same request may succeed later.
     pub fn is_retryable(&self) -> bool {
         matches!(
             self,
@@ -44,7 +44,7 @@ impl MirrorError {
     }
 }
 
-/// Turns "does not exist" into `None`.
+/// Converts a `NotFound` error into `Ok(None)`.
 pub fn optional<T>(outcome: crate::Result<T>) -> crate::Result<Option<T>> {
     match outcome {
         Err(MirrorError::NotFound(_)) => Ok(None),

@@ -5,18 +5,20 @@ use oci::{Algorithm, Digest};
 /// A pull-through cache sends its cluster's fingerprint in this header. In a response, the header has the value
 /// [`INCOMPLETE`] or [`OWN`].
 pub const CACHE: &str = "argosy-cache";
-/// Says that the tag's image is not whole yet. A downstream cache must not reuse the response, because an outage would
-/// change it.
+/// A value of the [`CACHE`] header. It means that the tag's image is not fully cached yet. A downstream cache must not
+/// reuse the response, because the tag would resolve to an earlier image during an outage of the upstream.
 pub const INCOMPLETE: &str = "incomplete";
-/// Says that the request was refused because it came from this cluster's own cache.
+/// A value of the [`CACHE`] header. It means that the request was refused because it came from this cluster's own
+/// cache.
 pub const OWN: &str = "own";
 
 /// A sync rule sends this header with the value [`ONLY`]. A cache then serves only what it has stored, and marks a 404
 /// for anything else with the value [`UNCACHED`].
 pub const STORED: &str = "argosy-stored";
-/// Asks a cache not to fetch anything from its upstream.
+/// A value of the [`STORED`] header. It asks a cache not to fetch anything from its upstream.
 pub const ONLY: &str = "only";
-/// Says that the cache does not have the content, although its upstream may have it.
+/// A value of the [`STORED`] header. It means that the cache does not have the content, although its upstream may have
+/// it.
 pub const UNCACHED: &str = "uncached";
 
 /// A sync rule sends this header to learn whether the other cluster syncs in the opposite direction. The request's value

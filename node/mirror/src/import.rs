@@ -208,7 +208,8 @@ impl Import {
     /// operator could not switch back to the old registry.
     async fn require_room(&self) -> Result<()> {
         let (registry, me) = (&self.local.registry, self.local.log.node_id());
-        // A node that has not registered yet is no holder, so any size would seem to fit.
+        // Wait until this node is registered in the cluster. Before that, the node does not count as storing blobs, so
+        // the space check would pass for any size.
         while self.local.look(|view| query::node(view, me))?.is_none() {
             tokio::time::sleep(REGISTRATION_POLL_INTERVAL).await;
         }

@@ -1,4 +1,4 @@
-//! This cluster as the source or destination of a copy.
+//! Lets this cluster act as the source or destination of an image copy.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,7 +13,7 @@ pub(crate) fn wants_tag(rule: &SyncRule, tag: &str) -> bool {
     rule.tags.is_empty() || rule.tags.iter().any(|pattern| glob_matches(pattern, tag))
 }
 
-/// Returns true if the rule names the tag in full, and not through a pattern.
+/// Returns true if the rule lists the tag by its exact name, rather than matching it with a pattern.
 pub(crate) fn names_tag(rule: &SyncRule, tag: &str) -> bool {
     rule.tags.iter().any(|named| named == tag)
 }

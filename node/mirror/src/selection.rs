@@ -26,8 +26,8 @@ use crate::{Local, MirrorError, Result, rule_scope};
 
 type Read<T> = std::result::Result<T, ViewError>;
 
-/// The prefix that identifies an imported image set as the pruner of images that were removed from it. The set's name
-/// follows.
+/// The prefix of the selector name for an imported image set. The set's name follows the prefix. This selector prunes
+/// the images that were removed from the set.
 pub const SET_PREFIX: &str = "imageset:";
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a scan of the records is at least this many times the scan's duration.

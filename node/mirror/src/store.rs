@@ -113,11 +113,13 @@ pub trait Source: Send + Sync {
                 .collect(),
         })
     }
-    /// Returns true if `repository` is a pull-through cache, of which only the stored tags and platforms are read.
+    /// Returns true if `repository` is a pull-through cache. Only the tags and platforms that such a cache has stored
+    /// are read from it.
     async fn is_cache(&self, _repository: &RepositoryName) -> Result<bool> {
         Ok(false)
     }
-    /// Returns true if the manifest does not exist. A manifest that a cache has merely evicted does not count.
+    /// Returns true if the manifest does not exist. A manifest that a cache has merely evicted does not count as
+    /// deleted.
     async fn is_deleted(&self, repository: &RepositoryName, reference: &Reference) -> Result<bool> {
         Ok(optional(self.manifest(repository, reference).await)?.is_none())
     }
@@ -132,7 +134,7 @@ pub trait Source: Send + Sync {
 /// A store to which images can be copied. It can also be read as a [`Source`].
 #[async_trait]
 pub trait Destination: Source {
-    /// Whether reading a manifest here may count against a rate limit.
+    /// Returns true if reading a manifest from this destination may count against a rate limit.
     fn is_metered(&self) -> bool {
         false
     }
@@ -156,7 +158,7 @@ pub trait Destination: Source {
         digest: &Digest,
         sibling: Option<&RepositoryName>,
     ) -> Result<bool>;
-    /// Whether an upload of the blob was interrupted.
+    /// Returns true if an upload of the blob was interrupted.
     fn has_upload(&self, _repository: &RepositoryName, _digest: &Digest) -> bool {
         false
     }

@@ -32,10 +32,10 @@ const READERS_MAX: usize = 256;
 /// A range that starts within this many bytes of the blob's start is served from the running download of the whole
 /// blob. A later range is requested from the upstream separately.
 const NEAR_BYTES: u64 = 4 << 20;
-/// How long this node waits for the next frame from a blob's owner. It is longer than the owner keeps trying to resume
-/// a stalled download.
+/// How long this node waits for the next frame from the node that downloads a blob (the blob's owner). The timeout is
+/// longer than the time that the owner spends trying to resume a stalled download.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(300);
-/// The interval at which an owner reports progress to a node that is waiting for a blob.
+/// The interval at which the node that downloads a blob reports progress to another node that is waiting for the blob.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The result of fetching a blob from an upstream registry.
@@ -133,7 +133,7 @@ impl Cache {
                 Frame::StoredAt(index) => return Some(Ok(Blob::Stored(LogIndex(index)))),
                 Frame::Failure(failure) => return Some(Err(failure.into())),
                 Frame::Start(start) => break start.size_bytes,
-                // Before the start, a data frame only reports progress.
+                // A data frame that arrives before the `Start` frame is only a progress report.
                 Frame::Data(_) => {}
             }
         };
@@ -221,8 +221,9 @@ impl Cache {
                 mut stage,
                 had_failed,
             } = self.join_fill(target, digest)?;
-            // A download for another repository does not prove that this repository has the blob upstream. Wait for it
-            // to end; the next iteration checks with a HEAD request and mounts the blob.
+            // If the running download is for another repository, it does not prove that this repository has the blob
+            // upstream. Wait for that download to end. The next iteration then checks with a HEAD request and mounts
+            // the blob.
             let is_own = repository == target.local && !had_failed;
             let streams = is_own && reader.is_some();
             let reached = stage.wait_for(|stage| {

@@ -10,7 +10,7 @@ use registry::{BlobInfo, Caller, Client, Download, RegistryError, Seen};
 use super::{Blob, Cache, Target};
 use crate::{ByteStream, MirrorError};
 
-/// The content with which a blob GET is answered.
+/// The body of the response to a GET request for a blob.
 #[allow(
     clippy::large_enum_variant,
     reason = "each request creates one value and moves it once"
@@ -47,7 +47,7 @@ pub enum PullError {
 pub struct BlobRequest<'a> {
     /// The digest of the requested blob.
     pub digest: &'a Digest,
-    /// The facts about the client that determine whether it is redirected.
+    /// The client's properties, which determine whether the request is redirected.
     pub client: &'a Client<'a>,
     /// A function that returns the requested ranges, given the blob's size. It is `None` if the request has no `Range`
     /// header.

@@ -35,20 +35,22 @@ struct Item {
     record: Stored<CachedManifest>,
     repository: RepositoryName,
     digest: Digest,
-    /// The time since this manifest was last pulled. A pull of an index that lists it, or of the image it is attached
-    /// to, counts too.
+    /// The time since this manifest was last pulled. Pulling an index that lists the manifest, or the image to which
+    /// the manifest is attached, also counts as a pull of the manifest.
     idle_ms: u64,
     /// The cumulative size of this manifest and of all protected or more recently used manifests, counting each blob
     /// once.
     running_bytes: u64,
     /// The reason why this manifest cannot be evicted, if any. Protected manifests count against the size limit first.
     protection: Option<Reason>,
-    /// True if the manifest is kept as an earlier image of a tag.
+    /// True if a tag used to point to this manifest, and the manifest is kept as that tag's fallback for an outage of
+    /// the upstream.
     is_earlier: bool,
 }
 
-/// Counts the use of a tag whose image is not whole as a use of the earlier images that an outage would need. `items`
-/// are the manifests of the repository `name`.
+/// Delays the eviction of fallback images. If a tag's current image lacks a platform that clients have pulled, an
+/// earlier image is served during an outage of the upstream. A pull of the current image therefore counts as a pull of
+/// those earlier images too. `items` are the manifests of the repository `name`.
 fn keep_earlier_images(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -61,8 +63,9 @@ fn keep_earlier_images(
         };
         let idle_ms = used.idle_ms;
         for item in items.iter_mut().filter(|item| item.digest != current) {
-            // Once clients pull part of a newer image, the whole image expires after `max_idle_ms` without a pull.
-            // Otherwise a single pull of a rare platform would hold back the tag for ever.
+            // Once clients have pulled some platforms of a newer image, the older, complete image expires after
+            // `max_idle_ms` without a pull. Otherwise a single pull of a rare platform would keep the older image as
+            // the tag's fallback for ever.
             let has_expired = whole.partial.is_some() && (1..item.idle_ms).contains(&max_idle_ms);
             let is_needed =
                 whole.partial == Some(item.digest) || (whole.digest == item.digest && !has_expired);
@@ -121,7 +124,8 @@ fn items(
         (
             item.protection.is_none(),
             item.idle_ms,
-            // An earlier image is useless once the tag's current image is evicted, because that deletes the tag.
+            // Evict a tag's earlier image before its current image. Evicting the current image deletes the tag, which
+            // makes the earlier image useless.
             item.is_earlier,
             Reverse(item.record.revision),
         )

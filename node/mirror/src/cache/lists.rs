@@ -83,7 +83,8 @@ impl Cache {
         target: &Target,
         subject: &Digest,
     ) -> Result<Option<Vec<Descriptor>>> {
-        // A pull may ask for the referrers of several manifests, so only the first request of an outage waits long.
+        // Use a short timeout once the upstream is known to be failing. A pull may ask for the referrers of several
+        // manifests, and should not wait for the full timeout each time.
         let limit = if self.is_failing(&target.upstream) {
             CHECK_TIMEOUT
         } else {

@@ -18,7 +18,7 @@ use crate::Result;
 
 /// The location of an image in this cluster.
 pub enum Location {
-    /// The image belongs to this local repository, by a push or an import.
+    /// The image is in this local repository, to which it was pushed or imported.
     Local(RepositoryName),
     /// The image is pulled from an upstream registry through the cache.
     Upstream(Target),
@@ -54,8 +54,8 @@ fn imported(
     Ok(found.pop().map(Location::Local))
 }
 
-/// Repeats Docker Hub's entry under its other names, because clients look for their configuration under the host as it
-/// is written in an image's name.
+/// Copies Docker Hub's entry in `mirrors` to each of Docker Hub's other host names. Clients look up their mirror
+/// configuration by the host name exactly as the image's name spells it.
 fn add_hub_aliases(mirrors: &mut BTreeMap<String, Mirror>) {
     let Some(hub) = mirrors.get(DOCKER_HUB).cloned() else {
         return;
@@ -76,8 +76,8 @@ impl Cache {
         self.locate_line(view, image, None)
     }
 
-    /// Like [`Cache::locate`], but for an entry of an image set. Once an entry without a host has resolved to a local
-    /// repository or to Docker Hub, it keeps that meaning.
+    /// Like [`Cache::locate`], but for an entry of an image set. An entry without a host can mean a local repository or
+    /// Docker Hub. After the entry has been resolved once, it always resolves to the same one of the two.
     pub fn locate_line(
         &self,
         view: &dyn MetadataView,
@@ -168,12 +168,13 @@ impl Cache {
         Ok(Location::Unknown(host.to_owned()))
     }
 
-    /// The registries that clients can reach through this cluster.
+    /// Returns the registries that clients can reach through this cluster.
     pub fn mirrors(&self, view: &dyn MetadataView) -> Result<Mirrors> {
         let mut imported = BTreeMap::<String, BTreeSet<String>>::new();
         for origin in resource::list::<Origins>(view, "", None, usize::MAX)? {
-            // Use a wildcard only under the host's own prefix. Any other repository is listed by name, because a
-            // wildcard would also cover unrelated repositories that must stay private.
+            // Build the pattern that matches the imported repository. Use a wildcard only if the repository is under
+            // its host's own prefix. Any other repository is listed by name, because a wildcard would also cover
+            // unrelated repositories that must stay private.
             let SetOrigin {
                 host, repository, ..
             } = origin.body;
@@ -194,8 +195,8 @@ impl Cache {
             };
             (host, mirror)
         }));
-        // Give each host a single prefix if the cluster supports it. With two, a client that is refused under the first
-        // would retry under the second.
+        // Give each host a single prefix if the cluster supports it. If a host had two prefixes, a client that is
+        // refused under the first prefix would retry under the second.
         let has_one_prefix = feature_level::is_active(view, SELECTIONS_LEVEL)?;
         let table = self.table()?;
         let mut omitted_upstreams = Vec::new();

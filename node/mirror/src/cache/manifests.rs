@@ -27,8 +27,8 @@ pub(super) const REMEMBERED: usize = 16_384;
 /// The memory limit for manifests that were fetched but are not stored yet. The queue of manifests that wait for their
 /// blobs has a separate limit of the same size.
 const PENDING_BYTES: usize = 16 << 20;
-/// How long this node waits for a manifest from its owner. It is longer than the timeout of the owner's request to the
-/// upstream, so that this node does not repeat a request that is about to fail.
+/// How long this node waits for a manifest from the node that fetches it (the owner). The timeout is longer than that
+/// of the owner's request to the upstream, so that this node does not repeat a request that is about to fail.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(45);
 /// The longest time for which a stale tag is served before the upstream is tried again. It is also the minimum time
 /// between overlapping attempts to store a manifest.
@@ -82,7 +82,7 @@ pub(super) fn key(target: &Target, reference: &dyn ToString) -> Key {
 }
 
 impl Cache {
-    /// A manifest from the cache, or else from the upstream.
+    /// Returns a manifest from the cache, or fetches it from the upstream if it is not cached.
     pub async fn manifest(
         self: &Arc<Self>,
         caller: &Caller,
@@ -164,7 +164,8 @@ impl Cache {
             reference: reference.to_string(),
             ..FetchRequest::default()
         };
-        // For a stored tag, a working owner responds after one short check, whatever the upstream does.
+        // Use a shorter timeout if the tag is stored. A working owner node then responds within about `CHECK_TIMEOUT`,
+        // even if the upstream is slow or down.
         let limit = match self.stored_tag(target, reference)? {
             Some(_) => 2 * CHECK_TIMEOUT,
             None => OWNER_TIMEOUT,
@@ -174,14 +175,16 @@ impl Cache {
             match unless_silent(&*self.peers, owner, limit, call).await {
                 Some(Some(reply)) => return self.accept_reply(target, reference, reply),
                 Some(None) => {}
-                // This node may be cut off from all owners, so it does not wait for each of them in turn.
+                // This owner did not respond. Skip the remaining owners, because this node may be cut off from all of
+                // them.
                 None => break,
             }
         }
         self.fetch_manifest(target, reference).await
     }
 
-    /// Decodes an owner's reply, and remembers what it says about a tag.
+    /// Decodes the reply of the node that fetched the manifest. If the request was for a tag, also remembers the result
+    /// for that tag.
     fn accept_reply(
         &self,
         target: &Target,
@@ -257,8 +260,8 @@ impl Cache {
         let is_earlier =
             checked.freshness == TagFreshness::Stale && self.is_stored(target, &digest)?;
         match stored {
-            // Serving an earlier image must not move the tag back. The tag's current image counts as used too, because
-            // its eviction would delete the tag.
+            // If an earlier image is served as a fallback, the stored tag must not be moved back to that image. Mark
+            // the tag's current image as used too, because evicting it would delete the tag.
             Some(current) if current == digest || is_earlier => {
                 self.note_use(target, &digest);
                 self.note_use(target, &current);
@@ -277,7 +280,8 @@ impl Cache {
             LOOKUPS.add([&target.upstream.name, "miss"], 1);
             let remote = self.remote(&target.upstream)?;
             let outcome = remote.manifest(&target.remote, &reference).await;
-            // An index may list a platform that the upstream never had, which is no failure.
+            // A missing manifest does not count as a failed fetch, because an index may list a platform that the
+            // upstream never had.
             if !matches!(outcome, Ok(_) | Err(MirrorError::NotFound(_))) {
                 self.note_failed_fetch(target, digest, None);
             }

@@ -104,7 +104,7 @@ pub struct Parts {
     pub own_names: OwnNames,
 }
 
-/// One node's part of the cache.
+/// The pull-through cache, as it runs on one node.
 pub struct Cache {
     local: Local,
     peers: Arc<dyn Peers>,
@@ -168,7 +168,7 @@ impl Cache {
         &self.local
     }
 
-    /// The upstream in the node's configuration, with its name.
+    /// Returns the name and settings of the upstream in the node's configuration file, if there is one.
     pub fn configured(&self) -> Option<(&str, &Upstream)> {
         self.configured
             .as_ref()

@@ -55,7 +55,8 @@ pub(super) fn original(host: &str, name: &RepositoryName) -> String {
     format!("{host}/{}{name}", if is_official { "library/" } else { "" })
 }
 
-/// The records that say where images from one repository of another registry were imported into this cluster.
+/// The import records for one repository of another registry. They name the local repositories into which its images
+/// were imported.
 #[derive(Default)]
 pub(super) struct Imports(Vec<SetOrigin>);
 
@@ -116,8 +117,9 @@ impl Imports {
         Ok(found)
     }
 
-    /// Returns the repository that serves an imported tag. If several have it, prefers those in which it still belongs
-    /// to an image set, and then the most recently written tag.
+    /// Returns the repository that serves an imported tag. If several repositories have the tag, those in which the tag
+    /// still belongs to an image set are preferred. Among the preferred repositories, the one with the most recently
+    /// written tag wins.
     fn tag(&self, view: &dyn MetadataView, tag: &Tag) -> Read<Option<RepositoryName>> {
         let mut candidates = Vec::new();
         // Records written by version 0.4.0 have no tag or digest, so they match every tag.
@@ -228,8 +230,8 @@ fn meaning(
         if !exists || named.is_some() || imports.repositories().contains(name) {
             meaning.imports = imports;
             if named.is_none() {
-                // Imports show that this host is a separate registry, so do not send the request to the default
-                // upstream.
+                // If images were imported from this host, the host is known to be a separate registry. Do not send the
+                // request to the default upstream in that case.
                 if meaning.target.is_some() && imageset::is_imported_host(view, &host)? {
                     meaning.target = None;
                 }
@@ -287,7 +289,8 @@ impl Cache {
     /// means that the repository `name` serves the pull itself.
     ///
     /// A manifest request resolves to one repository. If access to that repository is refused, the request fails. A
-    /// request for a blob or a tag list may resolve to several repositories. Blobs do so because images share layers.
+    /// request for a blob or a tag list may resolve to several repositories. For a blob, the reason is that images
+    /// share layers.
     pub async fn places(
         &self,
         caller: &Caller,
@@ -303,7 +306,7 @@ impl Cache {
             }
             self.local.look(|view| {
                 let found = places(view, &table, (name, namespace), wanted)?;
-                // A request for this cluster's own namespace means the same as a request without one.
+                // If the `ns` parameter names this cluster itself, treat the request as if it had no `ns` parameter.
                 if found.is_empty() && namespace.is_some_and(|host| self.own_names.has(host)) {
                     return places(view, &table, (name, None), wanted);
                 }
@@ -314,15 +317,15 @@ impl Cache {
         if !found.iter().any(|place| place.is_implied) {
             return Ok(found);
         }
-        // Catch up before using a fallback. The repository may just have been pushed through another node, and must
-        // then not be fetched from an upstream.
+        // Refresh this node's state before using a fallback. The repository may just have been pushed through another
+        // node, and must then not be fetched from an upstream.
         self.local.registry.refresh(caller, freshness).await?;
         self.local.registry.refresh_for_absence(caller).await?;
         find()
     }
 
-    /// Returns true if `place` holds the content of `NAMESPACE/NAME`. Returns false if the namespace was ignored, because
-    /// this cluster neither mirrors that registry nor is that registry.
+    /// Returns true if `place` holds the content of `NAMESPACE/NAME`. Returns false if `namespace` was ignored when the
+    /// name was resolved. That happens if `namespace` is neither this cluster nor a registry that this cluster mirrors.
     pub fn honours(&self, place: &Place, name: &RepositoryName, namespace: &str) -> Result<bool> {
         let (table, host) = (self.table()?, canonical_host(namespace));
         let serves = |target: &Target| {

@@ -1,4 +1,5 @@
-//! Recognises this cluster in an image's name and in an upstream's address, so that it never becomes its own upstream.
+//! Detects image names and upstream addresses that refer to this cluster, so that the cluster never becomes its own
+//! upstream.
 
 use metadata::query;
 use metadata::view::MetadataView;
@@ -13,8 +14,8 @@ use crate::Result;
 pub struct OwnNames {
     /// The URL (scheme and host) that clients are advised to use.
     pub url: String,
-    /// The cluster's host names, each with its port unless that is 443. The nodes' own HTTP addresses are recognized
-    /// without being listed here.
+    /// The cluster's host names. Each name includes its port, unless the port is 443. The nodes' own HTTP addresses are
+    /// recognized without being listed here.
     pub hosts: Vec<String>,
 }
 
@@ -31,7 +32,8 @@ fn is_node_address(view: &dyn MetadataView, host: &str) -> Result<bool> {
 }
 
 impl Cache {
-    /// Returns true if clients reach this cluster under `host`, which includes the port unless that is 443.
+    /// Returns true if `host` is a name under which clients reach this cluster. `host` must include the port, unless
+    /// the port is 443.
     pub fn is_own_host(&self, view: &dyn MetadataView, host: &str) -> Result<bool> {
         Ok(self.own_names.has(host) || is_node_address(view, host)?)
     }
@@ -55,7 +57,8 @@ impl Cache {
         remote.for_cache(&fingerprint, None).is_own_cluster().await
     }
 
-    /// Returns true if `fingerprint`, from the header [`crate::headers::CACHE`] of a request, is this cluster's.
+    /// Returns true if `fingerprint` identifies this cluster. The fingerprint comes from a request's
+    /// [`crate::headers::CACHE`] header.
     pub fn is_own_fingerprint(&self, fingerprint: &str) -> bool {
         self.local.fingerprint().is_ok_and(|own| own == fingerprint)
     }

@@ -11,7 +11,8 @@ use runtime::Age as _;
 use super::{Cache, Peers, Target};
 use crate::Result;
 
-/// How long a forwarded call may be silent before this node checks that the owner is still reachable.
+/// How long this node waits for a response to a forwarded cache miss before it checks that the other node is still
+/// reachable.
 const SILENCE_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Cache {

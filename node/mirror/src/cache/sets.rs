@@ -27,8 +27,8 @@ use tokio::sync::watch;
 use super::{Cache, Location, Reach};
 use crate::{Local, MirrorError, Result};
 
-/// The minimum pause between runs of an image set's jobs. After it, they sleep until the state changes or a retry is
-/// due.
+/// The minimum pause between runs of an image set's jobs. After the pause, the jobs sleep until the state changes or a
+/// retry is due.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum interval between recounts of a set's images, which detect deleted images. For a large set, the interval
 /// grows to `DUTY` times the duration of a count.

@@ -1,5 +1,5 @@
-//! Serves only what the cache has stored. Sync rules ask for this, so that following a cluster does not make its cache
-//! fetch every tag and platform of an upstream.
+//! Serves cached content without contacting the upstream. Sync rules request this mode, so that a rule which follows
+//! this cluster does not make the cache fetch every tag and platform of an upstream.
 
 use metadata::view::{MetadataView, ViewError};
 use metadata::{cached, query};
@@ -9,10 +9,11 @@ use super::tags::is_withdrawn;
 use super::{Cache, Target};
 use crate::Result;
 
-/// What the cache has stored under a tag or a digest.
+/// The result of looking up a tag or digest in the cache, without contacting the upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stored {
-    /// The cache has this manifest. For a tag, it is the last whole image.
+    /// The cache has the manifest with this digest. If a tag was looked up, the digest is that of the tag's newest
+    /// image with all platforms that clients have pulled.
     Manifest(Digest),
     /// The content was never cached, is incomplete or was evicted. The upstream may still have it.
     Uncached,

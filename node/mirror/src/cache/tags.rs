@@ -1,5 +1,6 @@
 //! Decides which digest a cached tag has. When the tag's TTL expires, a HEAD request to the upstream revalidates it. If
-//! the upstream cannot be used, the tag's last whole image is served. See decision 72.
+//! the upstream cannot be used, the cache serves the tag's last "whole" image, which is the newest image with all
+//! platforms that clients have pulled. See decision 72.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,8 +26,8 @@ use crate::{MirrorError, Result};
 
 /// How long a pull waits for the upstream to revalidate a tag before the stale cached tag is served.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-/// The prefix of the principal that deletes a cached tag after the upstream has reported it absent. The upstream's name
-/// follows it. In a tag's history, it distinguishes such a delete from an eviction.
+/// The prefix of the principal name under which the cache deletes a tag that the upstream has reported absent. The
+/// upstream's name follows the prefix. In a tag's history, this principal distinguishes such a delete from an eviction.
 const WITHDRAWAL_SUBJECT_PREFIX: &str = "upstream-withdrawal:";
 
 /// The result of checking a tag.
@@ -48,7 +49,7 @@ impl Checked {
     }
 }
 
-/// A download that has failed: a manifest, or one of that manifest's blobs.
+/// Identifies a failed download, which was either of a manifest or of one of that manifest's blobs.
 #[derive(Clone, Copy)]
 pub(super) struct FailedFetch {
     pub(super) manifest: Digest,
@@ -59,8 +60,8 @@ pub(super) struct State {
     pub(super) checked: Lru<Key, Checked>,
     /// The tags that the upstream last reported absent, each with this node's log index at that time.
     pub(super) absent: Lru<Key, LogIndex>,
-    /// The last stored digest seen for each tag that belongs to an image set, used to detect that the set has updated
-    /// the tag.
+    /// For each tag that belongs to an image set, the stored digest that this node saw last. A different stored digest
+    /// shows that the set has updated the tag.
     kept: Lru<Key, Digest>,
     /// The last failed download of each repository.
     pub(super) failed: Lru<RepositoryName, FailedFetch>,
@@ -91,8 +92,8 @@ fn ttl(target: &Target) -> Duration {
     Duration::from_millis(target.upstream.settings.ttl_ms)
 }
 
-/// Returns how long the result of a check that outlasted its pull stays valid. Even with a TTL of zero, the next pull
-/// must be able to use it.
+/// Returns how long to cache the result of a tag check that finished after its pull had stopped waiting. The next pull
+/// must be able to use that result, even if the TTL is zero.
 fn validity_of_late_check(ttl: Duration, freshness: TagFreshness) -> Duration {
     let time = match freshness {
         TagFreshness::Current => ttl,
@@ -184,8 +185,9 @@ impl Cache {
         let mut resolved = remote
             .resolve_with_freshness(&target.remote, &reference)
             .await;
-        // Before a stored tag is deleted, a GET must confirm its absence. A HEAD may give 404 for an image that is only
-        // blocked, and its response has no body that shows who sent it.
+        // Before a stored tag is deleted, a GET must confirm that the upstream lacks the tag. A HEAD may return 404 for
+        // an image that is only blocked. A HEAD response also has no body that would show whether a registry or a proxy
+        // sent it.
         if matches!(resolved, Err(MirrorError::NotFound(_)))
             && self.stored_tag(target, &reference)?.is_some()
         {
@@ -204,8 +206,9 @@ impl Cache {
         let document = self.document(target, digest).await?;
         let whole = self.whole_digest(target, tag)?;
         if reported == TagFreshness::Stale {
-            // The upstream is a cache whose own upstream is down. If this cluster has stored the same image before, its
-            // own whole image is at least as good, and may be newer.
+            // The upstream is itself a cache, and returned a stale digest because its own upstream is down. If this
+            // cluster has already stored that image, serve this cluster's last complete image of the tag, which is the
+            // same or newer.
             let is_known = self.is_stored(target, &digest)?;
             let digest = whole.filter(|_| is_known).unwrap_or(digest);
             let time = ttl(target).min(RETRY_INTERVAL);
@@ -216,7 +219,8 @@ impl Cache {
             return Ok(current(target, digest));
         }
         self.retry_failed_fetch(target, &document).await?;
-        // Clients can pull this digest only while the upstream works, so the result must not be reused.
+        // The image is not fully cached yet, so clients can pull it only while the upstream works. The result of this
+        // check must therefore not be reused.
         let freshness = TagFreshness::Incomplete;
         Ok(Checked::valid_for(Duration::ZERO, digest, freshness))
     }
@@ -237,7 +241,7 @@ impl Cache {
                 return Ok(());
             };
             match self.blob_size(target, &listed.digest).await? {
-                // The blob's URL leads to something else, such as a maintenance page.
+                // A wrong size means that the blob's URL serves other content, such as a maintenance page.
                 Some(size_bytes) if size_bytes != listed.size_bytes => Err(MirrorError::Invalid(
                     format!("{} has the wrong size", listed.digest),
                 )),
@@ -250,13 +254,13 @@ impl Cache {
                 Ok(())
             }
             Err(error) if error.is_retryable() => Err(error),
-            // The tag itself exists, so a missing part must not be reported as its absence.
+            // The tag itself exists, so a missing manifest or blob must not be reported as a missing tag.
             Err(error) => Err(MirrorError::unavailable(error)),
         }
     }
 
-    /// Revalidates a tag at the upstream. If the upstream cannot be used, falls back to the tag's whole image, to the
-    /// stored tag, or else to `last`, which is the previous result.
+    /// Revalidates a tag at the upstream. If the upstream cannot be used, the result is the first of these that exists:
+    /// the tag's last complete image, the stored tag, or `last`, which is the previous result.
     async fn check_tag(
         self: &Arc<Self>,
         target: &Target,
@@ -271,7 +275,8 @@ impl Cache {
             return Ok(current(target, digest));
         }
         let is_absent = self.is_absent(target, tag)?;
-        // If somebody has deleted the tag here, an outage must not bring it back.
+        // If the tag was deleted in this cluster, discard the previous result, so that an outage of the upstream does
+        // not bring the tag back.
         let change = self
             .local
             .look(|view| query::tag_history(view, &target.local, tag, 1))?
@@ -317,8 +322,8 @@ impl Cache {
         Ok(Checked::valid_for(time, digest, TagFreshness::Stale))
     }
 
-    /// Like [`Cache::ask_upstream`], but fails after [`CHECK_TIMEOUT`]. The check then continues in the background.
-    /// With a slow upstream, the tag would otherwise never be refreshed.
+    /// Like [`Cache::ask_upstream`], but fails after [`CHECK_TIMEOUT`]. The check then continues in the background. If
+    /// the check were cancelled, a tag from a slow upstream would never be refreshed.
     async fn ask_briefly(self: &Arc<Self>, target: &Target, tag: &Tag) -> Result<Checked> {
         let (sender, receiver) = oneshot::channel();
         let (cache, target, tag) = (self.clone(), target.clone(), tag.clone());
@@ -362,7 +367,7 @@ impl Cache {
         ));
         let (repository, tag) = (target.local.clone(), tag.clone());
         self.work.background("withdraw a cached tag", async move {
-            // A tag that an import or a user has set is not the cache's to delete.
+            // The cache must not delete a tag that an import or a user has set.
             if local.look(|view| cached::is_cached_tag(view, &repository, &tag)) != Ok(true) {
                 return;
             }

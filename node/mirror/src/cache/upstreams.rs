@@ -1,4 +1,4 @@
-//! Which upstream, if any, serves a repository name.
+//! Determines which upstream, if any, serves a repository name.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -75,7 +75,8 @@ impl Entry {
         })
     }
 
-    /// Returns the host by which clients name this upstream's registry. Unlike `host`, it keeps a port 443.
+    /// Returns the host by which clients name this upstream's registry. Unlike the field `host`, the result keeps an
+    /// explicit `:443`.
     pub(super) fn namespace(&self) -> &str {
         if self.host == DOCKER_HUB {
             DOCKER_HUB
@@ -84,8 +85,9 @@ impl Entry {
         }
     }
 
-    /// Returns the `ns` parameter for requests to this upstream, or `None` if the namespace is the URL's host. It is
-    /// omitted then, because an Argosy cluster skips its default upstream if it does not recognise the `ns` host.
+    /// Returns the `ns` parameter for requests to this upstream, or `None` if the namespace is the URL's host. The
+    /// parameter is omitted in that case, because an Argosy cluster skips its default upstream if it does not recognise
+    /// the `ns` host.
     fn namespace_to_send(&self) -> Option<&str> {
         let url = &self.settings.endpoint.as_ref()?.url;
         let (_, authority) = url.split_once("://")?;
@@ -137,7 +139,8 @@ impl Target {
     }
 }
 
-/// Whether somebody pushed to the repository: it has manifests, and the cache did not put them there.
+/// Returns true if a client has pushed to the repository, which means that it has manifests and the cache did not store
+/// them.
 pub(super) fn is_pushed(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -227,7 +230,8 @@ impl Table {
             .entries
             .first()
             .is_some_and(|entry| entry.revision.is_none());
-        // If several upstreams serve spellings of one host, the one with the client's spelling is chosen.
+        // Several upstreams may serve the same host under different spellings. Prefer the upstream whose spelling
+        // matches the client's.
         let serving = self
             .entries
             .iter()

@@ -30,7 +30,8 @@ impl Copier<'_> {
             return self.set_tag(pair, tag, digest, current).await;
         }
         self.untagged(pair, digest).await?;
-        // The guard is asked last, because the tag may have moved at the destination during a long copy.
+        // Check the guard only after the image is copied, because the tag may have moved at the destination during a
+        // long copy.
         if let Some(guard) = &self.guard
             && current != Some(digest)
             && !guard.allows(pair, tag, digest).await?

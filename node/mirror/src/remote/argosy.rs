@@ -11,7 +11,8 @@ use crate::{Result, headers};
 
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns true if a cache reports that it lacks the content, and was told not to fetch it.
+/// Returns true if the response comes from a cache that lacks the content and was asked not to fetch it from its
+/// upstream.
 pub(super) fn is_uncached(response: &Response) -> bool {
     http::header(response, headers::STORED) == Some(headers::UNCACHED)
 }
@@ -24,8 +25,9 @@ impl Remote {
         self
     }
 
-    /// Returns a client for the pull-through cache of the cluster `fingerprint`. If `namespace` is given, the client
-    /// asks a mirror for the images of that registry.
+    /// Returns a client that identifies itself as the pull-through cache of the cluster with this `fingerprint`. If
+    /// `namespace` is given, the client sends it as the `ns` parameter, which asks a mirror for the images of that
+    /// registry.
     pub(crate) fn for_cache(self, fingerprint: &str, namespace: Option<&str>) -> Remote {
         Remote {
             namespace: namespace.map(str::to_owned),
@@ -38,14 +40,14 @@ impl Remote {
         self.with_header(headers::STORED, headers::ONLY)
     }
 
-    /// Reverses [`Remote::only_stored`].
+    /// Returns a client that lets a remote cache fetch from its upstream. This undoes [`Remote::only_stored`].
     pub(crate) fn through_caches(mut self) -> Remote {
         self.headers.remove(headers::STORED);
         self
     }
 
-    /// Sends `value` in the header [`headers::SYNC`], with a HEAD of `image` or else with a GET of `/v2/`. Returns that
-    /// header of the response, which only an Argosy cluster sets.
+    /// Sends a request with `value` in the header [`headers::SYNC`]. The request is a HEAD of `image`, or a GET of
+    /// `/v2/` if no image is given. Returns the same header from the response, which only an Argosy cluster sets.
     pub(crate) async fn ask_sync_peer(
         &self,
         value: &str,
@@ -68,7 +70,8 @@ impl Remote {
         Ok(http::header(&response, headers::SYNC).map(str::to_owned))
     }
 
-    /// Returns true if the registry recognises the fingerprint of [`Remote::for_cache`] as its own.
+    /// Returns true if the remote registry is this cluster itself. The registry detects that from the fingerprint that
+    /// was passed to [`Remote::for_cache`].
     pub(crate) async fn is_own_cluster(&self) -> bool {
         let ping = self.small(Method::GET, self.url("")).timeout(PING_TIMEOUT);
         let Ok(ping) = ping.build() else { return false };

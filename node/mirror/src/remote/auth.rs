@@ -109,7 +109,7 @@ pub(super) struct Authenticator {
     /// The registry's most recent challenge, kept so that later requests can authenticate without first receiving a
     /// 401.
     challenge: Mutex<Option<Challenge>>,
-    /// True if the token endpoint of that challenge has failed.
+    /// True if the token endpoint named in `challenge` has failed.
     is_doubtful: AtomicBool,
     /// A registry may demand other token scopes than this client expects. This cache maps the expected scopes to the
     /// demanded ones.
@@ -151,7 +151,7 @@ impl Authenticator {
         Ok(may_repeat)
     }
 
-    /// Forgets the challenge if its token endpoint has failed, and returns true if it did.
+    /// Forgets the stored challenge if its token endpoint has failed. Returns true if the challenge was forgotten.
     pub(super) fn forget_failed_challenge(&self) -> bool {
         let is_doubtful = self.is_doubtful.swap(false, Ordering::AcqRel);
         if is_doubtful {

@@ -124,7 +124,7 @@ impl Connector {
             (name, _) => {
                 Login::Helper(self.credential_helpers.get(name).cloned().ok_or_else(|| {
                     MirrorError::Invalid(format!(
-                        "mirror.credential_helpers of this node has no helper {name:?}"
+                        "this node's setting mirror.credential_helpers has no helper {name:?}"
                     ))
                 })?)
             }

@@ -50,14 +50,15 @@ impl Remote {
             let _turn = self.reads.acquire().await;
             let request = self.small(Method::GET, url.clone());
             let response = self.send(request, scopes).await?;
-            // A registry need not implement an optional list, so any 404 for it is believed.
+            // A registry need not implement an optional list, so accept any 404 for such a list without checking for an
+            // outage.
             let response = if is_optional {
                 http::success(response, what).await
             } else {
                 self.answer(response, what).await
             };
             let response = response.map_err(|error| match error {
-                // A 404 on a later page must not be mistaken for the whole list not existing.
+                // A 404 on a later page must not be taken to mean that the whole list does not exist.
                 MirrorError::NotFound(what) if number > 0 => {
                     MirrorError::Invalid(format!("a further page of {what} does not exist"))
                 }
@@ -66,7 +67,8 @@ impl Remote {
             let next = http::next_page(&response)?;
             take(http::read(response, PAGE_MAX_BYTES).await?)?;
             let Some(next) = next else { return Ok(()) };
-            // Version 0.5.0 leaves the namespace out of its links, so the next page would be another registry's.
+            // Add the `ns` parameter again, because Argosy 0.5.0 omits it from its links to the next page. Without the
+            // parameter, the next page would list the content of a different registry.
             url = if next.path() == url.path() {
                 self.with_namespace(next)
             } else {

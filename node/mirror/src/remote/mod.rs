@@ -60,7 +60,7 @@ const DIGEST_HEADER: &str = "docker-content-digest";
 pub(crate) struct Remote {
     client: Client,
     base: Url,
-    /// The `ns` parameter, which tells a mirror the registry whose images are wanted.
+    /// The `ns` query parameter, which tells a mirror from which registry the images should come.
     namespace: Option<String>,
     /// The headers that are added to every request.
     headers: HeaderMap,
@@ -232,7 +232,8 @@ impl Remote {
             .await
     }
 
-    /// Returns a manifest's digest. If the registry is an Argosy cache, also returns what it says about the tag.
+    /// Returns a manifest's digest. If the registry is an Argosy cache, also returns the tag's freshness as that cache
+    /// reports it.
     pub(crate) async fn resolve_with_freshness(
         &self,
         repository: &RepositoryName,
@@ -242,8 +243,8 @@ impl Remote {
         let head = head.await?;
         let is_absent = head.status() == reqwest::StatusCode::NOT_FOUND;
         match self.answer(head, &image_name(repository, reference)).await {
-            // Retry with GET. Some registries refuse all HEAD requests, and only a GET response has a body that
-            // explains a refusal, or that shows a 404 to be a registry's.
+            // Retry with GET. Some registries refuse all HEAD requests. Also, only a GET response has a body, which can
+            // explain a refusal or show that a 404 came from a registry rather than a proxy.
             Err(MirrorError::Denied(_) | MirrorError::Invalid(_)) => {}
             Err(MirrorError::Unavailable(_)) if is_absent => {}
             Err(error) => return Err(error),
@@ -321,7 +322,8 @@ impl Source for Remote {
         if !self.headers.contains_key(headers::STORED) {
             return Ok(false);
         }
-        // No manifest has the digest of empty content, so a cache reports this one as uncached.
+        // Request a manifest that cannot exist, by using the digest of empty content. A cache reports that manifest as
+        // uncached, which distinguishes a cache from an ordinary repository.
         let absent = Reference::Digest(Digest::of(oci::Algorithm::Sha256, b""));
         let response = self.request_manifest(Method::HEAD, repository, &absent);
         Ok(argosy::is_uncached(&response.await?))

@@ -1,6 +1,8 @@
-//! Distinguishes a registry's answers from those of a load balancer or a maintenance page that stands in for it.
+//! Distinguishes a registry's responses from those of a load balancer or maintenance page that responds in the
+//! registry's place.
 //!
-//! Such a page may have the status 200 or 404. Taking a 404 at its word would delete cached tags and prune synced ones.
+//! Such a page may have the status 200 or 404. If its 404 were treated as "not found", cached tags would be deleted and
+//! synced tags would be pruned.
 
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, WWW_AUTHENTICATE};
 use reqwest::{Method, Response, StatusCode};
@@ -65,7 +67,7 @@ impl Remote {
     }
 
     /// Like [`http::success`], but reports a 404 page as an outage unless a registry has sent it. A 404 without a body
-    /// is believed, because some minimal registries have neither `/v2/` nor error bodies.
+    /// is accepted as "not found", because some minimal registries have neither `/v2/` nor error bodies.
     pub(super) async fn answer(&self, response: Response, what: &str) -> Result<Response> {
         let is_bare =
             !is_web_page(&response) && http::header(&response, CONTENT_LENGTH) == Some("0");
@@ -75,8 +77,8 @@ impl Remote {
         self.proven_answer(response, what).await
     }
 
-    /// Like [`Remote::answer`], but believes no 404 without proof that a registry has sent it. Use this before deleting
-    /// anything.
+    /// Like [`Remote::answer`], but accepts a 404 as "not found" only if there is proof that a registry has sent it.
+    /// Use this before deleting anything.
     pub(super) async fn proven_answer(&self, response: Response, what: &str) -> Result<Response> {
         if response.status() != StatusCode::NOT_FOUND || has_registry_headers(&response) {
             return http::success(response, what).await;

@@ -139,7 +139,8 @@ impl Worker {
         if !copier.source.is_cache(&pair.from).await? {
             return Ok(Vec::new());
         }
-        // An earlier event of the same pull has usually caused the copy already.
+        // Check whether the destination has the manifest. An earlier event from the same pull has usually caused it to
+        // be copied already.
         let copied = copier
             .destination
             .current(&pair.to, &Reference::Digest(manifest))

@@ -85,8 +85,8 @@ impl Worker {
             None if is_new => source.latest,
             None => return self.pause().await,
         };
-        // Only a fresh sync can replace missed events. A resumed sync does not revisit the tags that it has already
-        // processed.
+        // Only a full sync that starts from the beginning can make up for missed events. A resumed sync does not
+        // revisit the tags that it has already processed.
         let covers_all = progress.current.is_none();
         let skips_events = is_new
             || !self.rule.on_events
@@ -133,8 +133,8 @@ impl Worker {
             .is_some_and(|(own, progress)| own.cluster_id == progress.body.source_cluster_id))
     }
 
-    /// Returns true if the source's events after `cursor` are incomplete. Complete events must not be skipped, because
-    /// a full sync does not detect deletions of untagged manifests.
+    /// Returns true if the source's events after `cursor` are incomplete. If the events are complete, the caller must
+    /// process them, because a full sync does not detect deletions of untagged manifests.
     async fn lacks_events(&self, remote: &Remote, cursor: u64) -> Result<bool> {
         Ok(remote
             .feed(cursor, BATCH_EVENTS, Duration::ZERO)

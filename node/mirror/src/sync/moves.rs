@@ -1,4 +1,4 @@
-//! Compares the histories that a tag has on the two clusters of a two-way sync, to tell which cluster has moved it.
+//! Compares a tag's history on the two clusters of a two-way sync, to determine which cluster has moved the tag.
 
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::SUBJECT_PREFIX;
 
-/// The length of an abbreviated digest, with its algorithm. 64 of them fit into a header that proxies accept.
+/// The length of an abbreviated digest, including its algorithm prefix. At this length, 64 digests fit into an HTTP
+/// header that proxies accept.
 const SHORT_CHARS: usize = 19;
 
 /// A tag's current digest and its recent history on one cluster.
@@ -29,7 +30,7 @@ fn short(digest: &str) -> &str {
 }
 
 impl Moves {
-    /// Returns `None` if the tag does not exist.
+    /// Reads a tag's current digest and history. Returns `None` if the tag does not exist.
     pub(super) fn read(
         view: &dyn MetadataView,
         name: &RepositoryName,
@@ -46,7 +47,8 @@ impl Moves {
         for (digest, change) in query::tag_moves(view, name, tag)? {
             if change.index == record.index {
                 moves.set_unix_ms = change.proposed_at.0;
-                // A remote push rule has an ordinary principal, but only push rules and imports set `source_time`.
+                // A push rule on another cluster writes here as an ordinary user, so its principal does not identify
+                // it. Detect such a rule by `source_time`, which only push rules and imports set.
                 moves.is_copy =
                     change.subject.starts_with(SUBJECT_PREFIX) || change.source_time.is_some();
             } else {
@@ -56,8 +58,8 @@ impl Moves {
         Ok(Some(moves))
     }
 
-    /// Returns true if this cluster's current digest is in the other cluster's history, unless this cluster has since
-    /// rolled back to it.
+    /// Returns true if the other cluster's tag has, or has had, this cluster's current digest. Returns false if this
+    /// cluster has since rolled the tag back to that digest, because a rollback is a new change.
     fn is_known_to(&self, other: &Moves) -> bool {
         let history = || {
             let earlier = other.earlier.iter().map(String::as_str);
@@ -74,7 +76,7 @@ impl Moves {
     }
 }
 
-/// What a rule does with a tag that differs between the two clusters.
+/// The action that a sync rule takes for a tag that differs between the two clusters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Copy,
@@ -83,8 +85,9 @@ pub(super) enum Verdict {
     Conflict,
 }
 
-/// Decides about a tag that differs. `open` is the conflict that the rule has recorded for the tag, if any. Both
-/// clusters compare the same facts, so their rules never copy the tag in both directions.
+/// Decides what to do with a tag that differs between source and destination. `open` is the conflict that the rule has
+/// recorded for the tag, if any. Both clusters compare the same facts, so their rules never copy the tag in both
+/// directions.
 pub(super) fn decide(source: &Moves, destination: &Moves, open: Option<&SyncConflict>) -> Verdict {
     if let Some(open) = open {
         let source_moved = open.is_pushed_again || open.source_digest != source.digest;
@@ -95,7 +98,8 @@ pub(super) fn decide(source: &Moves, destination: &Moves, open: Option<&SyncConf
             (true, true) => {}
         }
     }
-    // The clocks decide only if each side knows the other's digest, as when a tag alternates between two images.
+    // Timestamps are only a tie-breaker. They decide if each cluster has the other's digest in its history, as when a
+    // tag alternates between two images.
     let rank = |own: &Moves, other: &Moves| {
         let is_new = !own.is_known_to(other);
         (is_new, !own.is_copy, own.set_unix_ms, own.digest.clone())

@@ -53,7 +53,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns true if `name` is copied from a cache, where a lack of tags is no sign of lost data.
+    /// Returns true if the source of the repository `name` is a pull-through cache. A cache without tags has not
+    /// necessarily lost data.
     async fn has_cache_as_source(
         &self,
         copier: &Copier<'_>,

@@ -150,8 +150,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Lists the tags of a repository at the source. If the source is a cache, the list has the stored tags, and those
-    /// of the upstream's tags that the rule names in full.
+    /// Lists the tags of a repository at the source. If the source is a cache, the list contains the tags that the
+    /// cache has stored. It also contains any tag of the cache's upstream that the rule lists by its exact name.
     pub(super) async fn source_tags(
         &self,
         copier: &Copier<'_>,

@@ -55,8 +55,8 @@ fn has_rule(
     Ok(false)
 }
 
-/// Returns the value of the response header [`headers::SYNC`] for a request whose header has the value `request`.
-/// `image` is the requested tag, if the caller may pull it.
+/// Builds the [`headers::SYNC`] header of a response. `request` is the value of the same header in the request. `image`
+/// is the requested tag, if the caller may pull it.
 pub fn reply_to_peer(
     cache: &Cache,
     request: &str,
@@ -130,7 +130,7 @@ fn concerns(conflict: &SyncConflict, from: &RepositoryName, tag: &Tag) -> bool {
     conflict.repository == from.as_str() && conflict.tag == tag.as_str()
 }
 
-/// Vetoes the moves that a two-way sync must not make.
+/// A guard that keeps a two-way sync from overwriting a tag that is in conflict or is newer at the destination.
 pub(super) struct TwoWayGuard<'a> {
     pub(super) worker: &'a Worker,
     pub(super) remote: &'a Remote,
@@ -245,8 +245,9 @@ impl MoveGuard for TwoWayGuard<'_> {
 }
 
 impl Worker {
-    /// Records which cluster the other registry is, so that its rules and this cluster's can recognise each other. Does
-    /// nothing once this has succeeded, unless `again` is true. A failure is left for the copy to report.
+    /// Records the fingerprint of the remote cluster, so that the sync rules of the two clusters can recognise each
+    /// other. After the first success, this function does nothing unless `again` is true. A failed request is ignored,
+    /// because the copy that follows reports the failure.
     pub(super) async fn identify_peer(&self, remote: &Remote, again: bool) -> Result<()> {
         if self.is_peer_identified.load(Ordering::Relaxed) && !again {
             return Ok(());
@@ -255,7 +256,8 @@ impl Worker {
             return Ok(());
         };
         let peer = parse(reply).fingerprint;
-        // The registry may be behind a maintenance page, or may be upgraded later, so it is asked again next time.
+        // The registry sent no fingerprint. Ask again next time, because the registry may be behind a maintenance page,
+        // or may be upgraded later.
         if peer.is_empty() {
             return Ok(());
         } else if self
@@ -294,8 +296,8 @@ impl Worker {
         .await
     }
 
-    /// Notes that somebody has pushed a tag with a conflict to the source again. A push of the same digest leaves no
-    /// trace in the tag's history, so only its event shows it.
+    /// Records that a conflicting tag was pushed to the source again. A push of the same digest leaves no trace in the
+    /// tag's history, so the push can only be detected from its event.
     pub(super) async fn note_push(&self, from: &RepositoryName, event: &Event) -> Result<()> {
         for conflict in self.conflicts()? {
             if let Some((_, tag)) = image_of(&conflict).filter(|(name, _)| name == from)
@@ -313,8 +315,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Copies the tags with conflicts again if they have changed on either side. No event announces a change at the
-    /// destination.
+    /// Copies each conflicting tag again if it has changed on either cluster. The tags must be polled, because no event
+    /// announces a change at the destination.
     pub(super) async fn recheck_conflicts(&self, copier: &Copier<'_>) -> Result<()> {
         for conflict in self.conflicts()? {
             let Some((from, tag)) = image_of(&conflict) else {

@@ -113,7 +113,8 @@ impl Worker {
             Some(remote) => &*remote,
             none => none.insert(self.connect()?),
         };
-        // The other cluster's rules must recognise this rule even before its first run, which identifies the peer too.
+        // Identify the remote cluster now if no run is pending that would do so. The other cluster's rules must
+        // recognise this rule even before its first run.
         if is_new && progress.peer_fingerprint.is_empty() && progress.requested <= progress.finished
         {
             return self.identify_peer(remote, true).await;
@@ -312,8 +313,8 @@ impl Worker {
         tag.is_some_and(|tag| rule_scope::names_tag(&self.rule, tag.as_str()))
     }
 
-    /// Returns true if a cached tag has moved to an image that lacks a platform which clients have pulled. A push of that
-    /// image would replace a whole one.
+    /// Returns true if a cached tag has moved to an image that lacks a platform which clients have pulled. Pushing that
+    /// image would replace a complete image at the destination.
     fn has_earlier_image(&self, name: &RepositoryName, reference: &Reference) -> Result<bool> {
         let Some(tag) = reference.tag() else {
             return Ok(false);
@@ -338,7 +339,8 @@ impl Worker {
         }
         let mut pair = pair.clone();
         pair.is_named = self.is_named(reference);
-        // A cache lists only the signatures that it has stored, so those of a named tag are looked up one by one.
+        // A cache lists only the signatures that it has stored. If the rule lists this tag by its exact name, look up
+        // the tag's signatures individually instead of relying on that list.
         if pair.is_named && !pair.attached.is_empty() && copier.source.is_cache(&pair.from).await? {
             pair.attached = Arc::default();
         }

@@ -28,7 +28,7 @@ const STALL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Retry {
     backoff: Backoff,
     pub(super) due: Instant,
-    /// The set's fingerprint when all of its updated tags were last confirmed to have every required platform.
+    /// The fingerprint that the set had when a pass last confirmed that every updated tag has all required platforms.
     completed: String,
 }
 
@@ -128,8 +128,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Fetches the set's other platforms for tags that a client's pull has updated, since a pull caches only one
-    /// platform. Returns true if all of these images are now complete.
+    /// Completes the images of tags that a client's pull has updated. A pull caches only one platform, so this function
+    /// fetches the other platforms that the set requires. Returns true if all of these images are now complete.
     async fn complete_moved(&self) -> Result<bool> {
         let (cache, name, mut is_complete) = (&self.worker.cache, self.set.name.clone(), true);
         let moved = self.worker.local.scan(move |view| {
