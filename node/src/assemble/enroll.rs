@@ -62,7 +62,7 @@ pub async fn run(config: &mut Config) -> Result<(), StartupError> {
 /// Like [`run`], but on the given `Host`, which may be simulated.
 pub async fn run_on(config: &mut Config, host: &dyn Host) -> Result<(), StartupError> {
     let root = config.raw.node.data_dir.clone();
-    // A node with an empty directory waits for its volume later in this function, where `clusterctl` can ask it why.
+    // If the directory is empty, wait for the volume further down, where `clusterctl` can query the node's status.
     if !matches!(assigned::owner(&root), Ok(None)) {
         await_volumes(config, host).await?;
     }
@@ -150,7 +150,7 @@ async fn await_volumes(config: &Config, host: &dyn Host) -> Result<(), StartupEr
     Ok(())
 }
 
-/// Responds to everything but `/healthz` with 503 and `reason`, in plain HTTP.
+/// Starts a plain HTTP server that responds with 503 and `reason` to every path except `/healthz`.
 pub(crate) async fn serve_probes(
     config: &Config,
     host: &dyn Host,

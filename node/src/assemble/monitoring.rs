@@ -1,4 +1,5 @@
-//! Connects the monitor, which keeps the node's list of obstacles, to the node's components.
+//! Connects the monitor to the node's components. The monitor tracks the obstacles that keep this node from serving
+//! pulls or accepting pushes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +17,8 @@ use crate::services::monitor::{Monitor, SetupCheck};
 use crate::services::refill::Refill;
 use crate::startup_error::StartupError;
 
-/// Call this before Raft starts, while the state still shows whether the node started empty.
+/// Loads the [`Refill`] state. Call this function before Raft starts, while the state store still shows whether the
+/// node started empty.
 pub(super) async fn open_refill(stores: &Stores) -> Result<Refill, StartupError> {
     let is_empty = stores.state.applied()?.log_id.is_empty();
     Ok(Refill::open(stores.blobs.clone(), is_empty).await?)

@@ -7,13 +7,13 @@ use tls::CertificateSource;
 
 use crate::config::Config;
 
-/// Returns the registry's names, and a warning if the node's certificate has only wildcards and nothing else names the
-/// registry.
+/// Returns the host names under which clients reach the registry. Also returns a warning if no name is known, because
+/// the node's certificate has only wildcards and the configuration gives no name either.
 pub(crate) fn of(config: &Config) -> (OwnNames, Option<String>) {
     let certified = match config.tls.as_ref().map(|tls| &tls.certificate) {
         Some(CertificateSource::Cluster(hosts)) => hosts.clone(),
         Some(CertificateSource::Acme(acme)) => acme.domains.clone(),
-        // An unreadable file stops the node when it starts its TLS server, so the error is not reported here.
+        // Ignore an unreadable file here, because the node fails with that error when it starts its TLS server.
         Some(CertificateSource::Files { certificate, .. }) => {
             let chain = trust::pem::read_certificates(certificate).unwrap_or_default();
             chain.first().map(trust::x509::names).unwrap_or_default()
@@ -39,7 +39,8 @@ fn with_brackets(name: &str) -> String {
     }
 }
 
-/// Each name is listed with and without the node's port, because a load balancer may listen on that port or on 443.
+/// Builds the registry's names from the configuration and from `certified`, the names in the node's certificate. Each
+/// name is listed with and without the node's port, because a load balancer may listen on that port or on 443.
 fn from_certified(config: &Config, certified: &[String]) -> (OwnNames, Option<String>) {
     let (raw, origin) = (&config.raw, config.origin());
     let (own_host, port) = config.http_advertise.rsplit_once(':').unwrap_or_default();
@@ -48,8 +49,9 @@ fn from_certified(config: &Config, certified: &[String]) -> (OwnNames, Option<St
         Vec::from_iter(configured.map(|name| name.trim().trim_end_matches('.').to_lowercase()));
     let exact = certified.iter().filter(|name| !name.starts_with('*'));
     let names = Vec::from_iter(configured.iter().chain(exact));
-    // Recommend a name that all nodes share, because it keeps working after this node is gone. Otherwise use the first
-    // entry of `tls.hosts`, or the certificate's first name if the certificate does not cover this node's address.
+    // Recommend a name that all nodes share, because it keeps working after this node is gone. If there is no such
+    // name, use the first entry of `tls.hosts`. If that list is empty and the certificate does not cover this node's
+    // address, use the certificate's first name.
     let has_own = names.iter().any(|name| with_brackets(name) == own_host);
     let preferred = names
         .iter()
@@ -58,7 +60,8 @@ fn from_certified(config: &Config, certified: &[String]) -> (OwnNames, Option<St
         .min_by_key(|name| (!configured.contains(name), *name == own_host))
         .or(configured.first())
         .or(names.first().copied().filter(|_| !has_own));
-    // With the PROXY protocol, `argosy init` tells the operator to let the load balancer listen on port 443.
+    // Omit the port if the PROXY protocol is on, because `argosy init` then tells the operator to let the load balancer
+    // listen on port 443.
     let url = match preferred.filter(|_| raw.http.external_url.is_empty()) {
         Some(name) if port == "443" || raw.http.proxy_protocol => {
             format!("https://{}", with_brackets(name))

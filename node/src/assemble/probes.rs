@@ -49,7 +49,7 @@ pub(crate) fn announce(parts: &Parts<'_>, probes: &Probes, work: &Shutdown) {
     work.background("announce readiness", wait);
 }
 
-/// Keeps telling the other nodes whether they may redirect downloads here.
+/// Starts a job that periodically tells the other nodes whether they may redirect downloads to this node.
 pub(crate) fn offer_downloads(parts: &Parts<'_>, probes: &Probes, work: &Shutdown) {
     let (ready, pending) = (
         probes.ready_for_pulls.clone(),
@@ -96,7 +96,7 @@ pub(crate) fn offer_downloads(parts: &Parts<'_>, probes: &Probes, work: &Shutdow
 }
 
 /// Returns true if the configuration implies a proxy that terminates TLS. A load balancer that uses the PROXY protocol
-/// may or may not do so, which is only detected from its requests.
+/// may or may not terminate TLS. That case can only be detected from its requests.
 fn expects_tls_proxy(config: &Config) -> bool {
     if config.tls.is_some() {
         !config.trusted_proxies.is_empty() && !config.raw.http.proxy_protocol
@@ -118,7 +118,8 @@ fn offered_certificate(tls: &tls::Tls) -> Option<DownloadCertificate> {
 fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, work: Work) -> Readiness {
     let (monitor, stopping) = (parts.monitor.clone(), stopping.clone());
     let finding = parts.membership.finding.clone();
-    // The chart's readiness probe asks about pulls, and it also decides when Kubernetes may stop the next pod.
+    // A pod gets stricter checks for pulls, because the Helm chart uses that readiness probe, and the probe also
+    // decides when Kubernetes may stop the next pod.
     let is_pod = parts.config.is_pod();
     Arc::new(move || {
         let found = finding

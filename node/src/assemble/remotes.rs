@@ -23,7 +23,7 @@ pub(crate) struct Remotes {
     pub(crate) cache: Arc<Cache>,
     pub(crate) policies: Arc<Policies>,
     pub(crate) pending: Pending,
-    /// The warning that `health` shows if this node cannot tell the registry's name.
+    /// The warning that `clusterctl health` shows if this node cannot determine the registry's host name.
     pub(crate) name_warning: Option<String>,
 }
 

@@ -115,7 +115,7 @@ impl Security {
     }
 }
 
-/// Reads the files that [`Security::start`] would read.
+/// Checks that the files which [`Security::start`] needs can be loaded.
 pub(crate) fn check_files(config: &Config) -> Result<(), StartupError> {
     encryption_key(config)?;
     config.access.check_files()?;

@@ -160,8 +160,8 @@ impl Bucket for BucketService {
 
     async fn claim(&self, _: Request<ClaimBucketRequest>) -> Reply<BucketStatus> {
         let bucket = &self.bucket()?.bucket;
-        // This cluster's state may be out of date, so pause its sync rules, backups and retention first. They would
-        // start as soon as the cluster owns the bucket again.
+        // This cluster's state may be out of date, so pause its sync rules, backups and retention first. Otherwise
+        // these jobs would start as soon as the cluster owns the bucket again.
         if matches!(bucket.is_fenced().await, Ok(true)) {
             reply(self.admin.pause_after_rollback(&Principal::Operator).await)?;
         }

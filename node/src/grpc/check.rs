@@ -58,7 +58,7 @@ async fn until_stalled(has_read: &AtomicBool) -> Status {
         tokio::time::sleep(STALL_TIMEOUT).await;
         if !has_read.swap(false, Ordering::Relaxed) {
             return Status::deadline_exceeded(format!(
-                "the check has read no metadata for {} seconds; check the node's disk",
+                "the check is stalled: it has read no metadata for {} seconds; check the node's disk",
                 STALL_TIMEOUT.as_secs()
             ));
         }

@@ -41,7 +41,8 @@ impl AdminParts {
     }
 
     /// Returns the reason why a reachable member refused the status request. A node that lost its data fails the
-    /// certificate check because it has no node ID, so it is asked separately why it is waiting.
+    /// certificate check because it has no node ID, so this function sends such a node a second request to ask why it
+    /// is waiting.
     async fn refusal(&self, node: NodeId, status: &Status) -> Option<String> {
         let refusal = rpc::refusal(status)?;
         let ask = async {

@@ -33,8 +33,8 @@ const LIGHT: &[&str] = &[
 ];
 
 const PLANNED: &str = "Plans/Run";
-/// The maximum size of a `Plans/Run` request that is decoded to find the method that it wraps. Larger requests carry a
-/// whole file of resources.
+/// The size up to which a `Plans/Run` request is decoded in order to find the gRPC method that it wraps. Larger
+/// requests carry a whole file of resources.
 const SMALL_BYTES: usize = 64 << 10;
 
 /// The pools for expensive and for cheap administrative requests. Their slots are divided by gRPC method rather than by

@@ -66,13 +66,14 @@ pub trait GrpcListener: Send {
 /// The TCP sockets of a node's gRPC server.
 pub(crate) struct GrpcSockets {
     configured: TcpListener,
-    /// The local `clusterctl` uses this socket, because the configured address stops working if the machine loses it.
+    /// An additional loopback socket for the local `clusterctl`. The configured socket becomes unreachable if the
+    /// machine loses that IP address.
     loopback: Option<TcpListener>,
 }
 
 impl GrpcSockets {
-    /// Adds a free loopback port if `configured` is bound to one address of the network, or if it accepts only IPv6
-    /// because the sysctl `net.ipv6.bindv6only` is set.
+    /// Wraps the `configured` listener. If that listener is bound to a specific non-loopback address, or accepts only
+    /// IPv6 because of the sysctl `net.ipv6.bindv6only`, this function also listens on a free loopback port.
     pub(crate) async fn around(configured: TcpListener) -> GrpcSockets {
         let accepts_ipv4 = rustix::net::sockopt::ipv6_v6only(&configured) != Ok(true);
         let is_on_loopback =

@@ -61,8 +61,8 @@ pub struct Report {
     pub absent: u64,
     /// The number of blobs that were found in the data directory but could not be stored.
     pub failed: u64,
-    /// True if the directory's blob index could not be read. Small blobs are stored in that index, so they then count
-    /// as absent.
+    /// True if the directory's blob index could not be read. Small blobs are stored in that index, so in that case they
+    /// are counted in `absent`.
     pub lacks_index: bool,
 }
 

@@ -34,8 +34,8 @@ fn is_in_subnet(ip: IpAddr, interface: &IfAddr) -> bool {
 }
 
 /// Returns a warning if the machine seems to have lost the advertised address. A node behind NAT never has that
-/// address, so the warning also requires that no peer can reach the node. If no peer has reported either way,
-/// `is_reached` is `None`, and the warning requires that the machine has another address in the same subnet.
+/// address, so there is no warning if a peer can reach the node. `is_reached` is `None` if no peer has reported whether
+/// it can. In that case, there is a warning only if the machine has another address in the same subnet.
 pub(crate) fn warning(advertised: &str, is_reached: Option<bool>) -> Option<String> {
     let (ip, interfaces) = interfaces_without(advertised)?;
     describe(ip, &interfaces, is_reached)
@@ -76,7 +76,8 @@ pub(crate) fn listener_warning(advertised: &str, listen: &str) -> Option<String>
 /// be stale, or only valid from outside. `loopback` is the gRPC server's additional address.
 pub(crate) fn local_endpoints(config: &Config, loopback: Option<SocketAddr>) -> Vec<String> {
     let advertised = &config.grpc_advertise;
-    // Only a loopback address is sure to stay local. The machine may lose any other address while the node runs.
+    // Rely on the advertised address only if it is a loopback address. The machine may lose any other address while the
+    // node runs.
     let is_local = advertised
         .parse::<SocketAddr>()
         .is_ok_and(|address| address.ip().is_loopback());

@@ -1,7 +1,8 @@
-//! Decides whether an obstacle takes this node out of the load balancer.
+//! Decides whether a fault on this node (an obstacle) should fail its readiness probe, which takes the node out of the
+//! load balancer.
 //!
-//! Leaving only helps if another node can do the work. If all nodes share a fault, such as an outage of the bucket, they
-//! all stay, and each does what it still can.
+//! Leaving the load balancer only helps if another node can do the work. If all nodes share a fault, such as an outage
+//! of the bucket, they all stay in the load balancer and serve the requests that still work.
 
 use std::time::Duration;
 
@@ -9,21 +10,21 @@ use metadata::ids::NodeId;
 use replication::obstacles::{Cause, Obstacle, Report};
 use runtime::Age as _;
 
-/// How long a node waits before it acts on a stalled disk. Every node probes its disk within this time, so by then the
-/// others have reported a stall that they share.
+/// How long a node with a stalled disk waits before it reacts. Every node probes its disk within this time, so if the
+/// other nodes' disks are stalled too, those nodes have reported it by then.
 const STALL_GRACE: Duration = Duration::from_secs(4);
 /// How long a node waits before it acts on a failing bucket. The other nodes test the bucket when they hear of the
 /// failure, and that test may take 10 seconds.
 const BUCKET_GRACE: Duration = Duration::from_secs(14);
 
-/// The requests that a readiness probe asks about.
+/// The kind of requests for which a readiness probe checks the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
     All,
     Pulls,
 }
 
-/// What this node knows of another node that could take its requests.
+/// The last known state of another node that could serve requests in this node's place.
 #[derive(Clone, Debug)]
 pub(crate) enum Peer {
     Silent,
@@ -42,7 +43,8 @@ impl Peer {
     }
 }
 
-/// Returns true once the obstacle has lasted long enough for the other nodes' reports to be newer than the fault.
+/// Returns true once the obstacle has lasted long enough that the other nodes would have reported the same fault if
+/// they had it too.
 pub(crate) fn has_settled(obstacle: &Obstacle) -> bool {
     match obstacle.cause {
         Cause::BlobDiskStalled => obstacle.since.age() >= STALL_GRACE,
@@ -51,7 +53,7 @@ pub(crate) fn has_settled(obstacle: &Obstacle) -> bool {
     }
 }
 
-/// This node and the holders that could take its requests.
+/// This node, and the other blob-storing nodes (holders) that could serve requests in its place.
 pub(crate) struct Pool {
     pub(crate) me: NodeId,
     pub(crate) is_holder: bool,
@@ -59,7 +61,8 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// Returns true if this node should fail its probe because of `obstacle`, which is one of `own`.
+    /// Returns true if this node should fail its readiness probe because of `obstacle`. `own` lists all of this node's
+    /// obstacles, including `obstacle`.
     pub(crate) fn should_leave(&self, own: &[Obstacle], obstacle: &Obstacle, work: Work) -> bool {
         if work == Work::Pulls && !obstacle.blocks_pulls {
             return false;
@@ -92,9 +95,9 @@ impl Pool {
         }
     }
 
-    /// Returns true if this overloaded node may leave the load balancer. Its load then moves to the other holders, so only
-    /// a minority of them may be out. Among overloaded nodes, those with the lowest IDs leave, which lets every node
-    /// reach the same result without coordination.
+    /// Returns true if this overloaded node may leave the load balancer. Its load then moves to the other holders, so
+    /// only a minority of the holders may be out of the load balancer at once. Among overloaded nodes, those with the
+    /// lowest IDs leave, which lets every node reach the same result without coordination.
     fn may_shed_load(&self, work: Work) -> bool {
         let is_out = |(node, peer): &&(NodeId, Peer)| match peer.causes(work) {
             Some(causes) => causes.iter().any(|cause| {

@@ -80,7 +80,7 @@ pub(crate) struct Checks {
     pub(crate) proxies: crate::http::Proxies,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) tls_hosts: String,
-    /// The warning to show if this node cannot tell the registry's name.
+    /// The warning to show if this node cannot determine the registry's host name.
     pub(crate) name_warning: Option<String>,
     pub(crate) pending: Pending,
     /// This node's Raft timeouts as text, to be reported in [`proto::admin::StatusReply`].
@@ -88,8 +88,8 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
-    /// Returns the reason why this node is not ready, or `None` if it is ready. It adds the reasons of the higher
-    /// layers to the reason from `obstacles`.
+    /// Returns the reason why this node is not ready, or `None` if it is ready. Besides `obstacles`, it considers other
+    /// causes, such as an unfinished startup step or a registry alarm.
     pub(crate) fn not_ready(&self, obstacles: &[Obstacle]) -> Option<String> {
         let below = self.monitor.unready_reason(obstacles);
         let awaits_logins = matches!(self.access.mode(), Ok(Mode::Pending));
@@ -166,7 +166,8 @@ impl Checks {
         }))
     }
 
-    /// Returns `None` if the state cannot be read, which `findings` reports.
+    /// Checks whether any one node may stop. Returns `None` if the state cannot be read, and leaves it to `findings` to
+    /// report that error.
     fn stop_check(&self) -> Option<StopCheck> {
         let autopilot_voters = stop_check::autopilot_voters(&self.autopilot)?;
         let read = log::read(&*self.raft, |view| {

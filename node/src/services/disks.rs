@@ -51,8 +51,8 @@ impl Disks {
         self.registry.cache_status().map_or(0, |cache| cache.bytes)
     }
 
-    /// Returns the available space of each data file system, starting with the file system of the blobs. Whatever pushes
-    /// can displace counts as available.
+    /// Returns the available space of each data file system, starting with the file system of the blobs. Data that can
+    /// be deleted to make room for a push, such as the trash and cached blobs, counts as available space.
     pub(crate) async fn rooms(&self) -> Result<Vec<Room>, BlobError> {
         let mut rooms = self.blobs.rooms(self.raft_directory.clone()).await?;
         if let Some(first) = rooms.first_mut() {

@@ -20,13 +20,14 @@ use super::monitor::Monitor;
 use super::stop_check::{self, Remaining};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The maximum age of a peer's report. A pod announces its termination for this long before it decides, so that of two
-/// pods that terminate at the same time, at least one knows of the other.
+/// The maximum age of a peer's report. A pod announces its termination for this long before it decides whether to stop.
+/// If two pods terminate at the same time, at least one of them therefore knows about the other.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
-/// A needed pod stops anyway after this long without a quorum, or without a peer that stays. The time is longer than a
-/// leader election.
+/// If the cluster has no quorum for this long, or all peers are terminating for this long, a pod stops even though the
+/// cluster needs it. The time is longer than a leader election.
 const USELESS_MAX: Duration = Duration::from_secs(5);
-/// How often a waiting pod asks the Kubernetes API whether it is still wanted.
+/// How often a waiting pod asks the Kubernetes API whether the pod or its StatefulSet was deleted, or the StatefulSet
+/// was scaled down.
 const API_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) struct Handover {
@@ -36,7 +37,8 @@ pub(crate) struct Handover {
 }
 
 impl Handover {
-    /// Returns `None` if the node does not run in a pod. Such a node stops at once, because an operator decides when.
+    /// Creates the handover for a node in a Kubernetes pod. Returns `None` if the node does not run in a pod. Such a
+    /// node stops without waiting, because an operator chooses when to stop it.
     pub(crate) fn in_pod(monitor: Arc<Monitor>, membership: &Membership) -> Option<Handover> {
         Some(Handover {
             monitor,
@@ -45,8 +47,8 @@ impl Handover {
         })
     }
 
-    /// Returns when this pod may stop, or when waiting is useless. There is no timeout, because the kubelet kills the pod
-    /// at the end of its grace period.
+    /// Waits until this pod may stop, or until further waiting would not help the cluster. There is no timeout, because
+    /// the kubelet kills the pod at the end of its grace period.
     pub(crate) async fn await_turn(&self) {
         if self.monitor.raft.status().members.len() <= 1 {
             return;
@@ -102,7 +104,8 @@ impl Handover {
     }
 
     /// Returns once the StatefulSet is deleted or has at most one replica, or once the pod is deleted by force. The
-    /// kubelet does not shorten a grace period that has begun, but a forced deletion revokes the pod's token.
+    /// kubelet does not shorten a grace period that has begun, so the pod must detect a forced deletion itself. It can,
+    /// because that deletion revokes the pod's API token.
     async fn until_dismissed(&self) {
         loop {
             match self.stateful_set.replicas().await {
@@ -139,7 +142,8 @@ impl Handover {
         });
         let (topology, mut groups) = read.ok()?;
         let mut voter_sets = raft.status().voter_sets;
-        // A pod cannot help with a disk that hangs, and a restart may be the cure.
+        // If one of this pod's disks is stalled, the cluster cannot use the copies or the vote on that disk, so they
+        // are no reason to wait. A restart may also clear the stall.
         for obstacle in self.monitor.replication.obstacles() {
             match obstacle.cause {
                 Cause::BlobDiskStalled => groups.clear(),
@@ -158,11 +162,11 @@ impl Handover {
     }
 }
 
-/// What this pod knows about the other nodes, apart from edges.
+/// This pod's view of the other nodes, excluding edge nodes.
 struct Peers {
     me: NodeId,
     voters: Vec<NodeId>,
-    /// The causes of the obstacles of each node that responds.
+    /// For each node that responds, the causes of the obstacles that it reports.
     causes: BTreeMap<NodeId, Vec<Cause>>,
     links: Connectivity,
 }
@@ -205,8 +209,8 @@ impl Peers {
                 remaining.holders.insert(node);
             }
         }
-        // Count only the nodes that all others reach. A restarted pod has a new address, which the other pods may not
-        // have learnt from DNS yet.
+        // Count a voter only if this pod and all other remaining voters can reach it. A restarted pod has a new
+        // address, which the other pods may not have learnt from DNS yet.
         let mut observers = remaining.electors.clone();
         observers.insert(self.me);
         remaining.electors.retain(|node| {

@@ -125,8 +125,8 @@ impl Membership {
         members.sort_by_key(|member| !member.is_voter);
         let peers = Vec::from_iter(members.into_iter().map(|member| member.grpc_address));
         if self.raft.is_removed() || !self.raft.has_quorum() {
-            // A failure is not an error for a member, which only asks in order to find out whether it was removed. A
-            // lost quorum is reported elsewhere.
+            // A node that is already a member asks for admission only to find out whether it was removed, so a failed
+            // request is not an error for that node. A lost quorum is reported elsewhere.
             let must_succeed = self.raft.is_removed() || !(is_member || is_founder);
             return self
                 .ask_for_admission(peers)

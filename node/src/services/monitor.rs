@@ -1,5 +1,6 @@
-//! Keeps this node's list of obstacles: everything that keeps it from serving pulls or from taking pushes. The probes,
-//! `clusterctl health`, the metrics, the other nodes and the choice of a leader all read this list.
+//! Maintains this node's list of obstacles. An obstacle is any condition that keeps the node from serving pulls or
+//! accepting pushes. The list is used by the probes, `clusterctl health`, the metrics and the other nodes, and for
+//! choosing a leader.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,7 +24,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum time between two test writes to the bucket, while another node reports that the bucket fails.
 const BUCKET_TEST_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Returns the reason why a part of the node above the registry, such as TLS, is not ready.
+/// A callback that returns the reason why a higher-level component of the node, such as TLS, is not ready.
 pub(crate) type SetupCheck = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
 pub(crate) struct Monitor {
@@ -50,8 +51,9 @@ fn obstacle(cause: Cause, reason: impl Into<String>, blocks_pulls: bool) -> Obst
     }
 }
 
-/// Returns true for the four causes that make a node sick, and for refilling. These causes affect `/readyz?for=pull` only
-/// in a pod.
+/// Returns true if the node is "sick" or is refilling after it rejoined empty. A node is sick if it has reached its
+/// connection or memory limit, its blob disk is stalled, or its bucket is failing. These causes affect
+/// `/readyz?for=pull` only in a pod.
 fn is_sick_or_refilling(cause: Cause) -> bool {
     cause.is_overload()
         || matches!(
@@ -60,14 +62,14 @@ fn is_sick_or_refilling(cause: Cause) -> bool {
         )
 }
 
-/// Returns true if the cause is a problem in `clusterctl health` while the node stays ready. The job `bucket` already
-/// reports a failing bucket.
+/// Returns true if `clusterctl health` should list the cause as a problem even while the node stays ready. A failing
+/// bucket is excluded, because the job `bucket` already reports it.
 pub(crate) fn is_problem(cause: Cause) -> bool {
     is_sick_or_refilling(cause) && cause != Cause::BucketFailing
 }
 
 impl Monitor {
-    /// Starts the job that keeps the list current, and acts on it.
+    /// Starts the job that updates the list of obstacles and reacts to them, for example by transferring leadership.
     pub(crate) fn start(self: &Arc<Self>) {
         let mut job = Job::new(
             &self.work,
@@ -121,8 +123,8 @@ impl Monitor {
             .publish_obstacles(all.into_iter().flatten().collect())
     }
 
-    /// Returns the reason of the first of `obstacles` for which this node fails `/readyz`. If that obstacle comes from
-    /// the setup check, it returns `None`, because the callers add those reasons themselves.
+    /// Finds the first of `obstacles` that makes this node fail `/readyz`, and returns its reason. Returns `None` if
+    /// that obstacle comes from the setup check, because the callers add those reasons themselves.
     pub(crate) fn unready_reason(&self, obstacles: &[Obstacle]) -> Option<String> {
         let first = obstacles
             .iter()
@@ -130,11 +132,12 @@ impl Monitor {
         (first.cause != Cause::Other).then(|| first.reason.clone())
     }
 
-    /// Returns the reason why pulls should go to another node, apart from the reasons of [`readiness::reason_for_pulls`].
-    /// It never waits for a disk.
+    /// Returns the reason why pulls should go to another node, apart from the reasons of
+    /// [`readiness::reason_for_pulls`]. This function never blocks on disk I/O.
     pub(crate) fn sickness_for_pulls(&self) -> Option<String> {
         let obstacles = self.replication.obstacles();
-        // The published list may be a second old, which is too old for a node that has only just joined.
+        // Take the obstacles from the published list, but check refilling afresh. The list may be a second old, which
+        // is too old for a node that has only just joined.
         let published = obstacles
             .iter()
             .filter(|one| is_sick_or_refilling(one.cause) && one.cause != Cause::Refilling);
@@ -146,8 +149,8 @@ impl Monitor {
         found.map(|one| one.reason)
     }
 
-    /// Returns the holders that could take this node's requests. An edge only counts those of its own region, because
-    /// clients at its site may reach no others.
+    /// Returns the blob-storing nodes (holders) that could serve requests in this node's place. An edge only counts the
+    /// holders in its own region, because clients at its site may be unable to reach other regions.
     fn pool(&self) -> Pool {
         let topology = log::read(&*self.raft, Topology::load).unwrap_or_default();
         let (me, mut holders) = (self.raft.node_id(), topology.up());
@@ -220,9 +223,11 @@ impl Monitor {
             return None;
         }
         let me = self.raft.node_id();
-        // The check may only pass for good when the node would otherwise be ready.
+        // Once the refill check passes, it is never repeated. It may therefore only pass when the node is ready in
+        // every other respect.
         let is_current = self.raft.can_serve() && readiness::of_membership(&self.raft).is_none();
-        // Only real responses count. A node that has just started assumes that every peer is reachable, even a dead one.
+        // Count a peer as reachable only if it has actually responded. A node that has just started assumes that every
+        // peer is reachable, even a dead one.
         let links = self.replication.connectivity();
         let is_reachable = |node| {
             let has_responded = links.0.values().any(|seen| seen.reached.contains(&node));
@@ -303,7 +308,8 @@ impl Monitor {
     }
 }
 
-/// Logs each sickness once when it begins and once when it ends. The other causes have their own log messages.
+/// Logs each obstacle that [`is_sick_or_refilling`] selects, once when it begins and once when it ends. The other
+/// causes have their own log messages.
 fn log_changes(logged: &mut Vec<Cause>, obstacles: &[Obstacle]) {
     let current = Vec::from_iter(
         obstacles

@@ -52,8 +52,8 @@ pub(super) fn of_membership_for_pulls(raft: &RaftNode, registry: &Registry) -> O
     of_raft(raft).filter(|_| raft.awaits_leader() || !registry.serves_stale_reads())
 }
 
-/// Returns true if this node is a learner and its predecessor at the same address is still a voter. It must not report
-/// ready then, because a rolling restart or a disruption budget would count it as a voter.
+/// Returns true if this node is a learner and the node that it replaces at the same address is still a voter. This node
+/// must not report ready in that case, because a rolling restart or a disruption budget would count it as a voter.
 fn awaits_vote(raft: &RaftNode) -> bool {
     let status = raft.status();
     let own = status
@@ -83,8 +83,8 @@ fn is_drained(raft: &RaftNode) -> bool {
 fn of_raft(raft: &RaftNode) -> Option<String> {
     if raft.is_claimed_elsewhere() {
         return Some(
-            "this node ID is registered in another cluster with another disk than the one that \
-             this node uses"
+            "this node ID is registered in another cluster, and the disk that is registered there \
+             is not this node's disk"
                 .to_owned(),
         );
     }

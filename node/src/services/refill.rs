@@ -1,5 +1,5 @@
-//! Keeps a node that has rejoined empty from reporting ready too early. Automation that waits for a probe would
-//! otherwise replace the next machine while that machine has the last copies of some blobs.
+//! Keeps a node that has rejoined with an empty disk from reporting ready too early. Otherwise, automation that waits
+//! for the readiness probe could replace the next machine while that machine has the last copies of some blobs.
 
 use std::sync::Arc;
 
@@ -13,32 +13,35 @@ use runtime::Shutdown;
 use storage::blob::BlobStore;
 use storage::error::BlobError;
 
-/// The name of the blob store's note that holds the [`Stage`].
+/// The name under which the [`Stage`] is saved as a note in the blob store.
 const NOTE: &str = "refill";
-/// With this many reachable copies of a blob, one more node may stop.
+/// The number of reachable copies that a blob needs so that one more node can safely stop.
 const SAFE_COPIES: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The check has passed, or the directory dates from a version without it.
+    /// The refill check has passed, or the data directory was created by a version that had no such check.
     Passed = 0,
-    /// The node started empty, and does not know yet whether it has a predecessor.
+    /// The node started empty, and does not know yet whether it replaces an earlier node at the same address (a
+    /// predecessor).
     New = 1,
-    /// The node has a predecessor. This is remembered because the predecessor may be removed before the check passes.
+    /// The node replaces an earlier node (its predecessor). This fact is saved, because the predecessor may be removed
+    /// from the cluster before the refill check passes.
     Refilling = 2,
 }
 
-/// Tracks whether this node must still wait for copies of its predecessor's blobs. Clones share the same stage.
+/// Tracks whether this node must still wait for repair to copy the blobs of the node that it replaces (its
+/// predecessor). Clones share the same stage.
 #[derive(Clone)]
 pub(crate) struct Refill {
     stage: Arc<Mutex<Stage>>,
     blobs: Arc<dyn BlobStore>,
-    /// Held while the stage is saved, so that an older stage cannot overwrite a newer one.
+    /// A lock that is held while the stage is saved, so that an older stage cannot overwrite a newer one.
     saving: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Refill {
-    /// Loads the stage. `is_empty` says that the node has not applied any log entry yet.
+    /// Loads the saved stage from the blob store. `is_empty` is true if the node has not applied any log entry yet.
     pub(crate) async fn open(
         blobs: Arc<dyn BlobStore>,
         is_empty: bool,

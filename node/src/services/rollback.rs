@@ -20,7 +20,7 @@ use crate::services::journal::restore::Restorer;
 const INTERVAL: Duration = Duration::from_millis(200);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long this node must follow one leader before it considers itself up to date. If the leader also started from a
-/// copied directory, it has paused the jobs by then.
+/// copied directory, the leader has paused sync rules, backups and retention by then.
 const FOLLOW_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]

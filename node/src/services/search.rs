@@ -63,8 +63,9 @@ struct Search {
     raft: Arc<RaftNode>,
     registry: Arc<Registry>,
     credentials: LiveCredentials,
-    /// The ID of a restored or recovered cluster that was seen while this cluster still had a quorum. It is assumed to
-    /// be a test, so a later loss of the quorum does not make it count as this cluster's replacement.
+    /// The ID of a restored or recovered cluster that was seen while this cluster still had a quorum. The other cluster
+    /// is assumed to be a test of the restore procedure. It does not count as this cluster's replacement, even if this
+    /// cluster loses its quorum later.
     drill: Mutex<Option<String>>,
 }
 
@@ -138,8 +139,8 @@ impl Search {
         !self.raft.has_quorum() || registered.iter().any(|known| self.misses(known.node))
     }
 
-    /// Returns true if this cluster may still own its bucket. It must then keep running, because a recovered cluster is
-    /// locked out of the bucket while the owner is alive.
+    /// Returns true if this cluster may still own its bucket. This cluster must then keep running, because a recovered
+    /// cluster is locked out of the bucket while the owner is alive.
     fn may_own_bucket(&self) -> bool {
         self.registry.has_bucket()
             && self.raft.ownership() != Ownership::Fenced
@@ -153,8 +154,9 @@ impl Search {
         }
     }
 
-    /// Probes the addresses of removed members for a competing cluster. A finding is only reported, because a disk that
-    /// is recovered weeks later must not stop the cluster that has served since.
+    /// Probes the addresses of removed members for a competing cluster. Such a cluster is reported, but does not stop
+    /// this node. Somebody may run `argosy recover` on an old disk weeks later, and that must not stop the cluster that
+    /// has served in the meantime.
     async fn ask_former_members(&self) -> Option<Finding> {
         let former = log::read(&*self.raft, former_members::to_watch).ok()?;
         if former.is_empty() {

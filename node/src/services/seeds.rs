@@ -20,8 +20,8 @@ use crate::services::volume;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Returns each directory whose volume the peers file records, with the prefix of its line. The lines start with `#` so
-/// that version 0.3.0 ignores them.
+/// Returns the directories whose volumes are recorded in the peers file, each with the prefix of its line in that file.
+/// The lines start with `#` so that version 0.3.0 ignores them.
 fn volume_lines(data: &Path) -> impl Iterator<Item = (PathBuf, String)> {
     let parts = SUBDIRECTORIES.map(|name| (data.join(name), format!("# volume of {name}: ")));
     std::iter::once((data.to_owned(), "# volume: ".to_owned())).chain(parts)

@@ -1,5 +1,6 @@
-//! Answers whether a node may stop. `clusterctl health --wait` asks about any one node while all nodes are ready, and a
-//! terminating pod asks about itself while some nodes may be down.
+//! Decides whether a node can stop safely. `clusterctl health --wait` checks whether any one node could stop, at a time
+//! when all nodes are ready. A terminating pod checks whether it can stop itself, at a time when other nodes may be
+//! down.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use proto::admin::StopCheck;
 
 use super::refill::attainable_copies;
 
-/// With fewer voters, every voter is needed for the quorum.
+/// The minimum number of voters that can tolerate a failure. With fewer voters, every voter is needed for the quorum.
 const VOTERS_MIN: usize = 3;
 
 /// Returns autopilot's maximum number of voters, or zero if autopilot is off. Returns `None` if the state cannot be read.
@@ -26,7 +27,8 @@ pub(crate) fn autopilot_voters(autopilot: &Autopilot) -> Option<usize> {
     })
 }
 
-/// Returns true if a cluster with too few voters is about to get enough.
+/// Returns true if a cluster with too few voters is expected to get more soon, because a membership change is in
+/// progress or autopilot can promote enough nodes.
 fn is_growing(voter_sets: &[Vec<NodeId>], autopilot_voters: usize, topology: &Topology) -> bool {
     let nodes = topology.nodes.values();
     let candidates =

@@ -1,4 +1,4 @@
-//! Hands leadership to another voter while this node cannot do a leader's jobs.
+//! Transfers leadership to another voter if a fault keeps this node from running the leader's background jobs.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ pub(crate) async fn hand_over_if_hindered(
     replication: &Replication,
     obstacles: &[Obstacle],
 ) {
-    // The consensus layer handles a stalled log disk itself. It acts sooner, and needs no report from a successor.
+    // The consensus layer handles a stalled log disk itself. That layer reacts sooner than this function, and needs no
+    // health report from the next leader.
     if raft.disk_hangs() {
         return;
     }
@@ -43,8 +44,8 @@ pub(crate) async fn hand_over_if_hindered(
     }
 }
 
-/// Chooses the next leader among the voters that store blobs. A witness reports no disk faults, but it cannot do the
-/// leader's jobs that need a blob disk either.
+/// Chooses the next leader among the voters that store blobs. Witnesses are excluded even though they report no disk
+/// faults, because some of the leader's jobs need a blob disk.
 fn successor(raft: &RaftNode, replication: &Replication) -> Option<NodeId> {
     let holders = log::read(raft, Topology::load).ok()?.up();
     let candidates = raft.known_voters().into_iter().filter_map(|voter| {

@@ -39,8 +39,8 @@ impl Takeover<'_> {
             self.bucket.map(|(_, bucket)| bucket.clone()),
         );
         let is_empty = log::read(&*raft, query::stats).is_ok_and(|stats| stats.repositories == 0);
-        // Wait for the bucket in two cases. An empty registry would look like data loss while its content is still in
-        // the bucket, and an import without the bucket could fill the local disk.
+        // Wait for the bucket if the registry is empty or an import is configured. An empty registry would look like
+        // data loss while its content is still in the bucket. An import without the bucket could fill the local disk.
         let bucket = bucket.filter(|one| !one.bucket.is_in_use() && (is_empty || import.is_some()));
         let holds = import.is_some() || bucket.is_some() || (is_empty && !webhooks.is_empty());
         let (pending, receiver) = watch::channel(holds.then(|| "starting".to_owned()));
@@ -167,8 +167,8 @@ async fn set_webhooks(
             query::nodes(view)?,
         ))
     })?;
-    // Remove webhooks that are no longer configured. A cluster node that configures no webhooks removes none, because
-    // other nodes may have configured them.
+    // Remove webhooks that are no longer configured. In a multi-node cluster, a node with no configured webhooks
+    // removes nothing, because other nodes may have configured the existing webhooks.
     for stale in existing.iter().filter(|one| {
         (nodes.len() == 1 || !wanted.is_empty())
             && wanted.iter().all(|request| request.name != one.name)

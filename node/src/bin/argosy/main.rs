@@ -381,8 +381,9 @@ fn accept_copy(directory: &Path, is_move: bool) -> ExitCode {
     }
 }
 
-/// Gives the files that root has just written to the owner of the data directory, so that the service can use them.
-/// Returns the exit code `code`, or a failure code if the command succeeded but the owner could not be changed.
+/// After a command has run as root, transfers ownership of the files that it wrote to the user who owns the data
+/// directory. The service could otherwise not use those files. Returns the exit code `code`, or a failure code if the
+/// command succeeded but the owner could not be changed.
 fn return_files(data: &Path, code: ExitCode) -> ExitCode {
     match storage::layout::permissions::return_to_owner(data) {
         Err(error) if code == ExitCode::SUCCESS => {

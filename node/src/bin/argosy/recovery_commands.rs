@@ -14,7 +14,7 @@ pub(crate) async fn recover(config: &Config, without: Vec<u64>) -> ExitCode {
         Err(error) => return fail(&error),
     };
     println!(
-        "node {} recovered as cluster {}, with everything through log entry {}",
+        "node {} recovered as cluster {}, with all changes up to and including log entry {}",
         config.raw.node.id, recovered.cluster_id, recovered.applied
     );
     println!("start the node.");

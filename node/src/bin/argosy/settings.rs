@@ -1,4 +1,4 @@
-//! The flags with which the commands of `argosy` find their configuration.
+//! The command-line flags that select and override the configuration for the commands of `argosy`.
 
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt as _;

@@ -1,4 +1,5 @@
-//! Finds the blobs that no node can serve according to one data directory, and the images that need those blobs.
+//! Uses the metadata in one data directory to find the blobs that no node can serve, and the images that need those
+//! blobs.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,8 @@ pub(super) fn check(checked: &Checked, report: &mut Report) {
         Err(error) => return report.error(&path, format!("state: {error}")),
     };
     for finding in findings {
-        // Only warn if the state lags behind the log, because an unapplied entry may record another copy.
+        // If the state lags behind the log, report a warning instead of an error, because an unapplied entry may record
+        // another copy.
         if checked.is_behind {
             report.warning(&path, finding);
         } else {

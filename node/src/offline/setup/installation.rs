@@ -75,16 +75,16 @@ impl<'a> Installation<'a> {
         ]
     }
 
-    /// Removes the files of an unfinished installation. Deleting its secret is safe, because no node has run with it
-    /// and encrypted other data.
+    /// Removes the files of an unfinished installation. Deleting its cluster secret is safe, because no node has used
+    /// that secret to encrypt other data.
     fn remove_leftovers(&self) -> Result<(), SetupError> {
         let (data, [config, secret, peers, authority]) =
             (&self.config.raw.node.data_dir, self.files());
         let Some(mark) = Mark::left_for(data, &config)? else {
             return Ok(());
         };
-        // Only remove a CA file that `init` wrote, which it does after initialising the data directory. With `join`,
-        // the file may have existed before.
+        // Only remove the CA file if `init` wrote it. `init` writes that file after it has initialised the data
+        // directory. If the unfinished command was `join`, the file may have existed before.
         let has_authority = matches!(assigned::owner(data), Ok(Some(_)));
         for file in [config, secret, peers]
             .into_iter()

@@ -89,7 +89,8 @@ impl Machine {
             ("cluster", "peers_file", self.config.with_extension("peers")),
         ];
         if let Some((certificate, key)) = self.tls_cert.clone().zip(self.tls_key.clone()) {
-            // The registry keeps its names, although this node's certificate comes from a file.
+            // This node's certificate comes from a file, so drop the ACME settings. Keep the ACME domains in
+            // `tls.hosts`, because they are still the registry's host names.
             let acme = settings.remove("acme");
             if let Some(domains) = acme.as_ref().and_then(|acme| acme.get("domains")) {
                 set(settings, "tls", "hosts", domains.clone());
@@ -129,8 +130,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Chooses the addresses that the flags leave open. The node only listens on IPv6 if its peers or its clients need
-    /// that, because a firewall may cover only IPv4.
+    /// Chooses the addresses that the command-line flags do not specify. The node only listens on IPv6 if its peers or
+    /// its clients need that, because a firewall may cover only IPv4.
     fn listeners(&self, settings: &Table, peers: &[String]) -> Result<Listeners, SetupError> {
         let flags = [
             ("--grpc", Some(&self.grpc)),
@@ -168,7 +169,7 @@ impl Machine {
                 .any(|host| host.parse::<Ipv6Addr>().is_ok());
         let http = match &self.http {
             Some(given) => Some(with_wildcard(given, has_ipv6_clients)),
-            // ACME or the join token may have chosen another port.
+            // Change only the host and keep the port, because ACME or the join token may have set a non-default port.
             None if has_ipv6_clients => {
                 let default = RawConfig::default().http.listen;
                 let listen = setting("http", "listen")

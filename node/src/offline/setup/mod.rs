@@ -31,7 +31,7 @@ pub enum SetupError {
     /// A flag has to be added or changed.
     #[error("{0}")]
     Usage(String),
-    /// The flags make an invalid configuration.
+    /// The configuration that results from the flags is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The token cannot be read.
@@ -191,7 +191,8 @@ pub struct Joining {
     pub config: Config,
     /// The reason why no member has accepted the token yet, or `None` if it was accepted.
     pub unconfirmed: Option<String>,
-    /// Sections of the inviting node's configuration that the token does not carry.
+    /// The configuration sections that the token does not carry. The operator must copy them from the node that issued
+    /// the token.
     pub other_sections: String,
 }
 

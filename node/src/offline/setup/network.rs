@@ -9,7 +9,8 @@ const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
 /// The flags `IFA_F_TEMPORARY` and `IFA_F_DEPRECATED`. An address with either one disappears within days.
 const SHORT_LIVED: u32 = 0x01 | 0x20;
 
-/// The addresses at which other machines may reach this one, without temporary and deprecated IPv6 addresses.
+/// The IP addresses at which other machines may reach this machine. Temporary and deprecated IPv6 addresses are
+/// excluded.
 pub(super) struct Network {
     addresses: Vec<IpAddr>,
 }
@@ -82,7 +83,8 @@ impl Network {
         }
     }
 
-    /// Replaces a temporary IPv6 address, which the kernel prefers as a source, by the lasting address of the same /64.
+    /// If `source` is a temporary IPv6 address, returns this machine's stable address in the same /64. The kernel
+    /// prefers temporary addresses for outgoing connections.
     fn lasting(&self, source: IpAddr) -> IpAddr {
         let prefix = |address: IpAddr| match address {
             IpAddr::V4(_) => None,
@@ -122,7 +124,7 @@ fn source_address(any: Option<IpAddr>, peer: SocketAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip().to_canonical())
 }
 
-/// Returns the short-lived addresses in the text of [`IPV6_ADDRESSES`].
+/// Parses the content of the file [`IPV6_ADDRESSES`], and returns the temporary and deprecated addresses.
 fn short_lived(text: &str) -> Vec<IpAddr> {
     let parse = |line: &str| {
         let mut fields = line.split_whitespace();

@@ -73,7 +73,7 @@ async fn run_clusterctl(
     }
     let store = backup.map_or("bucket", |_| "backup");
     Err(failed(format!(
-        "nothing was restored, because the {store} lacks blobs; --allow-missing restores the rest{lines}"
+        "nothing was restored, because the {store} lacks blobs; --allow-missing restores everything except those blobs{lines}"
     )))
 }
 
@@ -307,7 +307,7 @@ async fn complete(
         }
     }
     if admin.pause_retention(OPERATOR).await.map_err(failed)? {
-        notes.push("Retention is paused until `clusterctl retention resume`.".to_owned());
+        notes.push("Retention is paused until you run `clusterctl retention resume`.".to_owned());
     }
     if access.mode().map_err(failed)? == Mode::Open {
         notes.push(

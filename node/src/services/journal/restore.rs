@@ -1,4 +1,4 @@
-//! Restores the metadata from a bucket onto an empty node, which then replaces the cluster that wrote it.
+//! Restores the metadata from a bucket onto an empty node, which then replaces the cluster that wrote the metadata.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -95,7 +95,7 @@ impl ScratchState for Scratch {
             drop(state);
             std::fs::remove_dir_all(directory)
         };
-        // The next load removes whatever is left.
+        // Ignore errors, because the next load of the journal removes any leftover files.
         drop(runtime::blocking(remove).await);
     }
 }

@@ -67,8 +67,8 @@ fn succeeds(other: &Lineage, own: &Lineage, has_quorum: bool) -> bool {
 /// any.
 ///
 /// A test restore has the same lineage as a real replacement. A cluster therefore only counts as a successor if it is
-/// at a member's address and the old cluster shows no sign of life. A learner without a quorum is not such a sign,
-/// because two edges would otherwise wait for each other forever.
+/// at a member's address and the old cluster shows no sign of life. A response from a learner without a quorum does not
+/// count as a sign of life. If it did, two surviving edges would each conclude forever that the old cluster is alive.
 pub(super) fn conclude(own: &Lineage, answers: &[(Option<NodeId>, Answer)]) -> Option<Finding> {
     let (mut findings, mut may_live) = (Vec::new(), false);
     for (member, answer) in answers {
