@@ -134,7 +134,7 @@ impl Access {
             }
             Some(Source::Server(url)) if invocation::is_typed(matches, "endpoints") => {
                 return Err(CommandError::Usage(format!(
-                    "--endpoints and the server {url} may be different clusters; give only one of \
+                    "--endpoints and the server {url} may refer to different clusters; give only one of \
                      them. To use --endpoints, add --identity or --secret-file"
                 )));
             }

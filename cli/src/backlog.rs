@@ -8,7 +8,7 @@ use crate::output;
 /// Returns the name and the summary of a backlog.
 pub(crate) fn line(backlog: &Backlog) -> String {
     let late = if backlog.is_late {
-        ", which is later than its interval allows"
+        "; this work will not end before its next run is due"
     } else {
         ""
     };

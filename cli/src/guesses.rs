@@ -21,7 +21,7 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("", &["delete", "remove", "rm"], "use `clusterctl tag delete`, `manifest delete` or `repo delete`"),
     ("", &["push", "pull", "build"], "clusterctl does not push, pull or build images; use a client such as docker, podman or oras"),
     ("", &["log", "logs"], "`clusterctl audit list` shows changes, and `clusterctl requests` shows refused and failed requests"),
-    ("", &["passwd", "password"], "change your own password on the page /ui/account; an operator runs `clusterctl user passwd NAME`"),
+    ("", &["passwd", "password"], "change your own password on the page /ui/account; to change another user's password, an operator can run `clusterctl user passwd NAME`"),
     ("", &["access", "permissions", "who"], ACCESS),
     ("", &["cve", "vulnerabilities"], "run `clusterctl scan show IMAGE`, or `clusterctl scan find CVE-ID`"),
     ("repo", &["rename", "move", "mv", "copy"], RENAME),
@@ -53,7 +53,7 @@ const GUESSED_OPTIONS: &[(&str, &[&str], &str)] = &[
     ("gc run", &["--dry-run"], "run `clusterctl gc dry-run`"),
     ("manifest list", &["--blocked"], "run `clusterctl manifest list-blocked`"),
     ("quota set", &["--warn", "--warn-at", "--threshold"], "a quota always warns at 90%; for another threshold, alert on the metric argosy_quota_used_bytes"),
-    ("tag delete", &["--older-than", "--keep", "--keep-last", "--before"], "to delete tags by age or count, an owner runs `clusterctl retention add`"),
+    ("tag delete", &["--older-than", "--keep", "--keep-last", "--before"], "to delete tags by age or count, an owner of the repository can run `clusterctl retention add`"),
 ];
 
 const ACCESS: &str = "to see who has access, run `clusterctl grant list REPOSITORY`";

@@ -203,7 +203,8 @@ impl Tree {
             };
         if self.listed_bytes > NAMES_MAX_BYTES {
             return Err(ArchiveError::Unusable(format!(
-                "the archive has too many files: the list of the first {} has reached the limit of {} MiB",
+                "the archive has too many files: listing the first {} files has reached the memory \
+                 limit of {} MiB",
                 self.entries.len(),
                 NAMES_MAX_BYTES >> 20
             )));

@@ -139,7 +139,7 @@ fn read_images(endpoints: &Endpoints, input: &Input) -> Result<Images, CommandEr
         ))
     } else if endpoints.review().strict && !images.warnings.is_empty() {
         Err(CommandError::Refused(
-            "nothing was changed, because --strict allows no warning".to_owned(),
+            "nothing was changed, because there are warnings and --strict treats them as errors".to_owned(),
         ))
     } else {
         Ok(images)

@@ -60,7 +60,8 @@ impl Arguments {
             output::remark(
                 "warning",
                 &format!(
-                    "{origin} is plain HTTP, so the password and the token travel unencrypted; use https:// if the registry has it"
+                    "{origin} is plain HTTP, so the password and the token travel unencrypted; use \
+                     https:// if the registry supports HTTPS"
                 ),
             );
         }

@@ -101,9 +101,9 @@ fn explain_docker(listed: &Mirrors) {
     remark(
         "note",
         "only Docker 28 or later with the containerd image store reads hosts.toml for pulls. Any \
-         other Docker pulls directly from every registry except docker.io, and that includes \
-         registry-1.docker.io; to use the cluster there, put the cluster's name in front of the \
-         image's name",
+         other Docker pulls directly from every registry except docker.io, even from \
+         registry-1.docker.io. To pull through the cluster with such a Docker, put the cluster's \
+         name in front of the image's name",
     );
     let Some(hub) = listed
         .mirrors
@@ -130,7 +130,7 @@ fn explain_docker(listed: &Mirrors) {
             let command = format!("clusterctl grant add anonymous pull '{pattern}'");
             remark(
                 "note",
-                &format!("Docker does not log in to a mirror, so it needs `{command}`"),
+                &format!("Docker does not log in to a mirror, so allow anonymous pulls with `{command}`"),
             );
         }
     }
@@ -224,7 +224,8 @@ pub(crate) async fn run(
             .iter()
             .for_each(|path| println!("wrote {}", output::printable(path)));
         println!(
-            "these files belong in {directory} on each machine, and send its pulls to {}",
+            "these files belong in {directory} on each machine; they make the client send its \
+             pulls to {}",
             target.url()
         );
     }

@@ -383,7 +383,7 @@ fn describe_blob(blob: &BlobPlacement) -> Vec<String> {
     lines.extend(links.map(|link| format!("linked by {}: rule {}", link.repository, link.rule)));
     if blob.links.is_empty() {
         lines.push(
-            "the blob is linked by no repository: the copies stay where they are until garbage \
+            "no repository references the blob, so its copies stay where they are until garbage \
              collection deletes the blob"
                 .to_owned(),
         );
@@ -414,7 +414,7 @@ fn describe_repository(name: &str, placed: &RepositoryPlacement) -> Vec<String> 
         return lines;
     }
     lines.push(format!(
-        "{} outside these regions, {} of them not allowed by another repository's rule",
+        "{} outside these regions; for {} of them, no other repository's rule allows that location",
         plural(placed.outside_copies, "copy is", "copies are"),
         placed.misplaced_copies
     ));

@@ -166,8 +166,8 @@ fn check_missing(missing: &[String], allow_missing: bool) -> Result<(), CommandE
         return Ok(());
     }
     Err(CommandError::Refused(format!(
-        "{} no copy on any node (for example {}); use --allow-missing to skip and record up to \
-         {MISSING_MAX}",
+        "{} no copy on any node (for example {}); use --allow-missing to skip up to {MISSING_MAX} \
+         such blobs and record them as missing",
         plural(missing.len(), "blob has", "blobs have"),
         missing[0]
     )))

@@ -91,8 +91,9 @@ impl Target {
         };
         (!lost.is_empty() && !self.accepts_loss).then(|| {
             format!(
-                "backup {id} was not restored, because {cause}. These would be lost: {}. Pass the \
-                 cluster secret from the time of the backup ({file}), or accept the loss {how}",
+                "backup {id} was not restored, because {cause}. The following secrets would be \
+                 lost: {}. Pass the cluster secret from the time of the backup ({file}), or accept \
+                 the loss {how}",
                 lost.join(", ")
             )
         })

@@ -124,9 +124,9 @@ impl Rotation {
             eprintln!("node {edge} is removed");
         }
         eprintln!(
-            "clusterctl: warning: {} may serve the old images and accept the old logins until \
-             stopped. To bring a removed edge back, give it the new secret, empty its data \
-             directory and start it",
+            "clusterctl: warning: {} may serve the old images and accept the old logins until you \
+             stop each removed edge. To bring a removed edge back, give it the new secret, empty \
+             its data directory and start it",
             node_ids(edges.iter().copied())
         );
         let attempt = async || self.members(endpoints, &[]).await;

@@ -372,10 +372,10 @@ impl Machine {
 
     fn referrers_warning(&self, host: &str) -> String {
         format!(
-            "Docker 29.1 and later do not ask the cluster for the referrers of {host}, so their pulls \
-             fail if no other server responds. Either {} was edited, or {DEFAULT_DIRECTORY} limits \
-             access to the registry. Revert that change and run this command again, or set `server` \
-             in that file to the cluster's URL",
+            "Docker 29.1 and later do not ask the cluster for the referrers of {host}, so pulls \
+             with those versions fail if no other server responds. Either {} was edited, or \
+             {DEFAULT_DIRECTORY} limits access to the registry. Revert that change and run this \
+             command again, or set `server` in that file to the cluster's URL",
             self.root.join(host).join(HOSTS_FILE).display()
         )
     }
@@ -437,8 +437,8 @@ pub(super) fn generate(
     if !machine.is_docker && machine.root.join(DEFAULT_DIRECTORY).exists() {
         generated.notes.push(format!(
             "the generated files repeat the settings in {DEFAULT_DIRECTORY}. containerd before 1.7 \
-             has ignored that directory, and now applies its mirrors and its block to the mirrored \
-             registries"
+             ignores that directory. With these files, those versions will start to apply any mirror \
+             or block from that directory to the mirrored registries"
         ));
     }
     if !machine.root.exists()

@@ -277,7 +277,8 @@ fn require_consistent(tables: &[(String, Registry)]) -> Result<(), String> {
         if *expected != settings {
             return Err(format!(
                 "the entries for {first} and {host} both lead to {}, but differ in `insecure` or \
-                 `blocked`; podman does not accept that in one file, so make them agree",
+                 `blocked`; podman does not accept that in one file, so give both entries the same \
+                 settings",
                 registry.location
             ));
         }
@@ -355,9 +356,10 @@ fn explain(
     }
     let Some(machine) = machine else {
         return generated.notes.push(
-            "the generated file blocks direct access to the mirrored registries. Otherwise it \
-             could override a block in a machine's own configuration. To let podman fall back or \
-             push to a registry, set `blocked = false` in that registry's entry"
+            "the generated file blocks direct access to the mirrored registries. This is a \
+             precaution, because the file could otherwise unblock a registry that a machine's own \
+             configuration blocks. To let podman fall back or push to a registry, set `blocked = \
+             false` in that registry's entry"
                 .to_owned(),
         );
     };
