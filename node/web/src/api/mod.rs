@@ -16,7 +16,7 @@ use utoipa_axum::router::OpenApiRouter;
 pub(super) use self::plans::{Operation, with_plan};
 
 const DESCRIPTION: &str = "Repositories, accounts, events and operations of an Argosy registry. Every node serves every call. \
-    The slashes of a repository name may be percent-encoded or not.";
+    Percent-encoding the slashes in a repository name is optional.";
 
 /// Returns the REST API's router, and a description of each of its write operations.
 pub(super) fn router() -> (Router, Vec<Operation>) {

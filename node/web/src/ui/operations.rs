@@ -167,7 +167,7 @@ async fn run_gc(call: Extension<Call>) -> Result<Response> {
     let notice = call.services.gc.run(&call.who).await.map(|round| {
         let why = if round.copy_bytes == 0 {
             " A round skips data that can still be restored or is in its grace period. \
-             `clusterctl gc run --now` frees that too."
+             `clusterctl gc run --now` also frees that data."
         } else {
             ""
         };
