@@ -63,8 +63,8 @@ impl Admin {
         self.change_unchecked(principal, |view| {
             let least = resource::get::<PasswordPolicy>(view, SINGLETON)?
                 .map_or(0, |policy| policy.body.min_length);
-            // The initial admin password from the configuration is exempt. Rejecting it would keep the node from
-            // serving requests.
+            // The initial admin password from the configuration is exempt from the minimum length. Rejecting that
+            // password would keep the node from serving requests.
             if length < least as usize && !matches!(principal, Principal::Cluster) {
                 return Err(
                     Invalid(format!("a password needs at least {least} characters")).into(),

@@ -51,8 +51,8 @@ fn matches(pattern: &str, text: &str) -> bool {
     pattern.is_empty() || glob_matches(pattern, text)
 }
 
-/// Returns the repository or pattern whose owners may read the event. Returns an empty string if only administrators
-/// may read it.
+/// Returns the repository name or pattern that the event belongs to. The owners of these repositories may read the
+/// event. Returns an empty string if only administrators may read the event.
 fn scope(event: &Event) -> &str {
     match event.action.split('.').next().unwrap_or_default() {
         "blob" | "manifest" | "tag" | "description" | "immutable" | "retention" | "scan"
@@ -121,8 +121,8 @@ impl Admin {
 
     /// Verifies this node's audit log by recomputing its hash chain.
     ///
-    /// `anchor` is the sequence number and hash of an event that the caller saved earlier. Comparing against it detects
-    /// a chain that was completely rewritten.
+    /// `anchor` is the sequence number and hash of an event that the caller saved earlier. If the whole chain was
+    /// rewritten, it no longer matches the anchor, so the rewrite is detected.
     #[crate::boxed]
     pub async fn verify_events(
         &self,

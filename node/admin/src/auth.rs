@@ -17,8 +17,8 @@ use crate::change::Proposal;
 use crate::{Admin, AdminError, Change, Principal, Result, deadline};
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// The shorter maintenance interval used while a node refuses requests because it is waiting for authentication to be
-/// enabled.
+/// The maintenance job runs at this shorter interval while the node refuses requests because it is waiting for
+/// authentication to be enabled.
 const PENDING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The status of authentication, as seen by this node.
@@ -169,8 +169,8 @@ impl Admin {
         let until = deadline();
         loop {
             match self.access.vault().reseal().await {
-                // The leader also re-encrypts the secrets, so each secret can cause a conflict. Retry until the
-                // deadline.
+                // The leader may be re-encrypting the same secrets at the same time, so the write of any secret can
+                // conflict. Retry until the deadline.
                 Err(VaultError::Conflict(_)) if runtime::now() < until => {}
                 done => return Ok(done?),
             }
@@ -298,11 +298,13 @@ impl Admin {
         }
     }
 
-    /// Creates the initial administrator, if a password is configured, and then enables authentication. In this order,
-    /// an interruption cannot leave a cluster that nobody can log in to.
+    /// Creates the initial administrator, if a password is configured, and then enables authentication. The
+    /// administrator comes first, so that an interruption between the two steps cannot leave a cluster that nobody can
+    /// log in to.
     async fn bootstrap(&self) -> Result<Change> {
         let cluster = &Principal::Cluster;
-        // A node that is still catching up must not bring back a removed administrator.
+        // Create the administrator only if authentication is still off. Otherwise a node that is catching up could
+        // re-create an administrator who was removed.
         if let Some(password) = self.access.admin_password()
             && !self.auth_status(cluster).await?.is_enabled
         {

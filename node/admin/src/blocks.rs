@@ -18,7 +18,8 @@ use crate::plan::state_after;
 use crate::teams::Authority;
 use crate::{AdminError, Change, Governance, Principal, Result, documents};
 
-/// Returns the only digest with this prefix among the caller's manifests and blocks.
+/// Expands a digest prefix to the full digest, by searching the caller's repositories and the blocks that the caller
+/// may see. Fails unless exactly one digest matches.
 fn expand(view: &dyn MetadataView, authority: &Authority, prefix: &DigestPrefix) -> Result<Digest> {
     if let Some(digest) = prefix.whole() {
         return Ok(digest);
@@ -31,7 +32,7 @@ fn expand(view: &dyn MetadataView, authority: &Authority, prefix: &DigestPrefix)
     for name in repositories(view, &scopes(authority))? {
         found.extend(search::manifests_with_prefix(view, &name, prefix)?);
     }
-    let problem = "these digits do not identify exactly one manifest; give the whole digest";
+    let problem = "this shortened digest does not identify exactly one manifest; give the whole digest";
     let only = found.first().copied().filter(|_| found.len() == 1);
     Ok(only.ok_or_else(|| Invalid(problem.to_owned()))?)
 }
@@ -79,8 +80,9 @@ fn resolve(
     Ok((Some(name), digest))
 }
 
-/// Returns the patterns on which the caller's new block applies: `*` for an administrator, and every owned pattern
-/// for an owner, because the image may have been promoted from one of them to another.
+/// Returns the repository patterns that a new block by this caller applies to. For an administrator, this is `*`. For
+/// an owner, it is every pattern that they own, because the image may have been promoted from one of their repositories
+/// to another.
 fn scopes(authority: &Authority) -> Vec<String> {
     if authority.is_admin() {
         return vec!["*".to_owned()];
@@ -138,15 +140,16 @@ fn platforms(
     Ok(found)
 }
 
-/// Adds the platforms to each block that `change` writes. The block must list them, because the index may be deleted while
-/// its platforms stay. Returns a note for each digest that is not stored.
+/// Fills in the list of platform manifests in each block that `change` writes. A block needs its own list, because the
+/// blocked index may be deleted while its platform manifests remain. Returns a note for each blocked digest that is not
+/// stored.
 pub(crate) fn complete(
     view: &dyn MetadataView,
     change: &mut ChangeResources,
 ) -> Result<Vec<String>> {
     let after = state_after(view, change);
-    // An owner's block is stored once for each of their patterns. The digest counts as stored if a repository of any of
-    // these patterns contains it.
+    // An owner's block is stored once for each pattern that they own. The digest counts as stored if it is in any
+    // repository that matches one of these patterns.
     let mut is_stored = BTreeMap::<String, bool>::new();
     for put in change
         .puts
@@ -220,8 +223,8 @@ impl Governance {
         self.admin.commit(principal, prepared).await
     }
 
-    /// Lifts the blocks of an image's digest that the principal may lift. If an administrator names a repository, the
-    /// blocks that owners have set for other repositories stay.
+    /// Removes the blocks on an image's digest, as far as the principal is allowed to remove them. If an administrator
+    /// gives a repository in `image`, blocks that owners have set for other repositories are not removed.
     #[crate::boxed]
     pub async fn unblock(&self, principal: &Principal, image: &str) -> Result<Change> {
         let (authority, mut remaining) = (principal.authority()?, None);

@@ -94,8 +94,8 @@ impl From<Vec<Command>> for Proposal {
     }
 }
 
-/// Calls `attempt`, which plans and proposes a change, up to `ATTEMPTS` times. If a concurrent change has made its plan
-/// stale, `attempt` returns `None` and is called again.
+/// Calls `attempt`, which plans and proposes a change. `attempt` returns `None` if a concurrent change has made its
+/// plan stale. It is then called again, up to `ATTEMPTS` times in total.
 pub(crate) async fn replanning<T, F>(attempt: impl Fn() -> F) -> Result<T>
 where
     F: Future<Output = Result<Option<T>>>,
@@ -237,8 +237,8 @@ impl Admin {
         &self,
         task: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
-        // Do not commit if the client has abandoned the request. Metadata reads have been failing since then, so the
-        // plan may be incomplete.
+        // Do not commit if the client has abandoned the request. All metadata reads fail from the moment that a request
+        // is abandoned, so the plan may be incomplete.
         if runtime::offload::abandonment()() {
             return Err(AdminError::Unavailable(Stopped.to_string()));
         }

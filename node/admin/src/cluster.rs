@@ -180,7 +180,7 @@ impl Cluster {
         if principal.authorize_reading().is_err() {
             (map.health.problems, map.health.warnings, map.health.jobs) = Default::default();
             map.health.stop_check = None;
-            // The risks mention placement rules, which only administrators may see.
+            // Hide the risks, because they mention placement rules, which only administrators may see.
             if let Some(survival) = &mut map.health.survival {
                 (survival.risks, survival.unexpected_risks) = Default::default();
             }

@@ -245,8 +245,8 @@ fn event_at(view: &dyn MetadataView, index: LogIndex) -> Result<Option<Event>> {
 }
 
 /// Returns `expired` if the audit log shows that retention made the deletion at `index`, and `deleted` otherwise. The
-/// event's principal does not identify retention, because a manual retention run is recorded under the user who started
-/// it.
+/// event's detail is checked instead of its principal, because a manual retention run is recorded under the user who
+/// started it.
 fn deletion(view: &dyn MetadataView, index: LogIndex) -> Result<&'static str> {
     let is_retention =
         event_at(view, index)?.is_some_and(|event| event.detail == event::BY_RETENTION);

@@ -40,7 +40,8 @@ fn scope(patterns: &[RepositoryPattern]) -> String {
     .to_string()
 }
 
-/// Returns the repository whose readers may see the event. They may also learn why its tags are refused.
+/// Returns the repository that the event belongs to. Anyone who may pull from that repository may see the event. This
+/// includes events that say why a scan rule refuses the repository's tags.
 fn repository_of(event: &Event) -> Option<oci::RepositoryName> {
     if event.action == event::SCAN_REFUSAL {
         oci::RepositoryName::parse(&event.target).ok()
@@ -69,8 +70,8 @@ impl Admin {
             .unwrap_or_default();
         let is_admin = principal.authorize_reading().is_ok();
         let may_see = |event: &Event| {
-            // Blob events need a higher role, because they reveal digests with which the layers of a deleted image can
-            // still be pulled.
+            // Blob events need a higher role than `pull`, because they reveal blob digests. With these digests, a
+            // client could still pull the layers of a deleted image.
             let is_allowed = |name| {
                 if event.action.starts_with("blob.") {
                     principal.require_restore(&name)

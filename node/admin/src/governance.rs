@@ -61,8 +61,8 @@ impl Governance {
         }
     }
 
-    /// Converts an image name from the form that people type. `host` is the host under which the caller reaches the
-    /// registry, if that is known.
+    /// Normalizes an image name that a person has typed. `host` is the host name that the caller used to reach the
+    /// registry, if it is known.
     pub(crate) fn read_image(
         &self,
         caller: &Principal,
@@ -117,7 +117,8 @@ impl Governance {
         let read = |view: &dyn MetadataView| documents::get(view, &authority, kinds, is_mine);
         let mut resources = self.admin.read_unchecked(read).await?;
         if is_auditing {
-            // An auditor may also be an owner, and can then change that team's resources.
+            // Mark the resources as read-only for an auditor. The exception is an auditor who is also a team's owner,
+            // and can therefore change that team's resources.
             let owned = match principal.authority() {
                 Ok(own) => self
                     .admin
@@ -236,7 +237,8 @@ impl Governance {
                 warnings: changes.warnings,
                 intent: Intent {
                     is_document: !sets.is_imageset_apply,
-                    // Commands send an empty list for each option that was left out.
+                    // CLI commands send an empty list for each option that the user left out, so an empty list from a
+                    // command does not count as clearing the field on purpose.
                     cleared: if is_command {
                         BTreeSet::new()
                     } else {
@@ -264,7 +266,8 @@ impl Governance {
             return Ok(prepared);
         }
         let is_preview = is_own_dry_run || self.admin.review.is_preview();
-        // A change that is only planned does not count towards the rate limit, so limit its concurrency instead.
+        // A change that is only planned does not count towards the caller's rate limit. Limit the number of such
+        // requests that run at once instead.
         let slot = if is_preview || self.admin.review.may_hold() {
             principal.authority()?.long_call()?
         } else {

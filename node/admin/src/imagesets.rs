@@ -308,8 +308,8 @@ impl Governance {
         .await
     }
 
-    /// Waits until the leader has updated which images the set protects from deletion, following the change at
-    /// `revision`. Returns a warning on timeout or shutdown.
+    /// Waits until the leader has processed the change at `revision`, and has updated the list of images that the set
+    /// protects from deletion. Returns a warning on timeout or shutdown.
     pub(crate) async fn await_kept(&self, name: &str, revision: LogIndex) -> Option<String> {
         let deadline = runtime::now() + KEEP_TIMEOUT;
         let is_kept = |view: &dyn MetadataView| {

@@ -87,8 +87,8 @@ impl Admin {
                 .filter(|rule| rule.role == Role::Admin && rule.repositories.matches_all())
                 .map(|rule| rule.subject)
             {
-                // A group without local members may come from LDAP or OIDC, where its members cannot be listed. The
-                // group itself then counts as an administrator.
+                // A group without local members may be an LDAP or OIDC group, whose members cannot be listed. The group
+                // itself then counts as an administrator.
                 Some(Subject::Group(group))
                     if has_directory && members(before, &group)?.is_empty() =>
                 {

@@ -63,7 +63,8 @@ impl Admin {
         })
     }
 
-    /// Returns one page of resources, limited to the accounts whose tokens the principal may manage.
+    /// Returns one page of resources. A resource is included only if the principal may manage the tokens of the account
+    /// that it belongs to. An auditor gets all resources.
     async fn of_accounts<K: Kind>(
         &self,
         principal: &Principal,

@@ -73,7 +73,7 @@ impl Draft<'_> {
             AdminError::NotFound(format!("{place}: the source {reference} of {from}"))
         })?;
         if from != to {
-            // The pull rules will be checked as if the source had the target's tag. This matters if the source is an
+            // Check the pull rules as if the source image already had the target tag. This matters if the source is an
             // attachment, such as a signature, because the new tag turns it into an ordinary image.
             self.promoted.push(Promoted {
                 from: from.clone(),
@@ -312,8 +312,9 @@ impl Governance {
         blocking(move || admin.look(|view| records::list(view, &authority))).await
     }
 
-    /// Plans and commits a release, and plans it again after a concurrent change. `plan` returns the release record and
-    /// the revision that the stored record is expected to have. Without a revision, no record is stored.
+    /// Plans and commits a release. If a concurrent change interferes, the release is planned again. `plan` returns the
+    /// release record, and the revision that the stored record is expected to have. If that revision is `None`, no
+    /// record is stored.
     async fn publish(
         &self,
         principal: &Principal,

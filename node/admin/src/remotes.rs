@@ -50,8 +50,8 @@ fn fresh_progress(view: &dyn MetadataView, name: &str, rule: &SyncRule) -> Resul
     let before = resource::get::<Progress>(view, name)?
         .map(|stored| stored.body)
         .unwrap_or_default();
-    // Keep the source's cluster ID and event cursor, so that a restore of the source is still detected. Such a restore
-    // is often the reason why the rule gets a new URL or password.
+    // Keep the source's cluster ID and event cursor, so that the rule can still detect that the source cluster was
+    // restored. A restore of the source is often the reason why a rule gets a new URL or password.
     let has_source = !rule.is_push && !before.source_cluster_id.is_empty();
     Ok(SyncProgress {
         requested: before.requested + u64::from(rule.on_events || rule.interval_ms > 0),
@@ -116,8 +116,8 @@ fn own_upstream(url: &str) -> AdminError {
     ))
 }
 
-/// Fails if an imported image set has stored images of a different registry under the upstream's name. The upstream
-/// would serve them as if they came from its own registry.
+/// Fails if an imported image set has stored images under the upstream's name, and those images come from a different
+/// registry than the upstream's. The upstream would serve them as if they came from its own registry.
 fn require_own_imports(view: &dyn MetadataView, name: &str, namespace: &str) -> Result<()> {
     let before = resource::get::<Upstreams>(view, name)?;
     if before.is_some_and(|before| before.body.namespace == namespace) {
@@ -355,8 +355,9 @@ impl Remotes {
         self.admin.commit(principal, prepared).await
     }
 
-    /// Builds the proposal that stores an upstream or sync rule with its secret. A rule and its progress are written in
-    /// one log entry. Otherwise the newly requested run could start with the old rule.
+    /// Builds the proposal that stores an upstream or sync rule with its secret. A sync rule and its progress record
+    /// are written in one log entry, because the progress record requests a new run, which could otherwise start with
+    /// the old rule.
     fn proposal(
         &self,
         view: &dyn MetadataView,

@@ -123,8 +123,8 @@ impl Admin {
                 .iter()
                 .map(|node| format!("any login source of the unreachable node {node}")),
         );
-        // Assume that the user exists if that cannot be checked: LDAP and client certificates give no list of past
-        // users, and this node cannot read another node's htpasswd file.
+        // If this node cannot check whether a login source knows the user, assume that it does. LDAP and client
+        // certificates provide no list of past users, and this node cannot read another node's htpasswd file.
         let has_own_file = self.access.options().htpasswd_file.is_some();
         let may_be_known = known
             .clone()
@@ -174,7 +174,7 @@ impl Admin {
 }
 
 /// Returns the command that unbinds a user name from its single sign-on identity. The same command revokes the user's
-/// sessions and tokens, which would otherwise get the grants of the next person with that name.
+/// sessions and tokens. Otherwise they would gain the grants of the next person who takes that name.
 pub(crate) fn unbinding(view: &dyn MetadataView, binding: DeleteResource) -> Result<Command> {
     let owner = Subject::User(Name::user(&binding.name)?).to_string();
     let tokens = resource::list::<Tokens>(view, "", None, usize::MAX)?.into_iter();

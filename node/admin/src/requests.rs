@@ -75,7 +75,8 @@ fn newest(mut requests: Vec<RecentRequest>, wanted: &ListRequestsRequest) -> Vec
     requests.sort_by_key(|one| Reverse(one.unix_ms));
     requests.truncate(match wanted.limit as usize {
         0 => LISTED,
-        // A client asks for one more entry than it shows, to detect whether the list is truncated.
+        // Allow one entry more than `KEPT`. A client asks for one more entry than it shows, to detect whether the list
+        // is truncated.
         limit => limit.min(KEPT + 1),
     });
     requests

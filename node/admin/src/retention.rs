@@ -28,8 +28,9 @@ impl Governance {
         let has_signature_rules = self
             .admin
             .look(|view| Ok(!resource::list::<Signatures>(view, "", None, 1)?.is_empty()))?;
-        // A retention run plans each repository as it goes, so it usually needs no dry run first. The exceptions are a
-        // review that could stop the run, and signature rules, whose checks need the state from before the deletions.
+        // A retention run plans each repository as it goes, so it usually needs no dry run first. A dry run is needed
+        // in two cases: if the caller's review options could stop the run, and if there are signature rules, because
+        // checking them needs the state from before the deletions.
         if !dry_run && !self.admin.review.may_hold() && !has_signature_rules {
             let done = self.run_retention(principal, patterns, false, None).await?;
             self.admin
@@ -89,8 +90,8 @@ impl Governance {
             .await
     }
 
-    /// Returns the pulls that the run may break: a platform manifest that is kept may rely on the signature of a
-    /// deleted index.
+    /// Returns the pulls that may be refused after the retention run. If the run deletes a signed index but keeps one
+    /// of its platform manifests, that manifest may lose the signature that it relied on.
     async fn unsigned_platforms(
         &self,
         reply: &RetainReply,

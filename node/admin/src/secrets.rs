@@ -5,8 +5,8 @@ use trust::ClusterSecret;
 
 use crate::{Admin, Principal, Result};
 
-/// Keeps only the names of secrets that an operator supplied. Token keys and ACME secrets are left out, because the
-/// leader can regenerate them.
+/// Filters a list of secret names, keeping only the secrets that an operator supplied. Token keys and ACME secrets are
+/// left out, because the leader can regenerate them.
 fn given_by_operator(mut names: Vec<String>) -> Vec<String> {
     let prefixes = [
         mirror::cache::secret_name(""),

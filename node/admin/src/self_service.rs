@@ -9,8 +9,9 @@ use crate::{Admin, Principal, Result};
 /// The maximum number of expired logout records that one logout deletes. Each logout adds only one record, so expired
 /// records do not accumulate.
 const LOGOUTS_CLEARED: usize = 8;
-/// The maximum lifetime of a session. A logout record is also kept this long by the cluster's replicated clock.
-/// Otherwise a node whose clock runs ahead could delete the record early and make the session valid again.
+/// The maximum lifetime of a session. A logout record is kept for at least this long, as measured by the cluster's
+/// replicated clock. If only the local clock were used, a node whose clock runs ahead could delete the record early and
+/// make the session valid again.
 const SESSION_MAX_MS: u64 = 86_400_000;
 
 impl Admin {

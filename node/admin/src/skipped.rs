@@ -132,8 +132,8 @@ fn dismissal(view: &dyn MetadataView, source: &str) -> Result<Proposal> {
     } else if source.starts_with(ARCHIVE_PREFIX) {
         resource::delete::<Imports>(source, None)
     } else {
-        // Mark the record as dismissed instead of deleting it, because it prevents the same storage from being imported
-        // again.
+        // Mark the record as dismissed instead of deleting it. The record is still needed to prevent the same storage
+        // from being imported again.
         let record = resource::get::<Imports>(view, source)?
             .ok_or_else(unknown)?
             .body;

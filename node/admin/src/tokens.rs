@@ -57,8 +57,9 @@ pub struct ListedToken {
     pub last_used_unix_ms: Option<u64>,
 }
 
-/// Rejects callers who cannot manage any token, without reading the state. Callers who authenticate with a token pass
-/// for now, because only the state shows whether it is a login token.
+/// An early check that rejects callers who cannot manage any token. It does not read the state. A caller who
+/// authenticated with a token always passes this check, because the state must be read to find out whether that token
+/// is a login token.
 pub(crate) fn require_any(principal: &Principal) -> Result<()> {
     if principal.person().is_some() || token_id(principal).is_some() {
         Ok(())
@@ -157,7 +158,8 @@ pub(crate) fn team_of(
 /// Enforces the token limit of an account before a new token is created. Fails if the account has too many valid
 /// tokens. Returns a command that deletes the oldest expired token if many have accumulated.
 ///
-/// Login tokens are counted separately. At their limit, the returned command deletes the oldest login token.
+/// Login tokens are counted separately. If the account has reached the limit of login tokens, the returned command
+/// deletes the oldest one.
 fn make_room(
     view: &dyn MetadataView,
     owner: &str,
@@ -181,8 +183,9 @@ fn make_room(
             "{owner} has {TOKENS_MAX} tokens, which is the limit; revoke one first"
         )));
     }
-    // Wait for twice the limit before deleting, in case this node's clock is ahead. At most `TOKENS_MAX` tokens were
-    // ever valid at once, so by then earlier requests have also seen the oldest token as expired.
+    // Delete an expired token only once the account has twice `TOKENS_MAX` tokens, in case this node's clock is ahead.
+    // At most `TOKENS_MAX` tokens can be valid at once, so by then earlier requests must also have seen the oldest
+    // token as expired.
     let oldest = expired
         .iter()
         .min_by_key(|token| token.body.expires_unix_ms);
@@ -225,8 +228,8 @@ fn idle_patterns(
         .collect())
 }
 
-/// Returns the changes that update the outdated last-used times of tokens. Whenever a token gets its first usage
-/// record, the records of revoked tokens are also deleted.
+/// Returns the changes that bring the tokens' last-used times up to date. If any token gets its first usage record, the
+/// changes also delete the usage records of revoked tokens.
 fn plan_uses(view: &dyn MetadataView, uses: &[(String, u64)]) -> Result<ChangeResources> {
     let (mut change, mut grows) = (ChangeResources::default(), false);
     for (id, unix_ms) in uses {

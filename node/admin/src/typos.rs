@@ -64,9 +64,9 @@ fn empty_groups(view: &dyn MetadataView, new: &[Grant]) -> Result<Vec<String>> {
     Ok(groups.into_iter().map(warn).collect())
 }
 
-/// Returns a warning for each pattern that matches no repository and looks like a typo, for example of an existing
-/// namespace. A pattern that is only unused so far gets no warning. The grants in `new_names` do not count as evidence of a
-/// namespace.
+/// Returns a warning for each pattern that matches no repository and looks like a typo, such as a misspelling of an
+/// existing namespace. A pattern gets no warning just because it matches nothing yet. The grants named in `new_names`
+/// are ignored when deciding which namespaces exist.
 pub(crate) fn mistyped<'p>(
     view: &dyn MetadataView,
     patterns: impl Iterator<Item = &'p str>,

@@ -8,8 +8,8 @@ use oci::{Digest, RepositoryName, Tag};
 
 use crate::Result;
 
-/// Calls `visit` with each tag of the repository whose image is `root` or contains it, and with the digest of that image.
-/// An untagged image is visited without a tag, unless an index lists it.
+/// Finds the images in the repository that are `root` or contain it, and calls `visit` with each of their tags and the
+/// image's digest. If such an image has no tag and no index lists it, `visit` is called once with `None` as the tag.
 pub(crate) fn each_user(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -19,7 +19,8 @@ pub(crate) fn each_user(
     let (mut pending, mut seen) = (vec![root], HashSet::new());
     while let Some(digest) = pending.pop() {
         let parents = query::referencing(view, name, &digest, usize::MAX)?;
-        // Only the root can be a blob or a missing platform. Every other digest is a manifest that references something.
+        // `root` may be a blob or a missing platform manifest, so check that it is a stored manifest. The other digests
+        // need no check, because each was found as a manifest that references something.
         if digest != root || query::manifest(view, name, &digest)?.is_some() {
             let tags = browse::tags_of(view, name, &digest, usize::MAX)?;
             if tags.is_empty() && parents.is_empty() {

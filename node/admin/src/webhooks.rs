@@ -30,13 +30,14 @@ fn check_room(view: &dyn MetadataView, authority: &Authority) -> Result<()> {
     })?;
     if held.len() == most {
         return Err(AdminError::Precondition(format!(
-            "cannot add another webhook: a cluster has at most {most} webhooks{whose}"
+            "cannot add another webhook: a cluster can have at most {most} webhooks{whose}"
         )));
     }
     authority.check_room::<Webhooks>(view, 1)
 }
 
-/// Returns a phrase if a replacement omits settings that the webhook had. It names headers, but never their values.
+/// Returns a warning phrase if the webhook is replaced and the request omits settings that the old webhook had. The
+/// phrase includes the names of omitted headers, but never their values.
 fn omitted(
     request: &AddWebhookRequest,
     [before, after]: [&Webhook; 2],

@@ -12,11 +12,11 @@ use super::{EventFilter, matches};
 
 pub(super) struct Search<'f> {
     filter: &'f EventFilter,
-    /// The deletions of the tag being searched for, as a map from the revision to the digest that the tag pointed to.
-    /// Empty unless the search is for a single tag.
+    /// The deletions of the tag that is being searched for. Each entry maps the revision of a deletion to the digest
+    /// that the tag pointed to before it. The map is empty unless the search is for a single tag.
     ///
-    /// They are read from the tag's history, because some delete events do not list their tags: events from before
-    /// feature level 6, and events that delete very many tags at once.
+    /// The deletions are read from the tag's history, because some delete events do not list their tags. This applies
+    /// to events from before feature level 6, and to events that delete very many tags at once.
     deletes: BTreeMap<u64, String>,
     repository: &'f str,
 }
@@ -86,7 +86,7 @@ impl<'f> Search<'f> {
         let (name, digest) = wanted.split_once('@').unwrap_or(("", wanted));
         let digest = Some(digest).filter(|text| text.starts_with("sha") && text.contains(':'));
         if event.action.starts_with("block.") {
-            // The target of a block is a repository pattern and a digest.
+            // The target of a `block.*` event consists of a repository pattern and the blocked digest.
             let (repositories, blocked) = metadata::policy::patterns(target);
             return match digest {
                 Some(digest) => {

@@ -108,8 +108,8 @@ pub fn last_good(view: &dyn MetadataView) -> std::result::Result<Option<(u64, u6
 
 /// Adds health findings for backups that are overdue, incomplete, damaged, paused or not pruned.
 ///
-/// The findings come from the replicated state, so they also reveal a backup that hangs or that leader changes keep
-/// interrupting.
+/// The findings are computed from the replicated state. They therefore also appear if a backup hangs, or if it is
+/// interrupted again and again by changes of leader.
 pub(crate) fn note_overdue(findings: &mut Findings, status: &BackupScheduleStatus, now_ms: u64) {
     match &status.progress {
         Some(
@@ -178,7 +178,7 @@ impl Admin {
         let is_variable = |name: &String| VARIABLES.iter().any(|prefix| name.starts_with(prefix));
         if !request.variables.keys().all(is_variable) {
             return Err(Invalid(format!(
-                "only variables that start with {} can be stored",
+                "only environment variables whose names start with {} can be stored",
                 VARIABLES.join(", ")
             ))
             .into());

@@ -1,8 +1,8 @@
 //! Decides which step of the backup schedule is due, and records the outcome of each step.
 //!
-//! A pass of verification can take days, so it runs in slices, between which new backups are made and old ones pruned.
-//! All backups share their blobs, and each backup lists them in digest order. After a new backup, the pass can
-//! therefore resume in that backup's list, at the digest where it stopped.
+//! A full verification (a pass) can take days, so it is split into short runs (slices). Between slices, new backups are
+//! made and old ones are pruned. All backups share their blobs, and each backup lists its blobs in digest order. After
+//! a new backup, the pass can therefore continue in the new backup's list, from the last digest that was verified.
 
 use proto::resource::{BackupProgress, BackupSchedule};
 
@@ -41,14 +41,15 @@ pub(super) fn due(
         !progress.damage.is_empty(),
         progress.loaded_id == progress.last_id,
     );
-    // Even if the next backup is due, first run the last backup's verification slice and pruning, unless they fail.
+    // Before the next backup starts, the last backup gets one slice of verification and old backups are pruned, even if
+    // the next backup is already due. If one of these steps fails, the next backup does not wait.
     let has_had_turn =
         progress.is_pruned || !progress.error.is_empty() || (is_damaged && is_loaded);
     if progress.last_id.is_empty() || (is_old && has_had_turn) {
         Some(Step::Create)
     } else if !progress.verified_through.is_empty() {
-        // If the last step failed, verify the next slice before pruning again. Otherwise pruning that keeps failing would
-        // block the verification forever.
+        // If the last step failed, verify the next slice before pruning again. Otherwise, if pruning kept failing, the
+        // verification would never continue.
         if is_loaded && !is_damaged && !progress.is_pruned && progress.error.is_empty() {
             Some(Step::Prune)
         } else {

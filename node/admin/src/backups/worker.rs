@@ -21,8 +21,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum and maximum delay before a failed backup is retried. The delays are long because each attempt leaves a
 /// metadata snapshot in the backup store until the next pruning.
 const RETRY: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(3600));
-/// A slice of a verification lasts for a quarter of the backup interval, and at most this long. A backup that becomes
-/// due waits for the end of the slice.
+/// The maximum duration of one verification run (a slice). A slice lasts for a quarter of the backup interval if that
+/// is shorter. A backup that becomes due during a slice waits until the slice ends.
 const SLICE_MAX_MS: u64 = 300_000;
 const BACKUP: &str = "backup";
 const VERIFICATION: &str = "verification";
@@ -57,8 +57,8 @@ fn has_vanished(store: &str, listed: &std::io::Result<serde_json::Value>) -> boo
         && !backups.any(|one| one["complete"] == true)
 }
 
-/// Runs one slice of the verification on the newest backup. The slice also loads the backup's metadata if it starts a
-/// pass, or if no earlier slice has loaded this backup.
+/// Runs the next part (slice) of the verification on the newest backup. The backup's metadata is loaded too if this
+/// slice starts a new verification pass, or if no earlier slice has loaded this backup.
 async fn verify_slice(
     runner: &dyn Runner,
     job: &JobProgress,
@@ -191,7 +191,8 @@ impl Admin {
             if is_done || outcome.is_err() {
                 return outcome;
             } else if is_only_verifying {
-                // A pass takes days, and the job must not show an earlier failure for that long.
+                // Report success after each verification slice. A full verification takes days, and the job's status
+                // must not show an earlier failure for that long.
                 job.succeeded();
             }
         }

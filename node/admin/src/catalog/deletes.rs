@@ -212,7 +212,7 @@ impl Catalog {
 }
 
 /// Returns the tags that match `pattern`. The tags of signatures and other attachments are left out unless the pattern
-/// names them, because deleting one would take the signature away from an image that stays.
+/// starts with `sha256-`. Deleting such a tag would remove the signature from an image that is not being deleted.
 fn matching_tags(trial: &mut Trial<'_>, pattern: &str) -> Result<BTreeSet<Tag>> {
     let (name, spared) = (trial.name, Cell::new(0));
     let is_wanted = |tag: &str| {

@@ -16,8 +16,8 @@ use crate::{Principal, Result, plan};
 
 const PAGE_MAX: usize = 1000;
 const COVERAGE: &str = "the search covers the names, tags and digests of the images that you may pull, but not \
-    their labels. Give at least 12 digits of a digest; * is the only wildcard. To find what is built on an \
-    image, search for the digest of its last layer";
+    their labels. Give at least 12 digits of a digest; * is the only wildcard. To find the images that are \
+    built on a base image, search for the digest of the base image's last layer";
 const REPOSITORIES_AT_ONCE: usize = 1000;
 
 /// The sort key of an image within its repository. The flag puts untagged images last.
@@ -37,7 +37,7 @@ struct Search {
     repository: Option<String>,
     /// The pattern that the whole tag must match, in lower case.
     tag: Option<String>,
-    /// The text to look for in both names and tags, if it was typed without a tag or digest.
+    /// The text to look for in both repository names and tags. `None` if the search text includes a tag or a digest.
     word: Option<String>,
     digest: Option<DigestPrefix>,
     /// The blobs and platform manifests whose digests start with `digest`.
@@ -78,7 +78,8 @@ impl Search {
         })
     }
 
-    /// Returns true if the repository is searched. A name may leave out its first components, as in `api:v1`.
+    /// Returns true if the search includes this repository. The search text may omit the leading components of the
+    /// name, so `api:v1` also searches `shop/api`.
     fn covers(&self, name: &str) -> bool {
         self.repository.as_ref().is_none_or(|pattern| {
             glob_matches(pattern, name) || glob_matches(&format!("*/{pattern}"), name)
@@ -181,7 +182,8 @@ fn describe(view: &dyn MetadataView, name: &RepositoryName, hit: &Hit) -> Result
     })
 }
 
-/// Returns up to `limit` images after the cursor, which is a repository and a tag or digest, separated by a space.
+/// Returns up to `limit` images that sort after `cursor`. The cursor has the form `REPOSITORY TAG` or
+/// `REPOSITORY DIGEST`.
 fn images(
     reader: &Reader<'_>,
     search: &Search,
@@ -244,7 +246,8 @@ fn find(reader: &Reader<'_>, request: &FindImagesRequest) -> Result<FoundImages>
         });
     } else if page.images.is_empty() && request.after.is_none() {
         page.suggestion = reader.nearest_image(&reading.name)?.unwrap_or_default();
-        // The web UI lists matching names separately, and has its own text for an empty result.
+        // Omit the note for the web UI, which sets `omits_names`. The UI lists matching repository names separately,
+        // and has its own text for an empty result.
         page.notes
             .extend((!request.omits_names).then(|| COVERAGE.to_owned()));
     }

@@ -47,8 +47,8 @@ pub struct Image {
     pub source_commit: String,
     /// The source repository, from the annotation or label `org.opencontainers.image.source`.
     pub source_url: String,
-    /// The platform whose labels gave the commit and the URL, if the image is an index without such annotations. Other
-    /// platforms may have other values.
+    /// For an index without source annotations, the platform from whose labels `source_commit` and `source_url` were
+    /// taken. The labels of other platforms may differ.
     pub source_platform: String,
     /// The digest in the manifest's `subject` field, if it has one.
     pub subject: Option<String>,
@@ -76,8 +76,8 @@ pub struct Platform {
     pub name: String,
     /// The digest of the platform's manifest.
     pub digest: String,
-    /// The total size of the platform's image. Absent if its manifest is not in the repository, or exceeds the
-    /// request's limits on parsing.
+    /// The total size of the platform's image. Absent if its manifest is not in the repository, or if parsing the
+    /// manifest would exceed the size limits for one request.
     pub size_bytes: Option<u64>,
 }
 

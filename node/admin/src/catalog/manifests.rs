@@ -78,7 +78,7 @@ impl Orders {
         });
         let (mut orders, mut left) = (lock(), ORDERED_MAX.saturating_sub(order.manifests.len()));
         orders.retain(|other| {
-            // The 16 extra entries account for the memory of the list's name and allocations.
+            // Count each list as 16 entries longer than it is, to account for the memory of its name and allocations.
             let rest = left
                 .checked_sub(other.manifests.len() + 16)
                 .filter(|_| other.name != *name);

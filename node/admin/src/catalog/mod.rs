@@ -100,8 +100,8 @@ impl Catalog {
         }
     }
 
-    /// Converts an image or a principal, as a person has typed it, to the form that the other operations take. This
-    /// needs no quorum, because some of those operations need none either.
+    /// Normalizes the name of an image or a principal that a person has typed, so that it can be passed to the other
+    /// operations. This works without a quorum, because some of those operations also work without a quorum.
     #[crate::boxed]
     pub async fn read_name(
         &self,

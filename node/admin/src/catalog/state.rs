@@ -154,7 +154,8 @@ impl States {
             );
             let pulls = self.policies.pulls_with_platforms(view, name, digest)?;
             let mut state = TagState {
-                // One pull of a tag requests both the index and a platform, so the counts are not added up.
+                // Take the highest count instead of the sum, because one pull of a tag requests both the index and a
+                // platform manifest.
                 pulls: pulls.iter().map(|pull| pull.count).max().unwrap_or(0),
                 pulled_unix_ms: pulls
                     .iter()

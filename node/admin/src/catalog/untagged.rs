@@ -20,8 +20,8 @@ use crate::change::PROPOSALS_AT_ONCE;
 use crate::plan::{self, Action, Planner, Pulls};
 use crate::{AdminError, Principal, Result, blocking, deadline};
 
-/// The number of manifests at which a plan stops adding repositories. The remaining repositories are left for a later
-/// request.
+/// Once a plan contains this many manifests, no more repositories are added to it. The remaining repositories are left
+/// for a later request.
 const PLANNED_MAX: usize = 200_000;
 const IN_USE_MS: u64 = 7 * 86_400_000;
 
@@ -85,8 +85,8 @@ fn plan(
     Ok((doomed, planner, pulls))
 }
 
-/// Returns the pulls that the deletion may break: a platform manifest that is kept may rely on the signature of a
-/// deleted index.
+/// Returns the pulls that may be refused after the deletion. If a signed index is deleted but one of its platform
+/// manifests is kept, that manifest may lose the signature that it relied on.
 fn unsigned_platforms(view: &dyn MetadataView, doomed: &Doomed) -> Result<Pulls> {
     let mut gone = Vec::new();
     for (name, round) in &doomed.rounds {

@@ -17,7 +17,8 @@ use crate::{AdminError, Principal, Result, plan};
 const LISTED: usize = 100;
 const LISTED_MAX: usize = 10_000;
 
-/// A blob that several repositories share. It is charged to one of them after all of them have been read.
+/// A blob that several repositories share. Its size is charged to one of these repositories, once all of them have been
+/// scanned.
 struct Shared {
     part: Part,
     row: usize,
@@ -154,8 +155,8 @@ impl Tally {
 
     /// Adds the bytes of unfinished uploads to their repositories.
     ///
-    /// In a report on the whole registry, these bytes are not added to `stored`. That report uses the upload totals of
-    /// the nodes instead, because those include replicas.
+    /// In a report on the whole registry, these bytes are not added to `stored`. Such a report uses the upload totals
+    /// from each node instead, because the nodes' totals include replicas.
     fn add_uploads(&mut self, patterns: &[RepositoryPattern], locals: &Locals) {
         let rows = self.rows.iter().enumerate();
         let mut rows = BTreeMap::from_iter(rows.map(|(at, row)| (row.name.clone(), at)));

@@ -67,7 +67,8 @@ pub(super) fn key(tag: &str, by_version: bool) -> VersionKey {
     (Reverse(version), tag.to_owned())
 }
 
-/// Collects the first items that sort after a cursor, without holding the other items in memory.
+/// Collects one page: the `limit` items with the lowest keys after the cursor `after`. Other items are not kept in
+/// memory.
 pub(super) struct Firsts<K, V> {
     after: Option<K>,
     limit: usize,

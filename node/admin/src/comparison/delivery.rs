@@ -1,4 +1,4 @@
-//! Compares what is delivered where: events to webhooks, and images to and from edges and other registries.
+//! Warnings about changes to the delivery of events to webhooks, and of images to and from edges and other registries.
 
 use std::collections::BTreeSet;
 
@@ -20,14 +20,14 @@ use super::{Changed, Compared, Entry, Phrases, first_added, patterns, sync, with
 use crate::plan::some_images;
 use crate::{Result, typos};
 
-/// A cache limit below this size is a number whose unit was forgotten.
+/// If a cache limit is below this number of bytes, the user has probably forgotten the unit.
 const CACHE_MIN_BYTES: u64 = 10_000;
 
-// The policy only decides when `health` reports an absent edge.
+// An edge policy needs no warnings, because it only decides when `health` reports an absent edge.
 without_remarks!(EdgePolicies);
 
-/// Returns a phrase if a URL changes from HTTPS to plain HTTP. If it keeps its host and its explicit port, the change is a
-/// correction, because one port speaks only one of the two protocols.
+/// Returns a warning phrase if a URL changes from HTTPS to plain HTTP. There is no warning if the host and an explicit
+/// port stay the same. A port speaks only one of the two protocols, so such a change just corrects a wrong URL.
 fn loses_tls(before: &str, after: &str) -> Option<String> {
     let old = before.strip_prefix("https://")?.split('/').next()?;
     let new = after.strip_prefix("http://")?.split('/').next()?;
@@ -46,7 +46,8 @@ impl Compared for Webhooks {
         let repositories = entry.body.repositories.iter().map(String::as_str);
         let mut phrases = webhook::unmatched_actions(entry.body);
         phrases.extend(patterns::faults(entry.view, repositories.clone())?);
-        // A suggestion could reveal the names of other teams to an owner.
+        // Suggest corrections only for webhooks without a team. A suggestion could reveal the names of other teams to a
+        // team's owner.
         if phrases.is_empty() && entry.body.team.is_empty() {
             let typos = typos::mistyped(entry.view, repositories, &BTreeSet::new())?;
             phrases.extend(
@@ -58,7 +59,7 @@ impl Compared for Webhooks {
         Ok(phrases)
     }
 
-    // `Admin::add_webhook` compares the headers, which are secret.
+    // The headers are not compared here, because they are secret. `Admin::add_webhook` compares them.
     fn losses(changed: &Changed<'_, pb::Webhook>) -> Result<Phrases> {
         let replaced = changed.replaced();
         Ok(Vec::from_iter(
@@ -151,7 +152,7 @@ impl Compared for ImageSets {
             ));
         }
         if before.is_from_command && changed.comparison.intent.is_document {
-            // Both lists are sorted.
+            // Both lists of images are sorted, so a binary search works.
             let dropped = before
                 .images
                 .iter()
@@ -191,7 +192,7 @@ impl Compared for Upstreams {
     }
 }
 
-/// Returns a phrase if repositories or grants already use the prefix of a new upstream.
+/// Returns a warning phrase if the name of a new upstream is already used as a prefix by repositories or grants.
 fn taken_prefix(view: &dyn MetadataView, upstream: &str) -> Result<Option<String>> {
     let prefix = format!("{upstream}/");
     let (mut pushed, _) = browse::repositories(view, &[&prefix], None, 1, false, |_| true)?;

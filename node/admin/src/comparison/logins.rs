@@ -1,4 +1,5 @@
-//! Compares who can log in. That depends on several kinds of resource, so [`compare`] examines each account as a whole.
+//! Warnings about changes to who can log in. A login depends on several kinds of resource, so [`compare`] examines each
+//! account as a whole.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +22,9 @@ use crate::Result;
 /// The maximum number of tokens that one warning names.
 const TOKENS_NAMED: usize = 10;
 
-// `compare` checks the accounts that these kinds refer to. Unlocking a user, unbinding an identity and revoking a token
-// need no warning, because each has its own command and no document can do it.
+// These kinds have no warnings of their own, because `compare` checks the accounts that they refer to. Unlocking a
+// user, unbinding an identity and revoking a token need no warning at all: each of these actions has its own command,
+// and cannot be caused by applying a document.
 without_remarks!(Users, Disabled, Locks, SsoIdentities, Tokens);
 
 impl Compared for Robots {
@@ -74,7 +76,7 @@ impl Compared for PasswordPolicy {
     }
 }
 
-/// Whether an account is local, disabled or an administrator, in one of the two states.
+/// Whether an account is local, disabled or an administrator, either before or after the change.
 #[derive(Clone, Copy)]
 struct Standing {
     is_local: bool,
@@ -101,8 +103,9 @@ impl Standing {
     }
 }
 
-/// Returns the accounts whose [`Standing`] the change may alter. An account maps to true if the change removes a user of
-/// an external login source, because [`Standing`] does not show that removal.
+/// Returns the accounts whose [`Standing`] may be altered by the change. The value in the map is true if the change
+/// removes the account and the account is a user of an external login source. This flag is needed because [`Standing`]
+/// does not show such a removal.
 fn accounts(view: &dyn MetadataView, change: &ChangeResources) -> Result<BTreeMap<Subject, bool>> {
     let mut accounts = BTreeMap::new();
     for put in &change.puts {
@@ -150,8 +153,8 @@ fn accounts(view: &dyn MetadataView, change: &ChangeResources) -> Result<BTreeMa
     Ok(accounts)
 }
 
-/// Returns warnings about accounts that a document enables, and about tokens that keep working after their creator loses
-/// access.
+/// Returns a warning if a document enables a disabled account, and if an account loses access but the tokens that it
+/// created keep working.
 pub(super) fn compare(
     comparison: &Comparison<'_>,
     change: &ChangeResources,

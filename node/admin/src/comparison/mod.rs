@@ -25,11 +25,12 @@ use crate::Result;
 use crate::plan::Planner;
 use crate::teams::Authority;
 
-/// The audited kinds that have no entry in documents, and therefore do not implement [`Compared`].
+/// The audited resource kinds that cannot appear in documents, and therefore do not implement [`Compared`].
 const WITHOUT_ENTRY: [&str; 18] = [
-    // `logins` compares the account that this kind names.
+    // A removal refers to an account, and the `logins` module checks that account.
     "user-removal",
-    // The operation that stores a secret compares it, because a plan must not read the secrets of other resources.
+    // Secrets are compared by the operation that stores them, because a plan must not read the secrets of other
+    // resources.
     "secret",
     // Each of these kinds is changed only by its own command, which has no plan and does nothing else.
     "auth",
@@ -71,10 +72,11 @@ pub(crate) struct Field {
     pub(crate) key: String,
 }
 
-/// Facts about the request that affect its warnings, and that the two states do not show.
+/// Facts about the request that affect its warnings, but cannot be derived from the states before and after the change.
 #[derive(Default)]
 pub(crate) struct Intent {
-    /// True for `apply`. A document may be older than the state, so it can undo a command without its author knowing.
+    /// True if the change comes from a document given to `apply`. The document may be older than the cluster's state,
+    /// so applying it can undo the effect of a more recent command without the document's author noticing.
     pub(crate) is_document: bool,
     /// The fields that a file empties on purpose, as with `allow = []`.
     pub(crate) cleared: BTreeSet<Field>,
@@ -95,7 +97,7 @@ pub(crate) struct Comparison<'a> {
     pub(crate) now_ms: u64,
 }
 
-/// One resource in one of the two states.
+/// One resource, as it is either before or after the change.
 pub(crate) struct Entry<'a, B> {
     comparison: &'a Comparison<'a>,
     view: &'a dyn MetadataView,
@@ -103,7 +105,8 @@ pub(crate) struct Entry<'a, B> {
     body: &'a B,
 }
 
-/// One resource that differs between the two states. A body of `None` means that the resource does not exist.
+/// One resource that differs between the states before and after the change. If `before` or `after` is `None`, the
+/// resource does not exist in that state.
 pub(crate) struct Changed<'a, B> {
     comparison: &'a Comparison<'a>,
     name: &'a str,
@@ -123,7 +126,7 @@ impl<'a, B> Changed<'a, B> {
     }
 }
 
-/// Phrases about a resource. The caller prefixes each with the resource's kind and name.
+/// Warning texts about a resource, without a subject. The caller prefixes each with the resource's kind and name.
 pub(crate) type Phrases = Vec<String>;
 
 /// Produces the warnings for one kind of resource. The methods have no default implementations, so that the author of a
@@ -136,7 +139,7 @@ pub(crate) trait Compared: Kind {
     fn losses(changed: &Changed<'_, Self::Body>) -> Result<Phrases>;
 }
 
-/// Implements [`Compared`] for kinds whose own entries have no faults and no losses.
+/// Implements [`Compared`] with empty `faults` and `losses`, for kinds that need no warnings of their own.
 macro_rules! without_remarks {
     ($($kind:ty),+) => {$(
         impl $crate::comparison::Compared for $kind {
@@ -159,8 +162,9 @@ pub(crate) struct Remarks {
 }
 
 impl Comparison<'_> {
-    /// Compares one resource. A fault that the resource had before is only a note, because the change does not make it
-    /// worse, and a warning would stop every later change under `--strict`.
+    /// Returns the warnings and notes for one resource. If the resource already had a fault before the change, that
+    /// fault is reported as a note instead of a warning. The change does not make the fault worse, and a warning would
+    /// stop every later change under `--strict`.
     pub(crate) fn entry<K: Compared>(
         &self,
         name: &str,
@@ -208,7 +212,8 @@ impl Comparison<'_> {
     }
 }
 
-/// Returns the phrase for fields that a replacement omits, or `None` if `keys` is empty.
+/// Returns a warning phrase that names the fields (`keys`) that are lost when a resource is replaced. Returns `None` if
+/// `keys` is empty.
 pub(crate) fn loses(keys: &[&str]) -> Option<String> {
     (!keys.is_empty()).then(|| {
         format!(

@@ -8,8 +8,8 @@ use mirror::cache::{Upstreams, is_cached};
 use super::Phrases;
 use crate::{Result, plan};
 
-/// Returns a phrase if the pattern matches no repository and looks like a mistake, such as `team` instead of `team/*`.
-/// Returns `None` for a plausible pattern whose repositories do not exist yet.
+/// Returns a warning phrase if the pattern matches no repository and looks like a mistake, such as `team` instead of
+/// `team/*`. Returns `None` for a plausible pattern whose repositories do not exist yet.
 pub(super) fn lacks_star(view: &dyn MetadataView, pattern: &str) -> Result<Option<String>> {
     let first = |text: &str| {
         let patterns = Vec::from_iter(RepositoryPattern::parse(text));
@@ -26,7 +26,7 @@ pub(super) fn lacks_star(view: &dyn MetadataView, pattern: &str) -> Result<Optio
     Ok(is_mistaken.then(|| format!("covers no repository by {pattern}{}", plan::hint(pattern))))
 }
 
-/// Returns a phrase if no valid repository name can match the pattern, whatever is pushed later.
+/// Returns a warning phrase if no valid repository name can match the pattern, whatever is pushed later.
 pub(super) fn impossible(pattern: &str) -> Option<String> {
     let example = pattern.replace('*', "x");
     oci::RepositoryName::parse(&example).is_err().then(|| {
@@ -34,7 +34,7 @@ pub(super) fn impossible(pattern: &str) -> Option<String> {
     })
 }
 
-/// Returns a phrase for each pattern that is mistaken or can never match.
+/// Returns a warning phrase for each pattern that looks like a mistake or can never match.
 pub(super) fn faults<'p>(
     view: &dyn MetadataView,
     patterns: impl IntoIterator<Item = &'p str>,
@@ -46,7 +46,8 @@ pub(super) fn faults<'p>(
     Ok(phrases)
 }
 
-/// Returns a phrase if every repository that the pattern can match is a pull-through cache, which takes no pushes.
+/// Returns a warning phrase if every repository that the pattern can match is a pull-through cache, which takes no
+/// pushes.
 pub(super) fn only_caches(view: &dyn MetadataView, pattern: &str) -> Result<Option<String>> {
     let Some((upstream, _)) = pattern.split_once('/') else {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! Compares who may do what: grants, groups and the keys that may sign snapshots.
+//! Warnings about changes to grants, groups and the keys that may sign snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +17,8 @@ use crate::{Result, teams, tokens, typos};
 impl Compared for Grants {
     fn faults(entry: &Entry<'_, pb::Grant>) -> Result<Phrases> {
         let mistaken = patterns::lacks_star(entry.view, &entry.body.repositories)?;
-        // `typos` already warns if an administrator's grant has a pattern that can never match, but it skips the grants
-        // that owners create.
+        // Check for a pattern that can never match only if an owner created the grant. The `typos` module already does
+        // this check for the grants of administrators.
         let impossible =
             || patterns::impossible(&entry.body.repositories).filter(|_| entry.body.by_owner);
         let fault = mistaken
@@ -36,8 +36,9 @@ impl Compared for Grants {
         };
         let [before, after] = changed.comparison.states;
         let made = is_ownership(grant).then(|| left_behind(&grant.subject));
-        // Warn that the removal has no effect only if the subject also had the higher role before the change. Otherwise
-        // this is a promotion, which removes the lower role on purpose.
+        // Removing a grant has no effect if the subject also has a higher role. Warn about this only if the subject
+        // already had the higher role before the change. Otherwise the change is a promotion, which removes the lower
+        // role on purpose.
         let is_in_vain = outranked(before, grant)?.and(outranked(after, grant)?);
         Ok(made.into_iter().chain(is_in_vain).collect())
     }

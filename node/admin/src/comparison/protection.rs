@@ -1,4 +1,4 @@
-//! Compares what is protected: the rules that keep images, and those that refuse pulls.
+//! Warnings about changes to the rules that protect images from deletion, and to the rules that refuse pulls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,8 +51,8 @@ pub(crate) fn overruled(
     }))
 }
 
-/// Returns true if the change removes a rule, and a rule that passes `is_as_strict` then covers all its repositories. That is
-/// how a file widens a rule's pattern.
+/// Returns true if the change removes a rule, but another rule covers all of its repositories afterwards and passes
+/// `is_as_strict`. This happens when a user widens a rule's pattern in a file.
 fn is_superseded<K: Kind>(
     changed: &Changed<'_, K::Body>,
     is_as_strict: impl Fn(&K::Body, &K::Body) -> bool,
@@ -67,7 +67,8 @@ fn is_superseded<K: Kind>(
     Ok(wider.is_some())
 }
 
-/// Returns true if `new` exempts nobody whom `old` did not exempt. An empty list exempts whoever may push.
+/// Returns true if every subject that `new` exempts was already exempted by `old`. An empty list exempts everybody who
+/// may push.
 fn exempts_no_more(old: &[String], new: &[String]) -> bool {
     old.is_empty() || (!new.is_empty() && first_added(old, new).is_none())
 }
@@ -99,7 +100,7 @@ impl Compared for Immutables {
 }
 
 impl Compared for Quotas {
-    // `plan::rules` finds the quotas that are full or cover nothing.
+    // Quotas that are full or match no repository are reported by `plan::rules`, not here.
     fn faults(_: &Entry<'_, Quota>) -> Result<Phrases> {
         Ok(Vec::new())
     }
@@ -260,8 +261,9 @@ fn exempt_faults<B>(entry: &Entry<'_, B>, exempt: &[String]) -> Result<Phrases> 
     Ok(phrases)
 }
 
-/// Returns a phrase if a rule exempts an additional subject. Returns `None` if the list was empty before: the new list
-/// then replaces the exemption by User-Agent, which anybody with push access could use.
+/// Returns a warning phrase if a rule exempts an additional subject. Returns `None` if the list was empty before,
+/// because the new list then tightens the rule: with an empty list, anybody with push access could become exempt by
+/// sending the right User-Agent.
 fn exempts_more(before: &[String], after: &[String]) -> Option<String> {
     let added = first_added(before, after).filter(|_| !before.is_empty())?;
     Some(format!(
@@ -357,7 +359,8 @@ fn scans_as_strictly(old: &ScanRule, new: &ScanRule, now_ms: u64) -> bool {
     blocks_as_much && scans_as_often && (old.by_owner || !new.by_owner)
 }
 
-/// Returns phrases for the findings that a blocking rule newly lets through.
+/// Returns a warning phrase for each vulnerability that a blocking scan rule allows after the change, but did not allow
+/// before, or not for as long.
 fn allows_more(before: &ScanRule, after: &ScanRule, now_ms: u64) -> Phrases {
     let is_new = |one: &&AllowedFinding| {
         let same = before
@@ -426,7 +429,7 @@ fn keys(rule: &SignatureRule) -> Vec<String> {
         .collect()
 }
 
-/// Returns a warning for each rule whose exemption gains a member, because the change adds one to an exempt group.
+/// Returns a warning for each rule that exempts a group to which the change adds a member.
 pub(super) fn exempt_members(
     [before, after]: [&dyn MetadataView; 2],
     change: &ChangeResources,

@@ -95,8 +95,8 @@ pub(super) fn note_access(
             }
         }
     }
-    // Only check changes that do nothing but remove grants. Removing an account also deletes its grants, but then no
-    // role can remain.
+    // Look for remaining roles only if the change does nothing but remove grants. Grants are also deleted when an
+    // account is removed, but a removed account cannot have any role left.
     if change.puts.is_empty() && change.deletes.iter().all(|one| one.kind == Grants::NAME) {
         for delete in &change.deletes {
             planner.note(remaining_role([view, after], &delete.name)?);
@@ -113,7 +113,7 @@ fn remaining_role([view, after]: [&dyn MetadataView; 2], grant: &str) -> Result<
     };
     let permissions = Permissions::load(after, &removed.subject, &[])?;
     let covering = permissions.covering(removed.repositories.as_str());
-    // A higher role on the same pattern already gets a warning of its own.
+    // Skip a higher role of the same subject on the same pattern, because that case has its own warning.
     let remaining = covering
         .filter(|rule| rule.role >= removed.role)
         .find(|rule| rule.subject != removed.subject || rule.repositories != removed.repositories);

@@ -23,8 +23,8 @@ pub(super) enum Handling {
 /// A resource kind that can be represented as an entry in a document.
 pub(super) trait Described: Delegated + Compared {
     const HANDLING: Handling = Handling::ApplyAndRemove;
-    /// [`Compared::losses`] decides whether the removal of these fields needs a warning, so they get no generic warning
-    /// about dropped fields.
+    /// The fields that get no generic warning when a replacement drops them. For these fields, [`Compared::losses`]
+    /// decides whether a warning is needed.
     const WARNS_OF: &[&str] = &[];
 
     fn read(_: &mut Fields) -> Parsed<(String, Self::Body)> {

@@ -67,8 +67,8 @@ pub(super) fn one<K: Described>(
         resource::get::<K>(view, name)?,
         resource::get::<K>(next, name)?,
     );
-    // Hide resources that the caller may not see. For example, when an owner deletes a robot, its grants on other
-    // people's repositories are deleted too.
+    // Hide resources that the caller may not see. A change can include such resources: when an owner deletes a robot,
+    // the robot's grants on other people's repositories are deleted too.
     let is_seen = |stored| {
         K::NAME == Tokens::NAME || authority.is_some_and(|authority| authority.sees::<K>(stored))
     };

@@ -11,8 +11,8 @@ use toml::de::{DeString, DeTable, DeValue};
 
 use super::fields::{Fields, Parsed};
 
-/// The parser's limits for a document. A valid document nests three levels deep, and 2 MiB hold about 45,000 of the
-/// shortest useful entries.
+/// The parser's limits for a document. A valid document is nested three levels deep. The size limit of 2 MiB allows
+/// about 45,000 entries, if each is as short as a useful entry can be.
 const LIMITS: Limits = Limits {
     bytes: 2 << 20,
     depth: 8,

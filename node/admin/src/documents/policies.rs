@@ -189,7 +189,8 @@ fn exempt(fields: &mut Fields) -> Parsed<Vec<String>> {
         Ok(Subject::Anonymous) => Err(Invalid(
             "exempt: anonymous would exempt everybody".to_owned(),
         )),
-        // The UI and `--exempt` split on commas, and would read this name as two subjects.
+        // Reject a name with a comma. The UI and `--exempt` split their input at commas, and would read such a name as
+        // two subjects.
         Ok(_) if text.contains(',') => Err(Invalid(
             "exempt: a name with a comma cannot be exempt".to_owned(),
         )),

@@ -31,15 +31,16 @@ impl Question {
                 .is_some_and(|set| authority.sees::<ImageSets>(&set)))
     }
 
-    /// Returns the kind of a reason, and the name of the tag, manifest, rule or set behind it. The name is empty if the
-    /// caller may not see it.
+    /// Returns the kind of a reason, and the name of the tag, manifest, rule or image set that the reason refers to.
+    /// The name is empty if the caller may not see it.
     fn identify(&self, view: &dyn MetadataView, reason: &Reason) -> Result<(&'static str, String)> {
         Ok(match reason {
             Reason::Tag(tag) => ("tag", tag.to_string()),
             Reason::Index(index) => ("index", index.to_string()),
             Reason::Subject(subject) => ("subject", subject.to_string()),
             Reason::EarlierImage(tag) => ("cached-tag", tag.to_string()),
-            // The rule's name is not secret, because the error for a refused push includes it too.
+            // Every caller may see the name of an immutability rule, because the error for a refused push includes that
+            // name too.
             Reason::Immutable { rule, .. } => ("immutable", rule.clone()),
             Reason::Set { name, .. } if self.may_see_set(view, name)? => ("imageset", name.clone()),
             Reason::Set { .. } => ("imageset", String::new()),
@@ -217,8 +218,8 @@ impl Governance {
     }
 }
 
-/// Returns a reason for each import pattern and sync rule that selects the image. While one of them selects the image,
-/// the others do not prune it.
+/// Returns a reason for each import pattern and sync rule that selects the image. As long as one import or sync rule
+/// selects an image, no other import or sync rule prunes that image.
 fn selections(view: &dyn MetadataView, question: &Question) -> Result<Vec<KeepReason>> {
     let Some(image) = Image::find(view, &question.name, question.reference.clone())? else {
         return Ok(Vec::new());

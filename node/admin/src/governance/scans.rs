@@ -43,8 +43,9 @@ impl Governance {
         let repository = RepositoryName::parse(name)?;
         principal.require(&repository, Role::Push)?;
         let verdict = self.inspect(principal, name, reference).await?;
-        // There is nothing to scan. Do not inspect again by digest: an attachment, such as a signature, is recognized
-        // by its tag, so the result would differ.
+        // If there is nothing to scan, return this verdict instead of inspecting the image again by its digest. An
+        // attachment, such as a signature, is recognized by its tag, so inspecting it by digest would give a different
+        // result.
         if verdict.scans.is_empty() {
             return Ok(verdict);
         }

@@ -42,7 +42,8 @@ impl Unsearched {
     }
 }
 
-/// Returns sentences that count the images of the visible repositories that a search for `id` may have missed.
+/// Returns notes that say how many images a search for `id` may have missed. Only repositories that pass `is_visible`
+/// are counted.
 pub(super) fn notes(
     view: &dyn MetadataView,
     id: &str,
@@ -78,7 +79,7 @@ pub(super) fn notes(
             "at least {PARSED_MAX} manifests have no scan result; the images among them may be affected too"
         ));
     }
-    // A search for a vulnerability's ID does not depend on source packages.
+    // Skip this note when searching for a CVE ID, because such a search does not use the names of source packages.
     if counts.outdated > 0 && !id.to_uppercase().starts_with("CVE-") {
         let images = plural(counts.outdated, "image has", "images have");
         notes.push(format!(

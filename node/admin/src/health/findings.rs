@@ -134,7 +134,8 @@ fn note_restore(view: &dyn MetadataView, findings: &mut Findings) -> Result<()> 
 }
 
 fn note_loss(findings: &mut Findings, loss: &LossPage) {
-    // A pending restore is one problem, however many images wait for it.
+    // Skip blobs that a restore has not filled in yet. A pending restore is reported as a single problem, however many
+    // images are waiting for it.
     let lost = || {
         loss.blobs
             .iter()
@@ -189,8 +190,8 @@ fn note_skipped(findings: &mut Findings, skipped: &SkippedImages) {
     );
     if skipped.is_paused {
         warnings.push(format!(
-            "{source} is paused after a restore, recovery, copy or replacement of one of the two \
-             clusters; resume the rule with `clusterctl sync run NAME`"
+            "{source} is paused because the source or the destination cluster was restored, \
+             recovered, copied or replaced; resume the rule with `clusterctl sync run NAME`"
         ));
     }
 }

@@ -59,16 +59,17 @@ impl Admin {
         .await
     }
 
-    /// Returns a warning if a drain has left pushes unable to tolerate the failure of another node.
+    /// Returns a warning if a node is draining and, as a result, pushes would fail if one more node failed.
     pub(super) async fn drain_warning(&self, registry: &Registry) -> Result<Option<String>> {
         let has_drain =
             |topology: &Topology| topology.nodes.values().any(|node| node.state.is_draining);
-        // The warning is only about copies, so the voters do not matter.
+        // Pass no voters, because the warning is only about blob copies.
         let warning = self.assess(registry, &[], has_drain, |layout| layout.drain_warning());
         Ok(warning.await?.flatten())
     }
 
-    /// Calls `report` with the cluster as this node sees it. Returns `None` if the topology is not relevant.
+    /// Calls `report` with the cluster's layout as this node sees it. Returns `None` if `is_relevant` is false for the
+    /// topology.
     async fn assess<T>(
         &self,
         registry: &Registry,
@@ -105,7 +106,7 @@ impl Admin {
     }
 }
 
-/// Returns the texts of all risks, and those of the unexpected ones.
+/// Returns two lists: the texts of all risks, and the texts of the risks that are unexpected (not `is_chosen`).
 fn texts(risks: Vec<Risk>) -> (Vec<String>, Vec<String>) {
     let unexpected = risks.iter().filter(|risk| !risk.is_chosen);
     let unexpected = unexpected.map(|risk| risk.text.clone()).collect();
@@ -125,8 +126,8 @@ pub(super) async fn note_links(findings: &mut Findings, node: NodeId, registry: 
     }));
     warnings.extend(registry.blocked_peers().into_iter().flatten().map(|peer| {
         format!(
-            "the link from node {node} to node {peer} passes pings but no data, so it is treated \
-             as down; check its MTU in both directions"
+            "the link from node {node} to node {peer} passes pings but no data, so the link is \
+             treated as down; check its MTU in both directions"
         )
     }));
     warnings.extend(registry.awaits_offer().await.then(|| {

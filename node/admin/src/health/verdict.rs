@@ -17,7 +17,8 @@ pub(crate) fn verdict(own: &StatusReply, others: &[StatusReply]) -> HealthVerdic
     if !own.is_removed {
         return combine(own, others);
     }
-    // The members refuse requests from a removed node, so its normal report would wrongly show an outage.
+    // Report only that this node was removed. The members refuse requests from a removed node, so the normal report
+    // would wrongly show an outage.
     let id = own.node_id;
     HealthVerdict {
         problems: vec![format!(
@@ -53,7 +54,8 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     warnings.extend(differing_trust(own, &all));
     warnings.extend(differing_timeouts(own, &all));
     warnings.extend(differing_read_only(own, &all));
-    // Without a quorum, the effects of further losses would only bury the cause of the outage.
+    // Warn about the loss of a region or zone only if there is a quorum. During an outage, these warnings would
+    // distract from its cause.
     if has_quorum {
         warnings.extend(super::survival::warnings(speaker));
     }
@@ -104,8 +106,8 @@ fn missing_copies(speaker: &StatusReply, jobs: &[JobStatus]) -> Option<String> {
     (missing > 0).then(|| format!("{copies} missing and waiting to be replicated{estimate}"))
 }
 
-/// Returns this node's answer to whether a node may stop. That answer assumes that every node is ready, so it only holds
-/// in a healthy cluster.
+/// Returns this node's assessment of whether the cluster can tolerate stopping a node. The assessment assumes that
+/// every node is ready, so `may_stop` is set to false unless the cluster is healthy.
 fn stop_check(own: &StatusReply, is_healthy: bool) -> Option<StopCheck> {
     let check = own.findings.as_ref()?.stop_check.clone()?;
     Some(StopCheck {

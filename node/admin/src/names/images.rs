@@ -1,4 +1,4 @@
-//! Converts a typed image name to the name under which the registry stores the image.
+//! Converts an image name that a user has typed to the name under which the registry stores the image.
 
 use access::Role;
 use metadata::query::search;
@@ -13,7 +13,8 @@ impl Reader<'_> {
         let typed = request.text.trim();
         let (mut image, mut notes) = (TypedImage::parse(typed), Vec::new());
         let dropped = self.drop_own_host(&mut image, &request.host)?;
-        // The target of an event may be an account, a path or a rule, which must stay as it was typed.
+        // The target of an audit event is not always an image. It may be an account, a path or a rule, so leave the
+        // text unchanged if it does not name a repository.
         if kind == NameKind::Target && dropped.is_none() && !self.has_repository(&image.name())? {
             return Ok(reading(typed, None));
         }
@@ -69,8 +70,8 @@ impl Reader<'_> {
     }
 }
 
-/// Adds or removes the tag and the digest, as the kind of argument requires. Returns a note if that changes what the
-/// name refers to.
+/// Adds the default tag to `image`, or removes its tag or digest, so that it has the form that `kind` requires. Returns
+/// a note if this changes what the name refers to.
 fn fit_reference(image: &mut TypedImage, kind: NameKind) -> Option<String> {
     let name = image.name();
     match (kind, &image.tag, &image.digest) {
@@ -89,7 +90,7 @@ fn fit_reference(image: &mut TypedImage, kind: NameKind) -> Option<String> {
             image.digest = None;
             None
         }
-        // Container runtimes also ignore the tag if there is a digest.
+        // If the name has both a tag and a digest, ignore the tag, as container runtimes do.
         (_, Some(_), Some(_)) => {
             image.tag = None;
             None

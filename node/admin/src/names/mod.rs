@@ -1,5 +1,5 @@
-//! Reads the images and principals that people type, and suggests similar names for those that match nothing. Commands,
-//! REST filters and search boxes all use this module. See design decision 78.
+//! Parses the names of images and principals that people type, and suggests similar names if a name matches nothing.
+//! Commands, REST filters and search boxes all use this module. See design decision 78.
 
 mod images;
 mod nearest;
@@ -17,7 +17,8 @@ use proto::admin::{NameKind, NameReading, ReadNameRequest};
 pub(crate) use self::principals::is_actor;
 use crate::{Principal, Result};
 
-/// The maximum length of a typed name. A host, a repository, a tag and a digest together are shorter.
+/// The maximum length of a name that a user types. This is more than enough for a host, a repository, a tag and a
+/// digest together.
 const TEXT_MAX_BYTES: usize = 1024;
 
 /// Reads names for one caller. The results depend only on the names that this caller may see.
@@ -57,8 +58,8 @@ impl Reader<'_> {
         Ok(reading)
     }
 
-    /// Returns up to `limit` repositories that start with `prefix`, are listed for the caller, and pass `is_wanted`.
-    /// `is_wanted` is called only for the repositories that the caller may see.
+    /// Returns up to `limit` repositories that start with `prefix`, are visible to the caller, and pass `is_wanted`.
+    /// `is_wanted` is never called for a repository that the caller may not see.
     pub(crate) fn repositories(
         &self,
         prefix: &str,

@@ -22,8 +22,9 @@ impl<'t> Nearest<'t> {
         }
     }
 
-    /// Remembers `suggestion` if `compared` is the closest match to the typed name so far. The edit distance may be one
-    /// for every four characters, with a minimum of 1 and a maximum of 3.
+    /// Remembers `suggestion` if `compared` is the closest match so far to the name that the user typed. A match may
+    /// differ by one edit for every four characters of the typed name, but one edit is always allowed, and never more
+    /// than three.
     pub(super) fn offer(&self, compared: &str, suggestion: impl FnOnce() -> String) {
         let allowed = (self.typed.len() / 4).clamp(1, 3);
         if self.typed.len().abs_diff(compared.len()) > allowed {
@@ -77,7 +78,7 @@ impl Reader<'_> {
                 return Ok(Some(variant));
             }
         }
-        // For a pattern such as `shpo/*`, only the namespace can be compared.
+        // For a pattern such as `shpo/*`, compare only the namespace before `/*` with the existing names.
         let (literal, rest) = trimmed.split_at(trimmed.find("/*").unwrap_or(trimmed.len()));
         let nearest = Nearest::to(literal);
         self.repositories("", None, 1, |name| {

@@ -1,4 +1,4 @@
-//! Converts a typed name to a user, robot or group, and matches principals against a filter.
+//! Converts a name that somebody has typed to a user, robot or group, and matches principals against a filter.
 
 use std::collections::BTreeSet;
 
@@ -57,7 +57,7 @@ impl Reader<'_> {
         Ok(known)
     }
 
-    /// Returns true if `text` is better read as a user, robot or group than as a repository.
+    /// Returns true if `text` is more likely to name a user, robot or group than a repository.
     pub(super) fn is_subject(&self, text: &str) -> Result<bool> {
         let text = text.trim();
         Ok(if Subject::parse(text).is_ok() {
@@ -66,12 +66,14 @@ impl Reader<'_> {
             false
         } else {
             self.known_subjects()?.contains(&self.subject(text)?.name)
-                // An auditor may ask about repositories that it cannot list.
+                // If no visible repository has this name, treat it as a subject. This does not apply to an auditor, who
+                // may ask about repositories that they cannot list.
                 || !(self.caller.is_auditor() || self.has_repository(&text.to_lowercase())?)
         })
     }
 
-    /// Interprets a name without a prefix such as `user:` as a user, unless only a robot or a group has that name.
+    /// Parses `text` as a subject. A name without a prefix such as `user:` means a user, unless a robot or group has
+    /// that name and no known user has it.
     pub(super) fn subject(&self, text: &str) -> Result<NameReading> {
         let text = text.trim();
         if let Ok(subject) = Subject::parse(text) {
@@ -85,9 +87,10 @@ impl Reader<'_> {
         let Some(other) = others.iter().find(|other| known.contains(*other)) else {
             return Ok(reading(user, None));
         };
-        // An owner cannot list users, so a local user is looked up separately.
+        // `known` lacks the local users if the caller is an owner, because owners cannot list users. So also look up
+        // the user directly.
         if known.contains(&user.to_string()) || user.created(self.view)?.is_some() {
-            let note = format!("{text} is read as {user}; write {other} if you mean that");
+            let note = format!("{text} is read as {user}; if you mean the robot or group of that name, write {other}");
             return Ok(reading(user, Some(note)));
         }
         Ok(reading(other, Some(format!("{text} is read as {other}"))))
@@ -110,7 +113,7 @@ impl Reader<'_> {
                 "{subject} has no local members, and the logs record only accounts; filter by a user or robot instead"
             ),
             all if all > MEMBERS_MAX => {
-                format!("{subject} is read as only the first {MEMBERS_MAX} of its {all} members")
+                format!("{subject} has {all} members, but the filter uses only the first {MEMBERS_MAX}")
             }
             all => format!(
                 "{subject} is read as its {}",

@@ -1,4 +1,5 @@
-//! Finds the tags whose pulls a new block refuses, and those that lifting a block allows again.
+//! Finds the tags that a new block prevents from being pulled, and the tags that can be pulled again after a block is
+//! lifted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,8 @@ pub(super) fn changed(change: &ChangeResources) -> impl Iterator<Item = &str> {
     blocks.map(|(_, name)| name.as_str())
 }
 
-/// Returns the tags whose images contain a digest of one of the changed blocks, each with the image's digest.
+/// Returns the tags that the changed blocks may affect, each with the digest of its image. A tag is included if its
+/// image is or contains one of the blocked manifests.
 fn candidates(
     [view, after]: [&dyn MetadataView; 2],
     change: &ChangeResources,
@@ -76,7 +78,8 @@ pub(super) fn note_blocks(
     }
     let (before, now) = (Blocked::load(view)?, Blocked::load(after)?);
     let mut tags = Vec::from_iter(candidates([view, after], change)?);
-    // A plan lists a limited number of tags. Those of other images come first, because the caller may not expect them.
+    // A plan lists only a limited number of tags. Put the tags of images that are affected indirectly first, because
+    // the caller may not expect them.
     tags.sort_by_key(|(_, digest)| roots.contains(digest));
     let (mut others, mut example, mut refused_in) = (0_u64, None, BTreeSet::new());
     for ((name, tag), digest) in tags {

@@ -33,8 +33,8 @@ pub(super) struct Expiry<'a> {
     written_sets: BTreeSet<&'a str>,
     /// The conflicts that exist after the change, each with the image that is most at risk.
     conflicts: BTreeMap<Conflict, (Risk, String)>,
-    /// The tags and manifests that the next retention run deletes, in repositories where this may leave a platform
-    /// manifest without its signed index.
+    /// The tags and manifests that the next retention run will delete. They are only collected for repositories where
+    /// the run may delete a signed index but keep one of its platform manifests.
     unsigning: Vec<(RepositoryName, Reference)>,
 }
 
@@ -54,8 +54,8 @@ impl<'a> Expiry<'a> {
         }
     }
 
-    /// Adds the effects in one repository. The next retention run is simulated only if it may override an image set, or
-    /// if the repository requires signatures.
+    /// Adds the effects of the change on one repository. The next retention run is simulated only if a retention rule
+    /// may override an image set, or if the repository requires signatures.
     pub(super) fn add(&mut self, name: &RepositoryName) -> Result<()> {
         let [view, after] = self.states;
         let known = retention::overruled(view, name)?;
@@ -135,9 +135,9 @@ impl<'a> Expiry<'a> {
     /// Reports the conflicts between image sets and retention rules, and returns the pulls that the next retention run
     /// may break.
     ///
-    /// A conflict that existed before the change is only a note, unless an image is due for deletion and the change
-    /// either causes that or writes the image set. Otherwise a set that is updated daily could never be applied with
-    /// `--strict`.
+    /// A new conflict is a warning. A conflict that existed before the change is usually only a note, because otherwise
+    /// a set that is updated daily could never be applied with `--strict`. It is still a warning if the next run will
+    /// delete an image, and the change either causes that deletion or writes the image set.
     pub(super) fn finish(
         self,
         policies: &Policies,

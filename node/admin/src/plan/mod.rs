@@ -96,8 +96,9 @@ impl Planner {
         }
     }
 
-    /// Adds `more` to the number of effects with this action. Returns true if the plan has room to list the first of
-    /// the new effects, which is the case if fewer than `EFFECTS_MAX` were counted before. The caller does the listing.
+    /// Adds `more` to the number of effects with this action. Returns true if fewer than `EFFECTS_MAX` such effects
+    /// were counted before. The plan then has room for the first of the new effects, and the caller can add it to the
+    /// list.
     pub(crate) fn count(&mut self, action: Action, more: u64) -> bool {
         if more == 0 {
             return false;
@@ -163,8 +164,8 @@ impl Planner {
         }
     }
 
-    /// Adds warnings to the plan. Their text is hashed into the plan's ID, so rewording a warning makes nodes of
-    /// different versions refuse each other's IDs.
+    /// Adds warnings to the plan. The text of each warning is hashed into the plan's ID. If you reword a warning, nodes
+    /// of different versions will therefore reject each other's plan IDs.
     pub(crate) fn warn(&mut self, warnings: impl IntoIterator<Item = String>) {
         for warning in warnings {
             if self.warned.contains(&warning) {
@@ -180,8 +181,8 @@ impl Planner {
         }
     }
 
-    /// Adds a warning without hashing it into the plan's ID. Use it for a warning that a dry run has but the real change
-    /// may not have, so that both get the same ID.
+    /// Adds a warning without hashing it into the plan's ID. Use this method if the warning may appear in a dry run but
+    /// not in the real change, so that both plans get the same ID.
     pub(crate) fn warn_outside_id(&mut self, warning: Option<String>) {
         let hasher = self.hasher.clone();
         self.warn(warning);

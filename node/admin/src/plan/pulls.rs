@@ -59,7 +59,7 @@ struct Touched {
     moved: BTreeSet<Tag>,
     /// The manifests whose signatures or parent indexes have changed. Their child manifests are affected too.
     resigned: BTreeSet<Digest>,
-    /// The manifests that the change adds. They can affect whether the indexes that list them may be pulled.
+    /// The manifests that the change adds. Adding a manifest can change whether an index that lists it may be pulled.
     added: Vec<Digest>,
 }
 
@@ -326,7 +326,8 @@ impl Pulls {
             tokio::task::coop::consume_budget().await;
         }
         warn_of_refused(refused, self.is_forecast, unchecked, planner);
-        // A real release scans its images first, so it does not have this warning even if its dry run did.
+        // Keep this warning out of the plan's ID. A real release scans its images first, so it does not get the warning
+        // even if its dry run did.
         planner.warn_outside_id(stale_warning(passed, states[1], deadline).await);
         if is_late {
             // After a timeout, leave the results out of the plan's ID. The number of finished checks varies between
@@ -390,7 +391,7 @@ async fn stale_warning(passed: Vec<&Check>, after: &Policies, deadline: Instant)
 
 impl Check {
     /// Returns the image's name for a warning. If a tag is refused because its image lost a signature, the name
-    /// includes the digest, which the user must sign again.
+    /// includes the digest, so that the user knows which digest to sign again.
     fn example(&self, is_trial: bool) -> String {
         let image = image(&self.repository.name, &self.reference);
         if is_trial && self.reference.tag().is_some() && self.before == Some(self.after) {

@@ -55,7 +55,7 @@ pub(super) fn note_quota(
     Ok(())
 }
 
-/// Adds a warning for each quota on the repositories `names` that becomes full through the change.
+/// Adds a warning for each quota that covers one of the repositories in `names` and becomes full because of the change.
 pub(crate) fn note_filled_quotas(
     [view, after]: [&dyn MetadataView; 2],
     names: BTreeSet<&RepositoryName>,

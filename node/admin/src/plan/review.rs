@@ -91,7 +91,8 @@ impl Review {
         }
     }
 
-    /// Lets a web form that computes no plan make its change. Returns an error if the caller requested a dry run.
+    /// Allows a change to proceed without a plan, for web forms that do not compute a plan. Returns an error if the
+    /// caller requested a dry run.
     pub fn proceed_without_plan(&self) -> Result<()> {
         if self.options.dry_run {
             return Err(Invalid("this form has no preview".to_owned()).into());

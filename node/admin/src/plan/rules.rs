@@ -80,7 +80,8 @@ struct Touched {
 /// Adds the effects of changed rules to the plan. Returns two sets of pulls to check: those affected immediately, and
 /// those affected after the next retention run.
 ///
-/// Only a preview lists that run's deletions, because computing them is as slow as a retention dry run.
+/// The deletions of the next retention run are listed only if `is_preview` is true, because computing them is as slow
+/// as a retention dry run.
 pub(crate) fn note_rules(
     view: &dyn MetadataView,
     (governance, caller): (&Governance, &Principal),
@@ -147,7 +148,8 @@ fn touched(
             query::matching_repositories(view, &[pattern], None, usize::MAX)?
         };
         if exists && kind != ImageSets::NAME {
-            // A rule for a new team is set before the first push. A grant on the same pattern shows that it is no typo.
+            // A rule for a new team matches no repository until the team's first push. If a grant has the same pattern
+            // as the rule, assume that the pattern is not a typo.
             if names.is_empty() && granted.is_none() {
                 granted = Some(granted_patterns(after)?);
             }
@@ -172,7 +174,7 @@ fn touched(
     Ok(touched)
 }
 
-/// Returns the patterns of the grants that end in `/*`, as those of a team do.
+/// Returns the repository patterns of all grants, keeping only patterns that end in `/*`, as a team's patterns do.
 fn granted_patterns(view: &dyn MetadataView) -> Result<BTreeSet<String>> {
     let patterns = resource::select::<Grants, _>(view, None, usize::MAX, |grant| {
         Some(grant.body.repositories).filter(|pattern| pattern.ends_with("/*"))
@@ -218,7 +220,8 @@ fn note_unmatched(
     };
     for (position, phrase) in phrases.into_iter().enumerate() {
         let text = format!("the {kind} rule {rule} {phrase}");
-        // If the rule covers no repository, the first phrase says so.
+        // If the rule covers no repository, the phrase at position 0 reports that. It is only a note if the rule was
+        // expected to cover nothing yet.
         if known.contains(&phrase) || (is_expected_empty && position == 0) {
             planner.note([text]);
         } else {

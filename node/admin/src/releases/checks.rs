@@ -1,4 +1,5 @@
-//! Checks that a release promotes no image that a block, a scan rule or a signature rule refuses.
+//! Checks the images that a release promotes, and stops the release if a block, a scan rule or a signature rule refuses
+//! any of them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,8 +11,8 @@ use super::Promoted;
 use crate::plan::Planner;
 use crate::{AdminError, Governance, Result};
 
-/// How long one request waits for scans. It stays below the timeouts of clients and load balancers, and `clusterctl` repeats
-/// the request.
+/// How long one request waits for scans. This is shorter than the timeouts of clients and load balancers. If a scan
+/// takes longer, `clusterctl` repeats the request.
 const SCAN_WAIT: Duration = Duration::from_secs(15);
 const SCAN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -21,8 +22,8 @@ impl Governance {
             .look(|view| Ok(policy::Rules::load(view, name)?.block_findings()))
     }
 
-    /// Requests a scan of each released image that a blocking scan rule covers and whose result is stale or missing, and
-    /// waits for those scans. Returns a warning for each scan that fails.
+    /// Scans each released image that is covered by a blocking scan rule and has a stale or missing scan result. Waits
+    /// for those scans, and returns a warning for each scan that fails.
     pub(super) async fn scan_first(
         &self,
         released: &[(RepositoryName, Digest, RepositoryName)],
@@ -80,8 +81,8 @@ impl Governance {
 
     /// Fails if the scan or signature rules of a source repository refuse any manifest that the release copies.
     ///
-    /// The check uses the planned digests, because a source tag may move. It covers every manifest, because a refused
-    /// image may be attached to an accepted one.
+    /// The check uses the digests from the plan, because a source tag may have moved since. Every manifest is checked,
+    /// because an image that the rules refuse may be attached to an image that they accept.
     pub(super) async fn check_pull_rules(&self, mut promoted: Vec<Promoted>) -> Result<()> {
         // Check the source images before their attachments, because their errors are the most useful.
         promoted.sort_by_key(|one| one.digest != one.root);

@@ -27,8 +27,8 @@ fn try_out(
     let mut response = try_on(&mut state, Command::Publish(publish.clone()))?;
     let needs_copies = lacks_copies(&response);
     if needs_copies {
-        // Simulate again without the blobs. The missing replicas are created after the review, and do not affect the
-        // plan.
+        // Some blobs have too few replicas, so simulate the entry again without its blobs. The missing replicas are
+        // created after the review, and do not affect the plan.
         let mut bare = publish.clone();
         bare.manifests
             .iter_mut()

@@ -67,7 +67,8 @@ impl Governance {
         Ok(())
     }
 
-    /// Completes a target that names only a repository or only a tag.
+    /// Returns the target repository and tag. If the request gives only one of the two, the other is taken from the
+    /// source.
     fn target_of(
         &self,
         principal: &Principal,

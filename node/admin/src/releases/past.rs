@@ -121,8 +121,8 @@ impl Past {
         });
     }
 
-    /// Returns true if no tag existed at the target time, and the rewind would delete tags or do nothing. The cause is
-    /// probably a mistyped pattern or year, which must not delete every tag.
+    /// Returns true if no tag existed at the target time, and the rewind would delete tags or do nothing. The user has
+    /// then probably mistyped the pattern or the year, and such a mistake must not delete every tag.
     pub(super) fn is_implausible(&self) -> bool {
         !self.had_tags
             && (!self.tags.is_empty()
@@ -319,8 +319,8 @@ impl Past {
             .map(drop)
     }
 
-    /// Adds one repository's tag moves and manifest restores to the plan. `staying` lists the images that keep a tag
-    /// which cannot be rewound.
+    /// Adds one repository's tag moves and manifest restores to the plan. `staying` lists the images that remain tagged
+    /// because their tag cannot be rewound.
     ///
     /// Returns the digests that will be restored or that were reported as too old to restore.
     fn add(
@@ -394,9 +394,9 @@ impl Past {
     }
 }
 
-/// Returns true if the tag only gained signatures, for an image that already existed at the target time. Such a tag is
-/// not rewound, because a signature rule may now require those signatures. Later referrers are kept for the same
-/// reason.
+/// Returns true if this is the signature tag of an image that already existed at the target time, and signatures have
+/// only been added to it since then. Such a tag is not rewound, because a signature rule may now require the new
+/// signatures. Referrers that were added after the target time are kept for the same reason.
 fn only_adds_signatures(
     view: &dyn MetadataView,
     name: &RepositoryName,

@@ -39,7 +39,7 @@ fn targets(release: &Release) -> Vec<&str> {
     }
 }
 
-/// Fills in the author, the time and the team.
+/// Returns `release` with its principal, time and team filled in.
 pub(super) fn complete(
     view: &dyn MetadataView,
     principal: &Principal,

@@ -41,7 +41,8 @@ fn parse_time(text: &str, now_ms: u64) -> Result<u64> {
             shown(now_ms)
         ),
         None => match input::period(text.trim_end_matches("ago")) {
-            // `period` rejects the ambiguous unit M (minutes or months), which `duration` accepts. Report that error.
+            // If `duration` accepts the text but `period` does not, the text uses the unit M, which could mean minutes
+            // or months. Report the error from `period`.
             Err(ambiguous) if input::duration(text.trim_end_matches("ago")).is_ok() => {
                 ambiguous.to_string()
             }

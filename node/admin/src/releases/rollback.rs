@@ -59,8 +59,9 @@ impl Governance {
         }
         let rolled_back = self.publish(principal, &name, false, |draft| {
             let stored = records::find(draft.view, principal, &name, team)?;
-            // Skip the immutable tags that the release created, such as a version, so that the other tags can be rolled
-            // back. If there are no other tags, skip nothing, so that the rollback fails with the immutability error.
+            // Skip the immutable tags that the release created, such as a version tag, so that the other tags can be
+            // rolled back. If there are no other tags, skip nothing, so that the rollback fails with the immutability
+            // error.
             let mut lasting = Vec::new();
             for one in lasting_tags(draft.view, &stored.body)? {
                 let (name, tag) = (

@@ -11,8 +11,8 @@ use oci::{Digest, RepositoryName};
 
 use crate::Result;
 
-/// The first audit event of a manifest after the target time of a rewind. A manifest whose first event is a push or a
-/// tag update has no such value.
+/// The first thing that happened to a manifest after the target time of a rewind, according to the audit log. It is
+/// only recorded for a deletion or a restore, not for a push or a tag update.
 pub(super) enum Earliest {
     Deleted(LogIndex),
     Restored,
@@ -95,8 +95,9 @@ pub(super) struct Then<'a> {
 }
 
 impl Then<'_> {
-    /// Returns true if the manifest existed at the target time. `pushed_at` alone is not enough: pushing a deleted
-    /// manifest again updates it, but restoring the manifest does not.
+    /// Returns true if the manifest existed at the target time. `pushed_at` alone cannot decide this. If a deleted
+    /// manifest is pushed again, `pushed_at` is updated, but if the manifest is restored, `pushed_at` keeps its old
+    /// value.
     pub(super) fn had(&self, digest: &Digest, pushed_at: LogIndex) -> bool {
         match self.manifests.and_then(|all| all.get(digest)) {
             Some(Earliest::Restored) => false,

@@ -1,5 +1,5 @@
-//! Finds existing layers against which each new layer could be sent as a binary patch. Candidates are chosen from
-//! metadata only; `clusterctl` then compares their content.
+//! Finds existing layers that could serve as the base of a binary patch for each new layer. The candidates are chosen
+//! from metadata only; `clusterctl` then compares their content.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +66,7 @@ struct Search<'a> {
 }
 
 /// Returns candidate patch bases for the layers in `inventory`. `far` is the content that the destination received from
-/// earlier snapshots of this chain, and therefore under the same signing key.
+/// the earlier snapshots of this chain. All of that content was therefore signed with the same key.
 pub(super) fn find(
     view: &dyn MetadataView,
     inventory: &Inventory,
@@ -148,8 +148,8 @@ fn nearest(layer: &Layer, pools: [&[Layer]; 3]) -> Vec<Digest> {
 }
 
 impl Search<'_> {
-    /// Returns the `count` newest images that are tagged at the destination. Untagged images may have been garbage
-    /// collected there.
+    /// Returns the `count` newest images that are tagged at the destination. Untagged images are left out, because the
+    /// destination may have garbage collected them.
     fn newest(&self, name: &RepositoryName, count: usize) -> Result<Vec<Digest>> {
         let tags = self
             .far

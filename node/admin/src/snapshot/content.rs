@@ -101,8 +101,8 @@ impl<'a> Content<'a> {
         let mut put = prepared.put;
         put.allows_missing_manifests = entry.sparse;
         if entry.sparse && feature_level::is_active(view, SITES_LEVEL)? {
-            // An index with only some of its platforms is always sent with all selected children. Any child not seen so
-            // far was therefore left out on purpose.
+            // If an index is exported with only some of its platforms, the snapshot always includes all the selected
+            // children. A child that has not been seen so far was therefore left out on purpose.
             let children = put.facts.manifests.iter().map(|child| child.digest);
             put.left_out = children
                 .filter(|child| !self.seen.contains(child))
@@ -166,8 +166,8 @@ impl<'a> Content<'a> {
             ))
             .into());
         }
-        // If the archive does not contain the blob, one existing copy is enough. The commit creates the missing
-        // replicas from it.
+        // If the archive does not contain the blob, it is enough that the cluster has one copy. The missing replicas
+        // are created from that copy when the import is committed.
         let has_copies = stored.is_some_and(|stored| match carried {
             Some(_) => {
                 self.topology.acknowledged(rule, &stored.holders).is_met()
@@ -201,7 +201,7 @@ impl<'a> Content<'a> {
 
     /// Returns true if `base` may be used as the base of a patch. A patch copies bytes from its base, so the base must
     /// be intact and in a repository that the signer may access. If a placement rule restricts that repository to
-    /// certain regions, it must be `rule`.
+    /// certain regions, that placement rule must be the same as `rule`.
     fn is_usable_base(&self, view: &dyn MetadataView, base: &Digest, rule: RuleId) -> Result<bool> {
         let is_open = |name: &RepositoryName| {
             self.scope.has_repository(name)
@@ -247,7 +247,8 @@ impl Snapshots {
     }
 }
 
-/// Returns the `damaged` blobs that should be uploaded again, which are those still linked by a repository in `scope`.
+/// Returns the blobs in `damaged` that should be uploaded again. A blob is included if a repository in `scope` still
+/// links it.
 pub(super) fn repairs(
     view: &dyn MetadataView,
     damaged: BTreeSet<Digest>,

@@ -44,7 +44,7 @@ impl Notes {
             ),
             (
                 &self.lacking_platforms,
-                "the source lacks selected platforms in these repositories",
+                "the source lacks some of the selected platforms in these repositories",
             ),
             (
                 &self.unsent_removals,
@@ -82,9 +82,10 @@ pub(super) struct Cut<'a> {
     next: State,
     repositories: Vec<Repository>,
     files: BTreeMap<Digest, u64>,
-    /// The blobs of manifests that the destination has reported as missing. The destination may lack these blobs too,
-    /// but cannot name them without the manifests. They are sent again, unless they are also in `certain` because the
-    /// destination has another manifest that references them.
+    /// The blobs that belong to manifests which the destination has reported as missing. The destination may lack these
+    /// blobs too, but without the manifests it does not know their digests. The blobs are therefore sent again. A blob
+    /// is not sent if it is also in `certain`, which means that the destination has another manifest that references
+    /// it.
     doubtful: BTreeSet<Digest>,
     certain: BTreeSet<Digest>,
 }
@@ -195,8 +196,8 @@ impl<'a> Cut<'a> {
         let untagged = removals::untagged(self.view, &changes, &selected)?;
         let repeated = self.children_of_sparse(before, &selected, &changes);
         for digest in &selected.order {
-            // In snapshot format 1, deleting an image's last tag also prunes the image. To keep the image, its manifest
-            // must be listed again.
+            // In snapshot format 1, deleting an image's last tag also prunes the image at the destination. If the image
+            // should be kept, the snapshot must list its manifest again.
             let is_known = before.has(digest)
                 && !repeated.contains(digest)
                 && (self.reads_format_2 || !untagged.contains(digest));
@@ -256,8 +257,9 @@ impl<'a> Cut<'a> {
         Ok(())
     }
 
-    /// Returns the children of the sparse indexes (those with only some platforms selected) that this snapshot sends or
-    /// tags. The children are sent again, because the destination cannot otherwise tell which of them were selected.
+    /// Returns the children of each sparse index that this snapshot sends or tags. An index is sparse if only some of
+    /// its platforms are selected. Its children are sent again, because the destination cannot otherwise tell which of
+    /// them were selected.
     fn children_of_sparse(
         &self,
         before: &Held,
@@ -356,16 +358,17 @@ impl<'a> Cut<'a> {
                     from: *from,
                 });
             } else if before.tags.contains_key(tag) && self.images.is_none() {
-                // Image sets are excluded here. An image that leaves the set may be pruned at the destination, so it
-                // must be sent again if it returns.
+                // When an image set is exported, a tag that is no longer selected is not recorded as kept. The
+                // destination may prune an image that leaves the set, so the image must be sent again if it returns to
+                // the set.
                 kept.push((tag.clone(), *from));
             }
         }
         Ok(kept)
     }
 
-    /// Adds a manifest and its blobs to the snapshot, as far as the destination lacks them. Returns the manifest's
-    /// inventory entry, or `None` if the manifest is not sent.
+    /// Adds a manifest and its blobs to the snapshot, skipping the ones that the destination already has. Returns the
+    /// manifest's inventory entry, or `None` if the manifest is not sent.
     fn manifest(
         &mut self,
         digest: &Digest,
@@ -374,8 +377,8 @@ impl<'a> Cut<'a> {
     ) -> Result<Option<ManifestEntry>> {
         let (record, references) = &selected.manifests[digest];
         let is_missing = self.missing.contains(digest);
-        // A known manifest is also sent if one of its blobs is sent again, because the destination only checks the
-        // blobs of listed manifests.
+        // Even if the destination already has the manifest, send it again whenever one of its blobs is sent again. The
+        // destination only checks the blobs of manifests that the snapshot lists.
         let mut is_carried = !is_known || is_missing;
         for blob in &references.blobs {
             self.next.blobs.insert(*blob);
@@ -458,7 +461,8 @@ pub(super) fn check_residency(view: &dyn MetadataView, inventory: &Inventory) ->
             .filter(|terms| !terms.regions.is_empty())
         {
             return Err(AdminError::Precondition(format!(
-                "a placement rule confines {name} to {}; leave it out with --repos, or use --ignore-residency",
+                "a placement rule confines {name} to {}; leave that repository out with --repos, or use \
+                 --ignore-residency",
                 terms.regions.join(", ")
             )));
         }

@@ -1,7 +1,8 @@
-//! Decides which exports keep the stored state that a delta needs as its base.
+//! Decides for which exports the cluster keeps the stored state. A delta can only be based on an export whose state is
+//! kept.
 //!
-//! A chain is a full export and the deltas that follow it. Each site that receives snapshots usually has its own chain,
-//! so each chain keeps its newest exports however many exports other chains have.
+//! A chain is a full export and the deltas that follow it. Each site that receives snapshots usually has its own chain.
+//! Each chain therefore keeps its newest exports, regardless of how many exports the other chains have.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -9,7 +10,7 @@ use proto::resource::SnapshotRecord;
 
 use super::RECORDS_MAX;
 
-/// The number of the newest exports that are kept whatever chain they belong to.
+/// This many of the newest exports are kept, regardless of the chain that they belong to.
 const NEWEST_OVERALL: usize = 50;
 /// The number of newest exports that are kept on each branch of a chain.
 const NEWEST_OF_CHAIN: usize = 5;
@@ -17,18 +18,18 @@ const BYTES_MAX: u64 = 256 << 20;
 /// The maximum number of unfinished exports to keep. Older unfinished exports are considered abandoned.
 const UNFINISHED_MAX: usize = 10;
 
-/// A group of exports. The size limit is allocated to the groups round-robin.
+/// A group of exports. The groups take turns to keep one export each, until the stored states reach `BYTES_MAX`.
 #[derive(PartialEq, Eq, Hash)]
 enum Group<'a> {
     /// A chain with deltas, named by the ID of its oldest known export.
     Chain(&'a str),
-    /// The full exports of one selection that no delta follows. They form one group, so that a job which exports in full
-    /// every hour cannot crowd out the chains.
+    /// The full exports that have the same selection and are not the base of any delta. They form one group, so that a
+    /// job that makes a full export every hour cannot crowd out the chains.
     Full(&'a [String], &'a [String], &'a str),
 }
 
-/// Returns each export's group, and the number of deltas from the export to the nearest export that no delta is based on.
-/// `exports` must be ordered newest first.
+/// Returns each export's group, and its distance from the end of its chain. The distance is the number of deltas up to
+/// the nearest export that is not the base of any delta. `exports` must be ordered newest first.
 fn positions<'a>(exports: &[&'a SnapshotRecord]) -> Vec<(Group<'a>, usize)> {
     let mut roots = HashMap::<&str, &str>::new();
     for export in exports.iter().rev() {
@@ -69,9 +70,11 @@ pub(super) fn kept<'a>(
             .state_bytes
             .filter(|_| is_near_end || age < NEWEST_OVERALL)
         {
-            // Under the size limit, each group gets its newest export before any group gets its second.
+            // If the size limit does not allow keeping everything, each group keeps its newest export before any group
+            // keeps its second newest.
             let turn = turns.entry((group, is_near_end)).or_default();
-            // The base of the newest delta comes second, because the next delta needs it if the receipt is late.
+            // The base of the newest delta takes its group's second turn at the latest. If the receipt for the newest
+            // delta arrives late, the next delta must use the same base.
             let is_latest_base = finished
                 .first()
                 .is_some_and(|newest| newest.base == export.id);

@@ -83,8 +83,8 @@ impl Snapshots {
     /// Checks an import and returns a report. If `options.commit` is set and nothing blocks the import, also commits
     /// it.
     ///
-    /// `input` yields the inventory's JSON and a stream of the manifest bodies in the inventory's order. It is not
-    /// awaited while another import or export runs on this node.
+    /// `input` yields the inventory's JSON and a stream of the manifest bodies in the inventory's order. `input` is
+    /// only awaited once no other import or export is running on this node.
     pub async fn import(
         &self,
         principal: &Principal,
@@ -236,8 +236,8 @@ impl Snapshots {
         let status = if content.missing.is_empty() {
             obstacle.unwrap_or(ImportStatus::Ready)
         } else {
-            // The next delta will use the same base, so it must again include the content that this snapshot was
-            // resending.
+            // This import fails, so the next delta will use the same base as this snapshot. Report the content that
+            // this snapshot was resending as missing too, so that the next delta includes it again.
             content.missing.extend(&job.inventory.resent);
             ImportStatus::ContentMissing
         };

@@ -202,8 +202,9 @@ impl PrunePlan<'_> {
             .collect())
     }
 
-    /// Returns true if the manifest is a referrer of an image that exists here but is not in this full snapshot.
-    /// Someone else may have stored that image, so the snapshot is no evidence that the referrer was deleted.
+    /// Returns true if the manifest is a referrer, and its subject is an image that exists in this cluster but is not
+    /// in this full snapshot. Someone else may have stored that image, so the referrer's absence from the snapshot does
+    /// not show that the source deleted it.
     fn signs_local_image(
         &self,
         name: &RepositoryName,
@@ -230,8 +231,8 @@ impl PrunePlan<'_> {
         Ok(event::principal_at(self.view, record.pushed_at)?.map(|writer| writer == self.subject))
     }
 
-    /// Returns true if someone other than this signer stored the manifest. Signatures copied by a sync rule or the
-    /// cache do not count, so they are pruned like imported ones when the source deletes them.
+    /// Returns true if someone other than this signer stored the manifest. Returns false for a signature that a sync
+    /// rule or the cache copied. Such a signature is pruned like an imported one when the source deletes it.
     fn is_local(&self, name: &RepositoryName, digest: &Digest) -> Result<bool> {
         let Some(record) = query::manifest(self.view, name, digest)? else {
             return Ok(false);

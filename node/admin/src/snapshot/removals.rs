@@ -11,7 +11,8 @@ use super::select::Selected;
 use super::state::Held;
 use crate::Result;
 
-/// Returns the manifests that lost their last selected tag, and their children as far as this cluster still knows them.
+/// Returns the manifests that lost their last selected tag. Their child manifests are included if this cluster still
+/// knows them.
 pub(super) fn untagged(
     view: &dyn MetadataView,
     changes: &Repository,
@@ -34,8 +35,8 @@ pub(super) fn untagged(
     Ok(found)
 }
 
-/// Returns the manifests that were sent to the destination earlier and have since been deleted at the source. Records
-/// in `after` the unselected manifests that a later delta may have to remove.
+/// Returns the manifests that were sent to the destination earlier and have since been deleted at the source. Manifests
+/// that still exist but are no longer selected are recorded in `after`, because a later delta may have to remove them.
 pub(super) fn track(
     view: &dyn MetadataView,
     changes: &Repository,
@@ -54,8 +55,9 @@ pub(super) fn track(
             removed.push(*digest);
         }
     }
-    // The destination may keep an image that the source deleted, and then needs its signatures. Mark them as orphans,
-    // so that their garbage collection at the source is not exported as a deletion.
+    // The destination may keep an image that the source deleted, and then still needs the image's signatures. Mark
+    // those signatures as orphans. When the source later garbage collects an orphan, that is not exported as a
+    // deletion.
     for digest in &removed {
         after
             .orphans

@@ -129,8 +129,8 @@ impl Importer<'_> {
         Ok(import)
     }
 
-    /// Returns true if this set already imported the tag with this digest, and a later import by the same signer moved
-    /// the tag. A delta that does not list the tag must then leave it alone.
+    /// Returns true if this image set already imported the tag with this digest, and a later import by the same signer
+    /// moved the tag to another digest. In that case, a delta that does not list the tag must not change the tag.
     fn has_moved_on(&self, set: &str, image: &SetImage, tag: &Tag) -> Result<bool> {
         let member = resource::get::<Members>(self.view, &imageset::member_name(set, &image.name))?;
         let last =
@@ -349,8 +349,8 @@ impl Importer<'_> {
 }
 
 impl Snapshots {
-    /// Adds the set's new members before the import's tags are committed. The previous members stay protected from
-    /// deletion in case the commit fails, unless their tags are being pruned.
+    /// Adds the set's new members before the import's tags are committed. The commit may still fail, so the previous
+    /// members stay protected from deletion. The exception is a member whose tag is being pruned.
     pub(super) async fn stage_set(&self, import: &SetImport, verdict: &Verdict) -> Result<()> {
         let subject = verdict.subject();
         if self

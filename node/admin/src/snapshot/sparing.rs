@@ -76,8 +76,8 @@ impl<'a> Selector<'a> {
         };
         let digest = match reference {
             Reference::Tag(tag) => query::tag(self.view, name, tag)?.map(|record| record.digest),
-            // A manifest that keeps a tag needs no record of its own, because it is pruned or kept together with that
-            // tag.
+            // If the manifest still has a tag after the import, it needs no record of its own, because it is pruned or
+            // kept together with that tag.
             Reference::Digest(digest)
                 if !browse::tags_of(self.view, name, digest, usize::MAX)?
                     .into_iter()
@@ -98,8 +98,8 @@ impl<'a> Selector<'a> {
         )?)
     }
 
-    /// Returns records that mark images as also selected by this import, if someone else has already stored them here.
-    /// `changes` must be sorted.
+    /// Finds the snapshot's images that someone else has already stored in this cluster, and returns records that mark
+    /// them as also selected by this import. `changes` must be sorted.
     pub(super) fn confirm(
         &self,
         inventory: &Inventory,
@@ -122,9 +122,9 @@ impl<'a> Selector<'a> {
                     Ok(_) => None,
                 });
             }
-            // Records for untagged manifests are only needed where an image set is involved, because only a set prunes
-            // manifests that the source still has. A pattern-based import selects such manifests only if it has no tag
-            // filter.
+            // Untagged manifests only need records if an image set is involved, because only the import of a set prunes
+            // manifests that the source still has. A pattern-based import selects untagged manifests only if it has no
+            // tag filter.
             let sets = Keepers::of(view, &name)?;
             if !is_set && (sets.is_empty() || !inventory.selection.tags.is_empty()) {
                 continue;

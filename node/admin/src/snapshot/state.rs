@@ -41,11 +41,11 @@ pub(super) struct Held {
     /// The manifests of unselected platforms. They are remembered so that they stay excluded after their index is
     /// deleted.
     pub(super) left_out: BTreeSet<Digest>,
-    /// The tags changed by a later export, which the destination may or may not have imported. Each has one of its
-    /// possible digests. This field is not persisted.
+    /// The tags that a later export changed. It is unknown whether the destination has imported that export, so the
+    /// value is only one of the digests that the tag may have there. This field is not persisted.
     pub(super) unsure_tags: BTreeMap<Tag, Digest>,
-    /// The manifests dropped by a later export, which the destination may or may not have imported. This field is not
-    /// persisted.
+    /// The manifests that a later export dropped. It is unknown whether the destination has imported that export. This
+    /// field is not persisted.
     pub(super) unsure_manifests: BTreeSet<Digest>,
 }
 
@@ -72,7 +72,7 @@ impl State {
                 && chain.contains(&record.base)
                 && selection_of(&record) == *selection
             {
-                // If the delta's state has expired, it may have dropped anything.
+                // If the stored state of this later delta has expired, assume that the delta dropped everything.
                 state.allow_for(match record.state_bytes {
                     Some(_) => State::load(view, &record.id)?,
                     None => State::default(),
@@ -86,8 +86,8 @@ impl State {
         Ok(state)
     }
 
-    /// Marks as uncertain the tags that have moved since the base and then moved back. Another export may have sent
-    /// their intermediate digest to the destination.
+    /// Finds the tags that have moved since the base and then moved back, and marks them as uncertain. Another export
+    /// may have sent the intermediate digest of such a tag to the destination.
     fn allow_for_other_sets(&mut self, view: &dyn MetadataView, base: &str) -> Result<()> {
         let cut_at =
             resource::get::<Exports>(view, base)?.map_or(0, |stored| stored.body.source_revision);
@@ -104,8 +104,8 @@ impl State {
     }
 
     fn allow_for(&mut self, mut later: State) {
-        // The destination may have pruned and collected the blobs that the later export dropped. They are sent again if
-        // they are needed, and are not used as patch bases.
+        // If the later export dropped a blob, the destination may have pruned and garbage collected it. Forget such
+        // blobs, so that they are sent again if they are needed, and are not used as patch bases.
         self.blobs.retain(|blob| later.blobs.contains(blob));
         for name in later.repositories.keys() {
             self.repositories.entry(name.clone()).or_default();

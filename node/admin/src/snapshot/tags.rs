@@ -122,8 +122,8 @@ impl TagPlan<'_> {
                 .is_ok();
             let is_attached =
                 airgap::attached_to(&tag).is_some_and(|subject| inventory.file(&subject).is_some());
-            // Keep the signature tag of a platform that the export excluded. It is absent because it was not selected,
-            // not because it was deleted.
+            // Keep the signature tag of a platform that the export excluded. The snapshot lacks this tag because the
+            // platform was not selected, not because the source deleted the tag.
             if is_sparse
                 && !is_attached
                 && let Some(subject) = airgap::attached_to(&tag)

@@ -96,7 +96,8 @@ pub(super) fn trusted(view: &dyn MetadataView, key: &PublicKey) -> Result<(Strin
     match keys.find(|stored| kinds::public_key(&stored.body).as_ref() == Some(key)) {
         Some(stored) => Ok((stored.name, kinds::scope_of(&stored.body))),
         None => Err(AdminError::Precondition(format!(
-            "the snapshot is signed by the unknown key {}; if it is yours, add it with `clusterctl snapshot trust add`",
+            "the snapshot is signed by the unknown key {}; if this key is yours, add it with \
+             `clusterctl snapshot trust add`",
             key.fingerprint()
         ))),
     }
@@ -141,8 +142,8 @@ impl Job {
             history.partition(|record| record.maps == maps);
         self.place(view, &history, &otherwise, &mut verdict)?;
         let has_new_set = self.set.as_ref().is_some_and(|set| set.is_new);
-        // Importing the latest snapshot again can apply the deletions and conflicting tags that the first import
-        // skipped.
+        // The latest snapshot may be imported again with other options, to apply the deletions or overwrite the
+        // conflicting tags that the first import skipped.
         let is_completed = verdict.standing == Standing::AlreadyImported
             && verdict.previous.as_ref() == Some(&self.inventory.id)
             && (self.prune || self.on_conflict == OnConflict::Overwrite || has_new_set);
@@ -172,8 +173,8 @@ impl Job {
         Ok(verdict)
     }
 
-    /// Returns the local repositories that a full snapshot may prune. A repository that the snapshot does not list is
-    /// excluded if it may come from an import with a different `--map`.
+    /// Returns the local repositories that a full snapshot may prune. If the snapshot does not list a repository, and
+    /// an import with a different `--map` may have created that repository, it is left out.
     fn covered(
         &self,
         view: &dyn MetadataView,
@@ -378,7 +379,8 @@ impl Job {
         if let Some(at) = history.iter().rposition(|record| record.id == *base) {
             verdict.previous = Some(base.clone());
             match history[at + 1..].iter().rfind(is_alike) {
-                // An older snapshot was imported after the base, so the cluster no longer has the base's state.
+                // After the base was imported, an even older snapshot was imported. The cluster is therefore no longer
+                // in the state that the delta builds on.
                 Some(last)
                     if last.source_cluster == history[at].source_cluster
                         && last.source_revision < history[at].source_revision =>
@@ -422,8 +424,8 @@ impl Job {
         Ok(())
     }
 
-    /// Rejects a snapshot that would change tags which a newer, already imported snapshot of the same signer covers.
-    /// Snapshots whose selections do not overlap can be imported in any order.
+    /// Rejects a snapshot if a newer snapshot of the same signer has already been imported, and the older one would
+    /// change tags that the newer one covers. Snapshots whose selections do not overlap can be imported in any order.
     fn check_replay(
         &self,
         view: &dyn MetadataView,
@@ -456,8 +458,9 @@ impl Job {
                 .repositories
                 .iter()
                 .filter(|repository| map == self.map && covered.has_repository(&repository.name));
-            // An older snapshot of the same selection is rejected regardless of its content. It could bring back a
-            // deleted referrer, and even an empty one would be recorded as a rollback.
+            // If the newer snapshot has the same selection, the older one is rejected regardless of its content. The
+            // older snapshot could bring back a deleted referrer, and even if it were empty, its import would be
+            // recorded as a rollback.
             let is_superseded = covered == inventory.selection && map == self.map;
             let mut listed = listed.flat_map(|repository| {
                 let deleted = repository.deleted.iter().map(|tag| &tag.name);
@@ -468,7 +471,8 @@ impl Job {
                     .iter()
                     .any(|origin| covered.has_repository(origin))
             };
-            // A newer snapshot of a different image set only protects the tags in that set.
+            // If the newer snapshot is of a different image set, it only keeps the older snapshot from moving the tags
+            // in that set.
             let set = set_import::local_name(&record.signer, &covered.imageset);
             let undoes_set =
                 !covered.imageset.is_empty() && self.moves_tag_of(view, &set, changes)?;

@@ -59,10 +59,11 @@ impl Delegated for Grants {
         let (rule, stored) = (Rule::of(grant)?, resource::get::<Grants>(view, name)?);
         if stored.is_none() && rule.subject == Subject::Anonymous && rule.role > Role::Pull {
             return Err(AdminError::Forbidden(
-                "only an administrator can let anonymous do more than pull".to_owned(),
+                "only an administrator can let anonymous clients do more than pull".to_owned(),
             ));
         }
-        // Rate limits apply to each owner separately, so an owner could bypass them by making robots owners too.
+        // Only an administrator may make a robot an owner. Rate limits apply to each owner separately, so an owner
+        // could otherwise bypass the limits by making robots into additional owners.
         if stored.is_none()
             && rule.role == Role::Owner
             && !matches!(rule.subject, Subject::User(_) | Subject::Group(_))

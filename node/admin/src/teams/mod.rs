@@ -214,9 +214,9 @@ impl Authority {
         self.owns(K::scope(&stored.name, &stored.body).unwrap_or_default())
     }
 
-    /// Returns true if the caller manages the resource and counts as its creator. Any administrator counts as the
-    /// creator of what administrators created, and likewise for owners. A team's robots count as created by owners, and
-    /// imported resources by nobody.
+    /// Returns true if the caller manages the resource and counts as its creator. All administrators count as one
+    /// creator, and so do all owners. A resource that belongs to a team, such as a team's robot, counts as created by
+    /// owners. An imported resource has no creator.
     pub(crate) fn has_made<K: Delegated>(&self, stored: &Stored<K::Body>) -> bool {
         let is_owners = K::is_by_owner(&stored.body) || !K::team(&stored.body).is_empty();
         self.manages::<K>(stored) && is_owners != self.is_admin() && !K::is_imported(&stored.body)
@@ -311,7 +311,7 @@ impl Authority {
         })?;
         if held.len() + added > most {
             return Err(AdminError::Precondition(format!(
-                "resource limit reached: a team has at most {} of the kind {}",
+                "resource limit reached: a team can have at most {} resources of the kind {}",
                 K::OWNER_MAX,
                 K::NAME
             )));
@@ -334,8 +334,8 @@ impl Authority {
         self.check_room::<K>(view, count - stored.len())
     }
 
-    /// Returns the owned patterns that are not contained in another owned pattern. Nested patterns do not count,
-    /// because owners can grant those to themselves.
+    /// Returns the owned patterns that are not contained in another owned pattern. Nested patterns are left out,
+    /// because owners can grant themselves any pattern inside one that they own.
     pub(crate) fn outermost(&self) -> impl Iterator<Item = &RepositoryPattern> {
         let is_wider = |outer: &RepositoryPattern, inner: &RepositoryPattern| {
             outer.contains(inner.as_str())
@@ -392,8 +392,8 @@ pub fn name_prefix(team: &str) -> String {
 /// Returns true if an existing grant or exemption for `robot` on `pattern` prevents another team from creating a robot
 /// with that name.
 ///
-/// An administrator's grant always does. An owner's grant only reserves names in the same top-level namespace, where a
-/// sub-team could otherwise obtain its parent team's access.
+/// An administrator's grant always reserves the name. An owner's grant only reserves a name in the same top-level
+/// namespace as `pattern`. Without this, a sub-team could create the robot and so obtain its parent team's access.
 fn reserves(by_owner: bool, pattern: &str, robot: &str) -> bool {
     !by_owner || robot.starts_with(&name_prefix(pattern.split('/').next().unwrap_or_default()))
 }
@@ -413,8 +413,9 @@ fn owner_grants(view: &dyn MetadataView) -> std::result::Result<Vec<(bool, Rule)
     })
 }
 
-/// Returns the teams that have their own resource limits. These are the teams created by administrators, and the widest
-/// owner-created teams outside them, which remain after the original owner's grant is removed.
+/// Returns the teams that have their own resource limits. These include all teams that administrators created. A team
+/// that an owner created is included only if it is not inside another team. This can happen after the grant of the
+/// owner who created the team is removed.
 pub(crate) fn granted_teams(view: &dyn MetadataView) -> std::result::Result<Teams, ViewError> {
     let mut grants = owner_grants(view)?;
     grants.sort_by_cached_key(|(by_owner, rule)| {
