@@ -23,8 +23,8 @@ pub struct Inventory {
     pub source: Source,
     /// The ID of the earlier snapshot on which this delta builds, or `None` for a full snapshot.
     pub base: Option<String>,
-    /// The digests that the importing cluster reported missing, in the receipt from which this delta was made. If the
-    /// import finds more content missing, its next receipt lists these digests again.
+    /// The digests that the importing cluster reported as missing in the receipt from which this delta was made. If
+    /// importing this delta finds that more content is missing, the next receipt lists these digests again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub resent: Vec<Digest>,
     /// The patterns or the image set that selected the images for export.
@@ -39,8 +39,9 @@ pub struct Inventory {
     /// The exported image set. Present if and only if `selection.imageset` is set. Requires snapshot format 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub imageset: Option<crate::ImageSet>,
-    /// The registry host of each upstream whose cached repositories were selected by a pattern, by upstream name. This
-    /// map is stored in `index.json`, because older versions reject unknown fields in the inventory.
+    /// Maps the name of an upstream to its registry host. An upstream is included if a pattern selected some of its
+    /// cached repositories. This map is stored in `index.json`, because older versions reject unknown fields in the
+    /// inventory.
     #[serde(skip)]
     pub upstreams: BTreeMap<String, String>,
 }
@@ -96,8 +97,8 @@ pub struct ManifestEntry {
     /// True for an index of which some child manifests were left out, or are absent from the exporting cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sparse: bool,
-    /// True if the manifest is sent again only because one of its blobs was lost. An importing cluster that has deleted
-    /// the manifest ignores it. Requires snapshot format 2.
+    /// True if the manifest is sent again only because one of its blobs was lost. If the importing cluster has deleted
+    /// the manifest, it ignores this entry. Requires snapshot format 2.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub repair: bool,
 }

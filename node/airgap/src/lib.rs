@@ -51,7 +51,7 @@ pub enum FormatError {
         of: &'static str,
     },
     /// The signature does not match the signed content.
-    #[error("the snapshot's signature is invalid: it was damaged or altered")]
+    #[error("the snapshot's signature is invalid: the snapshot was damaged or altered")]
     BadSignature,
 }
 

@@ -32,7 +32,8 @@ impl Selection {
         {
             return Err(malformed(
                 "selection",
-                "an image set is combined with repository or tag patterns, or its name is invalid \
+                "either an image set is combined with repository or tag patterns, which is not allowed, or the \
+                 set's name is invalid \
                  (use at most 256 ASCII characters without spaces)",
             ));
         }
@@ -49,7 +50,7 @@ impl Selection {
                 return Err(malformed(
                     "pattern",
                     format!(
-                        "{pattern}: no repository or tag can match this; use a name, with * for \
+                        "{pattern}: no repository or tag can match this pattern; use a name, with * for \
                          any characters"
                     ),
                 ));

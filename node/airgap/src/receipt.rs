@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{FORMAT, FormatError, Inventory, malformed, versioned};
 
 /// Tells the exporting cluster which content the importing cluster has. A receipt mentions only content that the
-/// exporter sent. It is unsigned, because a wrong receipt can only make the next delta larger than needed or make its
-/// import fail.
+/// exporter sent. A receipt is not signed, because a wrong receipt can only cause the next delta to be larger than
+/// needed, or cause the import of that delta to fail.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
     format: u32,
