@@ -16,8 +16,8 @@ use crate::{Autopilot, Platform, Report, Result, deadline, status};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(4);
-/// The time limit for one attempt to remove a node, which writes a log entry for each of its blob copies. After a
-/// timeout, more urgent changes run first, and then the removal continues.
+/// The time limit for one attempt to remove a node. A removal writes a log entry for each of the node's blob copies.
+/// After a timeout, more urgent changes run first, and then the removal continues.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Pilot {
@@ -26,7 +26,7 @@ struct Pilot {
     history: History,
     /// The last known list of nodes that the orchestrator is removing, and the Raft term in which it was read.
     leaving: (u64, Vec<NodeId>),
-    /// The last action, if it failed. It is remembered so that each retry does not add an audit event.
+    /// The last action, if it failed. It is remembered so that retries of the same action do not add more audit events.
     failed: Option<Action>,
 }
 
@@ -101,7 +101,7 @@ impl Autopilot {
             .drain_as(crate::PRINCIPAL, node, Some(is_draining), deadline())
             .await
         {
-            // An unknown node never registered, so it has no blobs to drain.
+            // If the node is unknown, it has never registered, so it has no blobs to drain.
             Ok(_) | Err(MembershipError::Unknown { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }

@@ -18,8 +18,8 @@ use crate::{Autopilot, Result};
 
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 const LAG_MAX_ENTRIES: u64 = 1000;
-/// Autopilot's timers advance by at most this much between two observations. A longer gap may mean that the leader's
-/// process was paused, and did not observe the other nodes.
+/// The maximum time that autopilot's timers advance between two observations. A longer gap is not counted in full,
+/// because the leader's process may have been paused and unable to observe the other nodes.
 const STEP_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,8 +41,8 @@ pub(crate) struct History {
     voters: (Vec<Vec<NodeId>>, Duration),
     /// For each node, the last time at which the connectivity reports showed it to be alive.
     heard: BTreeMap<NodeId, Duration>,
-    /// The blob-storing nodes that can reach more voters and spares than the leader, each with the time at which that
-    /// began.
+    /// The nodes that store blobs and can reach more voters and spares than the leader can. The value is the time since
+    /// which this has been true.
     ahead: BTreeMap<NodeId, Duration>,
 }
 
@@ -239,8 +239,8 @@ fn mark_replaced(nodes: &mut [Node], records: &[NodeRecord]) {
     }
 }
 
-/// Counts the blobs that still depend on each draining node. Copies on unhealthy nodes are ignored, because a node that
-/// has lost its disk is only marked down minutes later.
+/// Counts the blobs that still depend on each draining node. Copies on unhealthy nodes are ignored even if those nodes
+/// are not marked down yet, because a node that has lost its disk is only marked down minutes later.
 fn count_needed(nodes: &mut [Node], mut topology: Topology, groups: &[BlobGroup]) {
     for node in &*nodes {
         if let Some(standing) = topology.nodes.get_mut(&node.id) {
@@ -248,7 +248,8 @@ fn count_needed(nodes: &mut [Node], mut topology: Topology, groups: &[BlobGroup]
         }
     }
     for node in nodes.iter_mut().filter(|node| node.is_draining) {
-        // A dead node may come back, so keep it as long as the other nodes cannot hold the required number of copies.
+        // A dead node may come back, so do not remove it while the other nodes cannot hold the required number of
+        // copies.
         let may_return = node.health == Health::Dead && !node.is_leaving;
         for BlobGroup {
             rules,

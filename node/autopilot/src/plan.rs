@@ -70,7 +70,7 @@ pub(crate) struct Node {
     pub(crate) profile: NodeProfile,
     pub(crate) health: Health,
     pub(crate) reach: Reach,
-    /// True if the node reports a fault that would keep it from doing a leader's jobs.
+    /// True if the node reports a fault that would keep it from running the leader's background jobs.
     pub(crate) cannot_lead: bool,
     /// True if this node was seen alive less than `replace_after` ago. Either the leader reached the node itself, or a
     /// voter or spare reported that it had reached the node.
@@ -104,7 +104,7 @@ pub(crate) struct Cluster {
     pub(crate) missing_copies: u64,
     /// True if the cluster must survive the loss of a region, so that voters must be spread across regions.
     pub(crate) spreads_votes: bool,
-    /// True from feature level 7, when no zone may have a majority of the votes.
+    /// True if no zone may have a majority of the votes. This applies from feature level 7.
     pub(crate) spreads_over_zones: bool,
 }
 
@@ -166,8 +166,9 @@ impl Cluster {
         self.nodes.iter().filter(|node| node.is_voter).collect()
     }
 
-    /// Chooses the next action, giving priority to changes of the voters. While autopilot is disabled, it only handles
-    /// an orchestrator's scale-down, and stops draining the nodes that it had retired once they are stable again.
+    /// Chooses the next action, giving priority to changes of the voters. If autopilot is disabled, only two things are
+    /// still planned: handling an orchestrator's scale-down, and ending a drain that autopilot started, once the
+    /// drained node is stable again.
     pub(crate) fn plan(&self) -> Plan {
         let mut waiting = Vec::new();
         if tolerance(&self.voters()).is_none() {
@@ -261,8 +262,9 @@ impl Cluster {
         let best = stable.min_by_key(|node| self.leader_rank(node))?;
         let rank @ (.., is_elsewhere) = self.leader_rank(leader);
         if self.leader_rank(best) < rank {
-            // An election could stall a cluster that cannot tolerate another failure, so risk it only if the new leader
-            // reaches more nodes. Also wait after a recent change of voters, because another may follow.
+            // If the cluster cannot tolerate another failure, an election could stall it. In that case, transfer
+            // leadership only if the new leader reaches more nodes. Also do not transfer just after the voters changed,
+            // because another change may follow.
             let is_safe = tolerance(&self.voters()) > Some(0) || best.reach == Reach::More;
             return (!self.is_changing && is_safe).then_some(Action::Transfer(best.id));
         }

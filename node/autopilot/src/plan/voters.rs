@@ -23,8 +23,9 @@ pub(super) fn plan(cluster: &Cluster, waiting: &mut Vec<String>) -> Option<Actio
             .any(|node| is_eligible(node) && !node.is_voter && node.health == Health::Stabilizing);
     let can_lead = |node: &&Node| node.is_voter && node.health.is_healthy();
     if is_scaling_down && tolerance(&wanted).is_some() && !wanted.iter().any(can_lead) {
-        // Leadership can only be transferred to an existing voter, so the leader remains a voter for one more step. A
-        // second old voter stays if that is needed to keep the number odd.
+        // None of the wanted voters can lead yet. Leadership can only be transferred to an existing voter, so the
+        // leader remains a voter for one more step. A second old voter also stays if that is needed to keep the number
+        // of voters odd.
         let mut interim = Vec::from_iter(current.iter().copied().filter(can_lead));
         interim.sort_by_key(|node| node.id != cluster.leader);
         wanted.extend(interim.into_iter().take(1 + wanted.len() % 2));
@@ -54,7 +55,8 @@ pub(super) fn plan(cluster: &Cluster, waiting: &mut Vec<String>) -> Option<Actio
     let is_urgent = current
         .iter()
         .any(|node| node.is_leaving || node.health.is_gone());
-    // In a scale-down, a healthy majority is enough, because the departing voters will be stopped anyway.
+    // In a scale-down, it is enough that a majority of the new voters is healthy, because the departing voters will be
+    // stopped anyway.
     let is_safe = tolerance(&wanted)
         >= if is_scaling_down {
             Some(0)
@@ -82,8 +84,9 @@ fn is_unwanted(node: &Node) -> bool {
     node.health.is_gone() || node.is_draining
 }
 
-/// Returns true if the node can justify a larger number of voters. An unreachable voter cannot, because it may be dead.
-/// Adding voters would then use up the spare that should replace it.
+/// Returns true if the node is counted when deciding whether the cluster can have more voters. An unreachable voter is
+/// not counted, because it may be dead. Increasing the number of voters would then use up the spare that is needed to
+/// replace the dead voter.
 fn supports_growth(node: &Node) -> bool {
     node.health.is_reachable() && !node.is_draining
 }
@@ -201,8 +204,8 @@ fn choose(cluster: &Cluster, is_scaling_down: bool) -> Vec<&Node> {
 
 /// Returns true if one zone has a majority of `voters`, and should give up votes.
 ///
-/// The only zone of a region keeps its votes if they could only go to other regions. Every write would then wait for
-/// another region, which is a cost that only the goal `region` accepts.
+/// If no other zone in the same region has a suitable candidate, the zone keeps its votes. Moving them to another
+/// region would make every write wait for that region, and this cost is only accepted if the survival goal is `region`.
 fn has_dominant_zone(voters: &[&Node], candidates: &[&Node]) -> bool {
     let shares_zone = |one: &Node, other: &Node| {
         domain_of(DomainKind::Zone, one) == domain_of(DomainKind::Zone, other)
