@@ -107,7 +107,7 @@ impl Weighed for CachedPermissions {
     }
 }
 
-/// One node's authenticator.
+/// Authenticates the requests that reach one node.
 pub struct Access {
     pub(crate) log: Arc<dyn MetadataLog>,
     pub(crate) vault: Vault,
@@ -177,12 +177,12 @@ impl Access {
         &self.clock
     }
 
-    /// This node's configuration.
+    /// Returns this node's authentication settings.
     pub fn options(&self) -> &AccessOptions {
         &self.options
     }
 
-    /// The cluster's stored secrets.
+    /// Returns the vault that holds the cluster's stored secrets.
     pub fn vault(&self) -> &Vault {
         &self.vault
     }
@@ -224,7 +224,7 @@ impl Access {
         self.sources().admin_password.clone()
     }
 
-    /// Counts a request against the rate limit of its principal; anonymous callers count by address.
+    /// Counts a request against the rate limit of its principal. Anonymous requests are limited per client address.
     pub fn count_request(&self, session: &Session, client: IpAddr) -> Result<(), AccessError> {
         let Some(requests) = &self.requests else {
             return Ok(());
@@ -323,8 +323,9 @@ impl Access {
         hasher.chain_update(secret).finalize().into()
     }
 
-    /// Returns the session for credentials that are in the cache. If accounts or other resources have changed since
-    /// they were cached, checks that the login has not been revoked, but does not hash the password again.
+    /// Returns the session for credentials that are in the cache. If accounts or other resources have changed since the
+    /// credentials were cached, this function checks that the login has not been revoked. It does not hash the password
+    /// again.
     pub(crate) fn cached(
         &self,
         key: &[u8; 32],
@@ -350,8 +351,8 @@ impl Access {
         }
     }
 
-    /// Creates a session for `login`, unless the login has expired or been revoked, and caches it until `until_ms` at
-    /// the latest.
+    /// Creates a session for `login`, and caches the login until `until_ms` at the latest. Fails if the login has
+    /// expired or been revoked.
     pub(crate) fn admit(
         &self,
         key: [u8; 32],
@@ -369,7 +370,7 @@ impl Access {
     }
 
     /// Returns the revision of the stored resources, such as accounts and grants. Access decisions can be cached until
-    /// it changes.
+    /// this revision changes.
     pub fn revision(&self) -> Result<LogIndex, AccessError> {
         Ok(log::read(&*self.log, resource::revision)?)
     }

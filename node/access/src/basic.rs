@@ -178,8 +178,8 @@ impl Access {
         if is_counted {
             self.failed_logins.charge(client, &name)?;
         }
-        // Read the user's state before checking the password, so that removing the user during the check still revokes
-        // this login.
+        // Read the user's state before checking the password. If the user is removed while the password is being
+        // checked, the removal then still revokes this login.
         let fresh = log::read(&*self.log, |view| Login::external(view, &name, Proof::Ldap))?;
         let (outcome, _permit) = match ldap {
             Some(ldap) => {

@@ -1,4 +1,5 @@
-//! The bearer tokens that nodes issue: HS256 JWTs under replicated keys, so that every node accepts them.
+//! Issues and verifies bearer tokens. They are HS256 JWTs, and their signing keys are replicated, so that every node
+//! accepts the tokens of every other node.
 
 use std::time::Duration;
 
@@ -32,8 +33,8 @@ const ISSUER: &str = "argosy";
 #[derive(Serialize, Deserialize)]
 struct Claims {
     iss: String,
-    /// The cluster ID. A cluster restored from a backup has the same signing keys, so only this claim distinguishes its
-    /// tokens.
+    /// The cluster ID. A cluster that was restored from a backup has the same signing keys as the original cluster, so
+    /// only this claim distinguishes the tokens of the two clusters.
     aud: String,
     sub: String,
     iat: u64,
@@ -49,21 +50,21 @@ struct Claims {
     removal: u64,
 }
 
-/// The result of the token endpoint.
+/// A newly issued token, as the token endpoint returns it.
 pub struct IssuedToken {
     /// The JWT.
     pub token: String,
-    /// When it was issued, in Unix seconds.
+    /// The time at which the token was issued, in Unix seconds.
     pub issued_at: u64,
-    /// How long it is valid.
+    /// How long the token is valid.
     pub lifetime: Duration,
-    /// The allowed part of the requested scopes.
+    /// The requested scopes, reduced to the actions that the caller may perform.
     pub scopes: Vec<Scope>,
 }
 
 impl Access {
-    /// Issues a bearer token for those of the `requested` scopes that the caller is allowed. Each request that uses the
-    /// token is still checked against the current grants.
+    /// Issues a bearer token for the `requested` scopes, leaving out the actions that the caller may not perform. Each
+    /// request that uses the token is still checked against the current grants.
     pub fn issue_token(
         &self,
         session: &Session,

@@ -8,7 +8,7 @@ use crate::kinds::Logouts;
 use crate::login::{Login, Proof};
 use crate::session::Session;
 
-/// Marks a session token that `clusterctl` sends as a bearer token.
+/// The prefix that identifies a session token when `clusterctl` sends it as a bearer token.
 pub const SESSION_PREFIX: &str = "argosy-session.";
 
 const ISSUER: &str = "argosy-ui";
@@ -54,7 +54,7 @@ impl Access {
     }
 
     /// Applies the rate limit for changes that any user may make, such as a logout. Each change creates an audit event,
-    /// so an unlimited user could push older events out of the audit log.
+    /// so without this limit a user could push older events out of the audit log.
     pub fn count_own_change(&self, principal: &str) -> Result<(), AccessError> {
         let taken = self.own_changes.take(&principal.to_owned());
         taken.map_err(|retry_after| AccessError::Throttled {

@@ -1,4 +1,4 @@
-//! Caches that are bounded in bytes.
+//! Caches whose capacity is a number of bytes.
 
 use std::hash::Hash;
 
@@ -21,8 +21,8 @@ impl<K, V: Weighed> Weighter<K, V> for ByBytes {
 
 pub(crate) type ByteCache<K, V> = Cache<K, V, ByBytes>;
 
-/// Creates a cache that holds at most `bytes` bytes. It has a single shard, because a value cannot be larger than its
-/// shard. Cache hits take only a read lock, so they do not contend.
+/// Creates a cache that holds at most `bytes` bytes. The cache has a single shard, because a value must fit into one
+/// shard, and more shards would each be smaller. Cache hits take only a read lock, so they do not block each other.
 pub(crate) fn of_bytes<K: Eq + Hash, V: Weighed + Clone>(bytes: u64) -> ByteCache<K, V> {
     let mut options = OptionsBuilder::new();
     options

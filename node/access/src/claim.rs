@@ -6,8 +6,8 @@ use crate::subject::{Name, Subject};
 use crate::{Access, Credentials};
 
 impl Access {
-    /// Returns the account that `credentials` name, if the cluster or the htpasswd file knows it. An unknown name is not
-    /// returned, because the user may have typed a password into the name field.
+    /// Returns the account that is named in `credentials`, if that account exists in the cluster or in the htpasswd
+    /// file. An unknown name is not returned, because the user may have typed a password into the name field.
     pub fn claimed_account(&self, credentials: &Credentials) -> Option<String> {
         let Credentials::Basic { user, password } = credentials else {
             return None;

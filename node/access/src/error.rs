@@ -39,7 +39,7 @@ pub enum AccessError {
         /// How long the client should wait before it retries.
         retry_after: Duration,
     },
-    /// A login source or the state cannot be read. The text is for the log.
+    /// A login source or the replicated state cannot be read. The string gives the cause, and is meant for the log.
     #[error("{0}")]
     Unavailable(String),
 }

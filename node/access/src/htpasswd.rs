@@ -1,4 +1,4 @@
-//! htpasswd files with bcrypt hashes.
+//! Parses htpasswd files that contain bcrypt password hashes.
 
 use std::collections::BTreeMap;
 
@@ -79,8 +79,8 @@ impl Htpasswd {
     }
 }
 
-/// Decodes the file as UTF-8, or as UTF-16 if it starts with that BOM. Windows PowerShell writes redirected output as
-/// UTF-16.
+/// Decodes the file as UTF-16 if it starts with a little-endian UTF-16 BOM, and otherwise as UTF-8. UTF-16 is supported
+/// because Windows PowerShell uses it for redirected output.
 fn decode(bytes: &[u8]) -> String {
     match bytes.strip_prefix(b"\xff\xfe") {
         Some(wide) => {

@@ -1,4 +1,4 @@
-//! The resource kinds of accounts and permissions.
+//! The resource kinds that store accounts and permissions in the replicated state.
 
 use bytes::Bytes;
 use metadata::feature_level::{AUDITORS_LEVEL, GUARDS_LEVEL, guards_if};
@@ -13,28 +13,29 @@ use crate::{oidc, password};
 
 const DESCRIPTION_MAX_BYTES: usize = 256;
 
-/// Local users, by name.
+/// The local users, keyed by name.
 pub struct Users;
-/// Robots, by name.
+/// The robot accounts, keyed by name.
 pub struct Robots;
-/// Personal and robot tokens, by ID.
+/// The personal and robot tokens, keyed by token ID.
 pub struct Tokens;
-/// Grants, by [`Rule::name`].
+/// The grants, keyed by the string that [`Rule::name`] returns.
 pub struct Grants;
-/// Members of local groups, by [`Memberships::name`].
+/// The memberships of local groups, keyed by the string that [`Memberships::name`] returns.
 pub struct Memberships;
 
 /// Browser sessions that were logged out, keyed by session ID. An ID starts with the session's expiry time.
 pub struct Logouts;
 
 metadata::plain_kind! {
-    /// Records of removed users, keyed by name. A record revokes the user's earlier logins through external sources,
-    /// such as LDAP.
+    /// Records of removed users, keyed by name. A record revokes the logins that the user made through an external
+    /// source, such as LDAP, before the removal.
     pub Removals(pb::UserRemoval) = "user-removal",
     const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
 }
 metadata::plain_kind! {
-    /// Removed users who may not log in by htpasswd, LDAP or certificate, by name.
+    /// The removed users who are locked out, keyed by name. These users may not log in with htpasswd, LDAP or a client
+    /// certificate.
     pub Locks(pb::UserLock) = "user-lock", const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
 }
 metadata::plain_kind! {
@@ -47,7 +48,7 @@ metadata::plain_kind! {
 }
 
 metadata::plain_kind! {
-    /// When tokens were last used, by their ID.
+    /// The time at which each token was last used, keyed by token ID.
     pub TokenUses(pb::TokenUse) = "token-use", const IS_BOOKKEEPING: bool = true;
 }
 metadata::plain_kind! {

@@ -10,8 +10,9 @@ use crate::error::{AccessError, SourceError};
 use crate::options::LdapOptions;
 use crate::subject::Name;
 
-/// Result codes of RFC 4511 that refuse an account: constraintViolation (locked), inappropriateAuthentication,
-/// invalidCredentials, insufficientAccessRights and unwillingToPerform (disabled).
+/// The LDAP result codes (RFC 4511) that mean that the server has refused the login: constraintViolation (a locked
+/// account), inappropriateAuthentication, invalidCredentials, insufficientAccessRights and unwillingToPerform (a
+/// disabled account).
 const REFUSED: [u32; 5] = [19, 48, 49, 50, 53];
 
 pub(crate) struct Ldap {
@@ -129,10 +130,10 @@ pub(crate) struct Account {
     pub(crate) groups: Vec<Name>,
 }
 
-/// The account, or why the login is refused.
+/// The result of an LDAP login: either the user's account, or the reason why the login is refused.
 type Outcome = Result<Account, &'static str>;
 
-/// The attributes that a filter compares with the user's name.
+/// Returns the names of the LDAP attributes that `filter` compares with the user's name.
 fn login_attributes(filter: &str) -> Vec<&str> {
     let items = filter.split('(').filter(|item| item.contains("{user}"));
     items
@@ -186,7 +187,7 @@ fn fill(filter: &str, name: &Name, dn: &str) -> String {
 }
 
 impl LdapOptions {
-    /// Whether `filter` is an LDAP filter once its placeholders are filled.
+    /// Returns true if `filter` is a valid LDAP filter once its placeholders are filled in.
     pub fn is_filter(filter: &str) -> bool {
         ldap3::parse_filter(filter.replace("{user}", "x").replace("{dn}", "x")).is_ok()
     }

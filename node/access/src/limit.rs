@@ -43,13 +43,15 @@ impl TokenLimit {
 
     /// Returns the part of the owner's permissions, `held`, that the token may use.
     ///
-    /// A grant is kept only if its repository pattern and one of the token's patterns are nested. For example, a grant
-    /// on `team/*` and a token limited to `team/app` give access to `team/app`.
+    /// A grant is kept only if its repository pattern contains one of the token's patterns, or is contained in one. The
+    /// narrower of the two patterns then applies. For example, a grant on `team/*` and a token limited to `team/app`
+    /// give access to `team/app`.
     pub(crate) fn apply(&self, held: &Permissions) -> Permissions {
         let mut limited = Permissions::default();
         limited.subjects.clone_from(&held.subjects);
         for rule in held.rules() {
-            // Keep grants to anonymous users unchanged, so that a token never allows less than no login at all.
+            // Keep grants to anonymous users unchanged, so that a caller with a token can always do at least as much as
+            // an anonymous caller.
             if rule.subject == Subject::Anonymous {
                 limited.add(rule.clone());
                 continue;

@@ -37,8 +37,8 @@ pub(crate) struct Login {
     pub(crate) expires_ms: u64,
     /// The session ID, if this login is a browser session.
     pub(crate) session_id: Option<String>,
-    /// The revision at which the user name was last removed, or bound to a single sign-on account, before this login. A
-    /// removal or binding at a later revision revokes the login.
+    /// The revision at which the user name was last removed or bound to a single sign-on account, as known at the time
+    /// of this login. A removal or binding at a later revision revokes the login.
     pub(crate) removal: LogIndex,
 }
 
@@ -77,8 +77,8 @@ impl Login {
     pub(crate) fn is_locked(&self, view: &dyn MetadataView) -> Result<bool, ViewError> {
         match (&self.proof, &self.subject) {
             (Proof::Htpasswd | Proof::Ldap | Proof::Certificate, Subject::User(name)) => {
-                // If a local account has this name, it was created after the removal, so the lock does not apply to its
-                // certificate.
+                // A local account with this name must have been created after the removal. If such an account exists,
+                // the lock does not apply, so that the account can log in with its client certificate.
                 Ok(resource::get::<Locks>(view, name.as_str())?.is_some()
                     && account(view, &self.subject)?.is_none())
             }
@@ -86,7 +86,8 @@ impl Login {
         }
     }
 
-    /// Returns true if the login is still valid. Removing or changing its account or token invalidates it.
+    /// Returns true if the login is still valid. A login becomes invalid when its account or token is removed or
+    /// changed.
     pub(crate) fn holds(
         &self,
         view: &dyn MetadataView,
@@ -157,7 +158,7 @@ impl Subject {
         Ok(resource::get::<Disabled>(view, &self.to_string())?.is_some())
     }
 
-    /// The revision that created this local user or robot; `None` if there is none.
+    /// Returns the revision at which this local user or robot was created, or `None` if no such account exists.
     pub fn created(&self, view: &dyn MetadataView) -> Result<Option<LogIndex>, ViewError> {
         Ok(account(view, self)?.map(|(created, _)| created))
     }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::error::{AccessError, SourceError};
 use crate::jwt::{self, PublicKey};
 
-/// Keys are fetched again after this time.
+/// How long an issuer's keys are cached before they are fetched again.
 const KEYS_FRESH: Duration = Duration::from_secs(600);
 /// The maximum age of cached keys that are still used while the issuer is unreachable.
 const KEYS_USABLE: Duration = Duration::from_secs(3600);
@@ -132,8 +132,8 @@ impl Oidc {
         jwt::verify(token, keys, &trust.issuer, &trust.audience)
     }
 
-    /// Returns an issuer's metadata and keys. Fetches them again if the cache is stale or no cached key satisfies
-    /// `is_named`.
+    /// Returns an issuer's metadata and keys. They are fetched again if the cache is stale, or if `is_named` returns
+    /// false for every cached key.
     pub(crate) async fn discover(
         &self,
         url: &str,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::policy::Role;
 
-/// Login sources and limits.
+/// The settings for a node's login sources, token lifetimes and request rate limit.
 #[derive(Clone, Debug)]
 pub struct AccessOptions {
     /// How long a bearer token is valid.
@@ -20,9 +20,10 @@ pub struct AccessOptions {
     pub htpasswd_role: Option<Role>,
     /// A file of additional CA certificates to trust when connecting to OIDC issuers.
     pub oidc_ca_file: Option<PathBuf>,
-    /// The password with which the user `admin` is created when this node turns authentication on.
+    /// The file with the initial password of the user `admin`. That user is created when this node turns authentication
+    /// on.
     pub admin_password_file: Option<PathBuf>,
-    /// Whether a verified client certificate logs in as the user that its CN names.
+    /// True if a client with a verified certificate is logged in as the user whose name is the certificate's CN.
     pub certificate_login: bool,
     /// The LDAP directory whose users may log in.
     pub ldap: Option<LdapOptions>,
@@ -51,7 +52,8 @@ impl Default for AccessOptions {
 }
 
 impl AccessOptions {
-    /// The configured login sources. Any of them turns authentication on for the cluster.
+    /// Returns the configured login sources. Configuring any login source turns authentication on for the whole
+    /// cluster.
     pub fn login_sources(&self) -> Vec<LoginSource> {
         let is_set = |source: &LoginSource| match source {
             LoginSource::Htpasswd => self.htpasswd_file.is_some(),
@@ -64,7 +66,7 @@ impl AccessOptions {
         LoginSource::ALL.into_iter().filter(is_set).collect()
     }
 
-    /// The names of [`AccessOptions::login_sources`].
+    /// Returns the names of the sources that [`AccessOptions::login_sources`] returns.
     pub fn sources(&self) -> Vec<&'static str> {
         self.login_sources()
             .into_iter()
@@ -100,7 +102,7 @@ impl LoginSource {
         LoginSource::Certificates,
     ];
 
-    /// Returns the source's name, which `clusterctl auth status` prints and nodes report to each other.
+    /// Returns the source's name. `clusterctl auth status` prints these names, and nodes report them to each other.
     pub fn name(self) -> &'static str {
         match self {
             LoginSource::Htpasswd => "htpasswd",
@@ -165,7 +167,7 @@ pub struct SsoOptions {
     pub client_secret_file: Option<PathBuf>,
     /// The scopes to request in addition to `openid`.
     pub scopes: Vec<String>,
-    /// The claim with the user's name.
+    /// The name of the claim that contains the user's name.
     pub user_claim: String,
     /// The claim that lists the user's groups.
     pub groups_claim: String,

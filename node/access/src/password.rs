@@ -1,4 +1,5 @@
-//! Password hashes: Argon2id for new ones, bcrypt from htpasswd files. These functions block.
+//! Hashes and verifies passwords. New passwords are hashed with Argon2id, and bcrypt hashes from htpasswd files can be
+//! verified too. These functions block the calling thread.
 
 use std::sync::LazyLock;
 

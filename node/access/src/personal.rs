@@ -1,4 +1,5 @@
-//! Personal and robot tokens: `argosy_`, a public ID of 16 hexadecimal digits, `_`, and 256 secret bits.
+//! Personal and robot tokens. A token consists of the prefix `argosy_`, a public ID of 16 hexadecimal digits, an
+//! underscore, and a 256-bit secret.
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -6,7 +7,7 @@ use sha2::{Digest as _, Sha256};
 /// The fixed prefix of every token, which lets secret scanners recognize leaked tokens.
 pub(crate) const PREFIX: &str = "argosy_";
 
-/// A token that was just made.
+/// A newly generated personal or robot token.
 pub struct NewToken {
     /// The token's public ID, under which its record is stored.
     pub id: String,
@@ -50,8 +51,8 @@ pub fn without_secrets(text: &str) -> String {
     shown
 }
 
-/// Hashes a token with SHA-256. A token is random, so it needs no slow password hash, and the time taken to compare
-/// hashes reveals nothing about it.
+/// Hashes a token with SHA-256. A token is random, so it needs no slow password hash. The time taken to compare two
+/// hashes reveals nothing about the token.
 pub(crate) fn hash(token: &str) -> Bytes {
     Bytes::copy_from_slice(&Sha256::digest(token))
 }

@@ -14,8 +14,8 @@ use proto::resource as pb;
 use crate::kinds::{Grants, Memberships};
 use crate::subject::{Name, Subject};
 
-/// The role that may read the audit log, the cluster's health and its settings. It is not a [`Role`], because it includes no
-/// other role and gives no access to repositories.
+/// The role that may read the audit log, and the cluster's health and settings. It is not a variant of [`Role`],
+/// because it includes no other role and gives no access to repositories.
 pub const AUDITOR: &str = "auditor";
 
 /// A level of access to repositories. Each role includes the roles listed before it.
@@ -30,7 +30,7 @@ pub enum Role {
     /// May also delete tags, manifests and blobs.
     Maintain,
     /// May manage grants, robots, rules, releases and webhooks for the matching repositories. `Admin` includes this
-    /// role only when granted on `*`.
+    /// role only if `Admin` is granted on all repositories (`*`).
     Owner,
     /// May administer the registry, if the role is granted on all repositories (`*`).
     Admin,
@@ -152,8 +152,8 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    /// Loads all grants that apply to `subject`: its own, those of its local groups and of `more_groups`, and those
-    /// made to everybody.
+    /// Loads all grants that apply to `subject`. These are the grants to the subject itself, to its local groups, to
+    /// the groups in `more_groups`, and to everybody.
     pub fn load(
         view: &dyn MetadataView,
         subject: &Subject,
@@ -190,7 +190,7 @@ impl Permissions {
         self.by_prefix.entry(prefix).or_default().push(rule);
     }
 
-    /// The grant with the highest role on a repository.
+    /// Returns the grant that gives the caller the highest role on `repository`.
     pub fn best(&self, repository: &RepositoryName) -> Option<&Rule> {
         self.covering(repository.as_str())
             .max_by_key(|rule| rule.role)

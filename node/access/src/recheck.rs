@@ -8,7 +8,7 @@ use crate::{Access, AccessError, Credentials, Session, Subject};
 
 impl Access {
     /// Checks that `session` has not been revoked, and returns it with up-to-date permissions. Token expiry is ignored,
-    /// because an upload may take longer than its token's lifetime.
+    /// because an upload may outlast the token with which it was started.
     pub fn recheck(
         &self,
         credentials: &Credentials,

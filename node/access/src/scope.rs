@@ -1,4 +1,4 @@
-//! Scopes of the Docker token flow: `repository:team/app:pull,push`.
+//! Parses and checks the scopes of Docker's token authentication, such as `repository:team/app:pull,push`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,7 +18,7 @@ const ACTIONS: [(&str, Role); 3] = [
     ("delete", Role::Maintain),
 ];
 
-/// Actions on one resource, as in a token's `access` claim.
+/// A resource and a set of actions on it. This is the form of each entry in a token's `access` claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
     #[serde(rename = "type")]
@@ -50,8 +50,9 @@ impl Scope {
         Scope::new("registry", "catalog", ["*"])
     }
 
-    /// Parses `scope` parameters, each a space-separated list, and merges scopes for the same resource. Malformed
-    /// scopes are skipped, because clients also send scopes meant for other registries.
+    /// Parses the `scope` parameters of a token request, and merges the scopes that name the same resource. Each
+    /// parameter is a space-separated list of scopes. Malformed scopes are skipped, because clients also send scopes
+    /// meant for other registries.
     pub fn parse_all<'a>(values: impl IntoIterator<Item = &'a str>) -> Result<Vec<Scope>, Invalid> {
         let mut merged: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
         for text in values.into_iter().flat_map(str::split_whitespace) {

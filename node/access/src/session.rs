@@ -40,7 +40,7 @@ impl Identity {
     }
 }
 
-/// A user who logged in with a local password or by OIDC, and so may manage their own tokens.
+/// A user who logged in with a local password or with OIDC. Such a user may manage their own tokens.
 #[derive(Clone, Copy, Debug)]
 pub struct Person<'s> {
     /// The user's name.
@@ -49,7 +49,7 @@ pub struct Person<'s> {
     pub oidc_groups: Option<&'s [Name]>,
 }
 
-/// A caller with their permissions at one revision of the state.
+/// A caller, and the permissions that the caller has at one revision of the replicated state.
 #[derive(Clone, Debug)]
 pub struct Session {
     pub(crate) identity: Arc<Identity>,
@@ -57,7 +57,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// The name in the audit and access logs, such as `user:ann` or `anonymous`.
+    /// Returns the name under which the caller appears in the audit and access logs, such as `user:ann` or `anonymous`.
     pub fn principal(&self) -> &str {
         &self.identity.principal
     }
@@ -138,8 +138,9 @@ impl Session {
         self.require_scope(|scope| scope.covers(repository, role))
     }
 
-    /// Returns true if the caller has `role` on `repository`, ignoring the bearer token's scope. Callers from an
-    /// external token server have no grants here, so their token's scope is used instead.
+    /// Returns true if the caller has `role` on `repository`, ignoring the bearer token's scope. The exception is a
+    /// token from an external token server: its holder has no grants in this cluster, so the token's scope is checked
+    /// instead.
     pub fn is_granted(&self, repository: &RepositoryName, role: Role) -> bool {
         match &self.permissions {
             Some(held) => held.role(repository) >= Some(role),
@@ -153,7 +154,7 @@ impl Session {
         self.identity.scopes.is_some() && self.require(repository, role).is_ok()
     }
 
-    /// Whether the caller has `role` on any repository.
+    /// Returns true if the caller has `role` on at least one repository.
     pub fn has_somewhere(&self, role: Role) -> bool {
         match &self.permissions {
             Some(held) => held.rules().any(|rule| rule.role >= role),
@@ -181,7 +182,7 @@ impl Session {
         self.identity.scopes.is_none() && held.is_some_and(|held| held.is_auditor())
     }
 
-    /// Returns the grants that apply to the caller. There are none for a bearer token.
+    /// Returns the grants that apply to the caller. Returns no grants if the caller uses a bearer token.
     pub fn rules(&self) -> impl Iterator<Item = &Rule> {
         let held = self
             .permissions

@@ -1,4 +1,4 @@
-//! The login sources of a node's configuration, reloaded when their files change.
+//! Loads the login sources that are set in a node's configuration. They are reloaded when their files change.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,8 @@ use crate::password;
 use crate::token_server::TokenServer;
 
 pub(crate) struct Sources {
-    /// A random number that changes on every reload. Logins cached under a different generation are checked again.
+    /// A random number that changes on every reload. If a login was cached while this number had a different value, the
+    /// login is checked again.
     pub(crate) generation: u64,
     pub(crate) admin_password: Option<String>,
     pub(crate) htpasswd: Option<Htpasswd>,

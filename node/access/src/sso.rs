@@ -1,4 +1,5 @@
-//! Single sign-on: OIDC's authorization code flow with PKCE. Nodes keep no state, so any of them can finish a login.
+//! Single sign-on, which uses OIDC's authorization code flow with PKCE. Nodes keep no state for a login in progress, so
+//! any node can finish a login that another node started.
 
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct SsoAttempt {
     /// The random secret from which the state, nonce and PKCE verifier are derived.
     pub seed: String,
-    /// Where the provider sends the browser back to.
+    /// The URL to which the provider redirects the browser after the login.
     pub redirect_uri: String,
 }
 
@@ -54,7 +55,7 @@ impl SsoAttempt {
 }
 
 impl SsoOptions {
-    /// Whether the URL is `https`, or `http` on loopback.
+    /// Returns true if `url` is acceptable as an issuer URL. It must use `https`, or use `http` with a loopback host.
     pub fn is_issuer(url: &str) -> bool {
         oidc::secure_url(url).is_ok()
     }
@@ -212,8 +213,8 @@ impl Access {
                 runtime::now() + BIND_TIMEOUT,
             );
             let unavailable = |error: LogError| AccessError::Unavailable(error.to_string());
-            // A rejected proposal means that a concurrent login bound the name first. The owner is checked below in
-            // either case.
+            // If the proposal is rejected, a concurrent login has bound the name first. The rejection needs no handling
+            // here, because the code below always checks which account owns the name.
             let outcome = self
                 .log
                 .propose(put.map_err(AccessError::bad)?, &principal, deadline)

@@ -10,8 +10,8 @@ use crate::personal;
 const NAME_MAX_BYTES: usize = 128;
 const ACCOUNT: &str = "._-@+$";
 const OLD_GROUP: &str = "._-@+$/&(): ";
-/// The punctuation allowed in user names. It matches Entra ID and Active Directory, except that braces and the backtick
-/// are excluded. The backslash permits `DOMAIN\user`.
+/// The punctuation allowed in user names. These are the characters that Entra ID and Active Directory allow, except for
+/// braces and the backtick. The backslash permits `DOMAIN\user`.
 const USER: &str = "._-@+$'!#^~&%()\\ ";
 /// The punctuation allowed in group names, which may be full LDAP DNs.
 const GROUP: &str = "._-@+$'!#^~&%()\\ /:,=;[]";
@@ -88,8 +88,8 @@ impl fmt::Display for Name {
     }
 }
 
-/// Returns false for a character that lowercases to a different letter, as the Kelvin sign does to `k`. A name with
-/// such a character would receive another user's grants.
+/// Returns false if the lower-case form of `c` belongs to a different character. For example, the Kelvin sign
+/// lowercases to the ordinary letter `k`. A name with such a character would receive another user's grants.
 fn is_plain_case(c: char) -> bool {
     c.to_lowercase().eq([c]) || c.to_lowercase().flat_map(char::to_uppercase).eq([c])
 }
@@ -110,7 +110,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// The inverse of `Display`.
+    /// Parses a subject from the text that its `Display` implementation produces.
     pub fn parse(text: &str) -> Result<Subject, Invalid> {
         let (kind, name) = text.split_once(':').unzip();
         match (kind.unwrap_or(text).to_lowercase().as_str(), name) {
@@ -136,8 +136,9 @@ impl Subject {
         }
     }
 
-    /// Returns the cluster feature level required to store this subject. Nodes below level 4 misparse a group name with
-    /// a colon and would apply its grants to another group. Nodes below level 5 accept less punctuation in names.
+    /// Returns the cluster feature level required to store this subject. Nodes below level 4 misparse a group name that
+    /// contains a colon, and would apply that group's grants to another group. Nodes below level 5 accept fewer
+    /// punctuation characters in names.
     pub(crate) fn feature_level(text: &str) -> u32 {
         let (kind, name) = text.split_once(':').unwrap_or_default();
         let known = if kind == "group" { OLD_GROUP } else { ACCOUNT };

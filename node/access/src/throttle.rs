@@ -1,4 +1,4 @@
-//! Rate limits, and bounded pools for expensive logins.
+//! Rate limiters, and pools that limit how many expensive logins run at once.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -20,12 +20,12 @@ const KEYS_MAX: usize = 20_000;
 const WAITING_MAX: usize = 256;
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// A rate limiter with a token bucket for each key (GCRA). Unlike the `governor` crate, it can refund a token, which is
-/// needed to count only failed logins.
+/// A rate limiter with a token bucket for each key (GCRA). Unlike the `governor` crate, this limiter can refund a
+/// token. Refunds make it possible to count only the logins that fail.
 pub(crate) struct Limiter<K> {
     interval: Duration,
     burst: u32,
-    /// When each bucket will be full again.
+    /// The time at which each key's token bucket will be full again.
     full_at: Mutex<Cache<K, Instant>>,
 }
 
@@ -75,8 +75,9 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Rate limits failed password logins per client address, and per address and user. There is no limit per user alone,
-/// because anybody could use it to lock a user out.
+/// Limits the rate of failed password logins. There is one limit for each client address, and one for each pair of
+/// address and user. There is no limit for a user across all addresses, because anybody could exhaust such a limit to
+/// lock the user out.
 pub(crate) struct FailedLogins {
     by_account: Limiter<(IpAddr, Name)>,
     by_client: Limiter<IpAddr>,
@@ -91,7 +92,7 @@ impl FailedLogins {
     }
 
     /// Counts a login attempt as failed before the password is checked, so that a client cannot avoid the limit by
-    /// disconnecting. A successful login is refunded.
+    /// disconnecting. If the login succeeds, the caller refunds the attempt.
     pub(crate) fn charge(&self, client: IpAddr, name: &Name) -> Result<(), AccessError> {
         let (client, account) = (network(client), (network(client), name.clone()));
         let taken = self.by_account.take(&account).and_then(|()| {

@@ -147,8 +147,8 @@ impl Vault {
                 .all(|stored| open(&keys, &stored.name, &stored.body).is_none()))
     }
 
-    /// Re-encrypts a secret from another cluster with this cluster's secret. Does nothing if `old`, the other cluster's
-    /// secret, cannot decrypt it.
+    /// Re-encrypts the stored secret `name`, which came from another cluster, with this cluster's secret. `old` is the
+    /// cluster secret of that other cluster. Does nothing if `old` cannot decrypt the stored secret.
     pub async fn adopt(
         &self,
         name: &str,
@@ -163,7 +163,7 @@ impl Vault {
         Ok(())
     }
 
-    /// The name of the secret under `prefix` that was written last.
+    /// Returns the name of the most recently written secret whose name starts with `prefix`.
     pub fn newest(&self, prefix: &str) -> Result<Option<String>, VaultError> {
         let all = log::read(&*self.log, |view| {
             resource::list::<Secrets>(view, prefix, None, usize::MAX)
@@ -191,12 +191,12 @@ impl Vault {
         }
     }
 
-    /// The command that deletes a secret.
+    /// Returns the command that deletes the secret `name`.
     pub fn delete_command(name: &str) -> Command {
         resource::delete::<Secrets>(name, None)
     }
 
-    /// The command that writes a secret.
+    /// Returns the command that writes the secret `name`.
     pub fn put_command(
         &self,
         name: &str,
@@ -221,9 +221,11 @@ impl Vault {
         )?)
     }
 
-    /// Re-encrypts every readable secret with this node's current cluster secrets, and drops the copies encrypted with
-    /// any other. During a rotation, this must run on a node that has both the old and the new cluster secret before
-    /// any node drops the old one.
+    /// Re-encrypts every readable secret with this node's current cluster secrets, and drops the copies that were
+    /// encrypted with any other cluster secret.
+    ///
+    /// During a rotation, this function must run on a node that has both the old and the new cluster secret. It must
+    /// run before any node drops the old secret.
     pub async fn reseal(&self) -> Result<(), VaultError> {
         let Ok(keys) = self.keys() else { return Ok(()) };
         let all = log::read(&*self.log, |view| {
