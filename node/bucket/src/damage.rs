@@ -1,4 +1,5 @@
-//! Confirms and records missing, corrupt and unreadable objects, and uploads them again from a copy on a node's disk.
+//! Handles objects that are missing, corrupt or unreadable. This module confirms the damage, records it, and uploads
+//! the blob again from a copy on a node's disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,8 +30,8 @@ const FAILURES_MAX: usize = 3;
 /// The number of missing or corrupt objects that each round checks, to see whether they have been restored.
 const SAMPLE: usize = 16;
 
-/// Blobs whose object appeared damaged during a read, each with the object's key. A blob is removed once its object has
-/// been checked.
+/// The blobs whose objects appeared to be damaged during a read. Each digest maps to the key of the blob's object. An
+/// entry is removed from this map once its object has been checked.
 #[derive(Clone, Default)]
 pub(crate) struct Suspects(Arc<Mutex<BTreeMap<Digest, String>>>);
 
@@ -51,7 +52,7 @@ impl Suspects {
     }
 }
 
-/// The progress of the search for damaged objects that have since been restored in the bucket.
+/// The progress of the periodic check that finds out whether damaged objects have been restored in the bucket.
 #[derive(Default)]
 struct Sample {
     after: Option<Digest>,
@@ -108,8 +109,8 @@ impl Bucket {
         let (client, path, mut offset_bytes) =
             (&self.store.client, self.store.path(&object.key), 0);
         let matches = async {
-            // Read at the offset that failed last time first. Otherwise every retry would download all the bytes before
-            // the damage.
+            // If the last read failed partway through the object, test that offset first. Otherwise every retry would
+            // download all the bytes before the damage.
             if let Condition::Unreadable(at @ 1..) = recorded.condition {
                 offset_bytes = at;
                 drop(client.read(&path, at).await?);
@@ -160,8 +161,9 @@ impl Bucket {
         if damaged.is_empty() {
             return Ok(());
         }
-        // Objects also appear to be missing if the bucket's URL is wrong, so check that the prefix is ours before
-        // marking them as damaged. A missing or damaged owner object alone does not mean that the URL is wrong.
+        // Objects also appear to be missing if the bucket's URL is wrong. So before marking objects as damaged, check
+        // that this cluster owns the prefix. A missing or damaged owner object alone does not mean that the URL is
+        // wrong.
         match self.claim().await {
             Ok(_) | Err(BucketError::Ownerless | BucketError::OwnerDamaged) => {}
             Err(error) => return Err(error),
@@ -251,9 +253,9 @@ impl Bucket {
         checked
     }
 
-    /// Checks the objects that reads have reported as damaged. The order is random and a few failures are tolerated, so
-    /// that one bad object cannot block the others. It stops after `FAILURES_MAX` failures, so that an outage costs few
-    /// requests.
+    /// Checks the objects that appeared to be damaged during reads. The order is random and a few failures are
+    /// tolerated, so that one bad object cannot block the others. The function stops after `FAILURES_MAX` failures, so
+    /// that it sends only a few requests during an outage.
     async fn check_suspects(&self) -> Result<()> {
         let (mut suspects, mut errors) = (
             Vec::from_iter(self.suspects.lock().keys().copied()),
@@ -289,8 +291,8 @@ impl Bucket {
         }
     }
 
-    /// Checks whether missing or corrupt objects have been restored. It checks only a sample, since there may be
-    /// millions.
+    /// Checks whether missing or corrupt objects have been restored. Each call checks only a sample, since there may be
+    /// millions of such objects.
     ///
     /// Returns the number of sampled objects if all of them are still damaged. Otherwise returns 0, so that the caller
     /// checks the next sample soon.
@@ -330,7 +332,7 @@ impl Bucket {
         })
     }
 
-    /// Reads every object that is marked as unreadable again, and returns the number of objects checked.
+    /// Retries reading every object that is marked as unreadable, and returns the number of objects checked.
     async fn recheck_unreadable(&self) -> Result<u64> {
         let (mut count, mut after) = (0, None::<String>);
         while self.is_leased() {

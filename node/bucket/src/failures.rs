@@ -19,12 +19,13 @@ use crate::{Bucket, BucketError, Result, keys, promptly};
 
 const INTERVAL: Duration = Duration::from_secs(60);
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
-/// The shortest and the longest delay between two test writes that are as large as the write that failed.
+/// After a write has failed, it is retried with test writes of the same size. These are the shortest and the longest
+/// delay between two such test writes.
 const LARGE_RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 const PROBE_MIN_BYTES: u64 = 5;
 const PROBE_MAX_BYTES: u64 = 64 << 20;
 /// How long a failed write of more than `PROBE_MAX_BYTES` stays reported. No test write is that large, so a test cannot
-/// show that the problem is gone. A successful push of that size clears the failure earlier.
+/// show that the problem is gone. A successful push that is as large as the failed write clears the failure earlier.
 const UNTESTED_TIME: Duration = Duration::from_secs(600);
 const READS_MAX: usize = 64;
 
@@ -67,8 +68,8 @@ struct Failed {
     check: Option<String>,
 }
 
-/// A state in which even this node's smallest requests to the store fail. It does not count as an outage if only single
-/// objects or only large writes fail.
+/// A state in which even this node's smallest requests to the store fail. Failures that affect only individual objects,
+/// or only large writes, do not count as an outage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outage {
     /// True if reads fail, and false if only writes do.
@@ -135,7 +136,8 @@ pub(crate) fn filler(size_bytes: u64) -> PutPayload {
 }
 
 impl Bucket {
-    /// Returns the current outage of the bucket, if this node has one and the cluster uses the bucket.
+    /// Returns the outage that this node currently observes. Returns `None` if there is no outage, or if the cluster
+    /// does not use the bucket.
     pub fn outage(&self) -> Option<Outage> {
         let outage = {
             let failed = self.failures.lock();
@@ -152,7 +154,8 @@ impl Bucket {
         self.is_in_use().then_some(outage)
     }
 
-    /// Tries a small write, so that a node without pushes learns of an outage that another node has reported.
+    /// Tries a small write to the bucket. When another node has reported an outage, this lets a node that receives no
+    /// pushes find out whether the outage affects it too.
     pub async fn test_write(&self) {
         self.check_now.notify_one();
         let outcome = self.probe(Folder::Blobs, PROBE_MIN_BYTES).await;

@@ -58,8 +58,8 @@ impl Hold {
 }
 
 impl Bucket {
-    /// Starts a job that renews the lease once the metadata has been loaded, and writes nothing else to the bucket. A
-    /// restore calls this instead of [`Bucket::start`].
+    /// Starts a job that renews the lease and writes nothing else to the bucket. The renewals begin once the metadata
+    /// has been loaded. A restore calls this instead of [`Bucket::start`].
     pub fn start_holding(self: &Arc<Self>, work: &Shutdown) {
         self.hold.is_only_holding.store(true, Ordering::Relaxed);
         let (bucket, heartbeat) = (self.clone(), self.upkeep.heartbeat());
@@ -96,7 +96,7 @@ impl Bucket {
     }
 
     /// Records the prefix's previous owner and this restore's lease in the restored state. When the new cluster starts,
-    /// it takes the prefix over only if no other cluster has taken the lease since.
+    /// it takes over the prefix only if no other cluster has taken the lease since the restore.
     pub async fn record_hold(&self) -> Result<()> {
         let (
             Some(before),

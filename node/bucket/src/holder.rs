@@ -81,8 +81,9 @@ impl ObjectHolder for Bucket {
         let (suspects, digest, key) = (self.suspects.clone(), *digest, self.store.key(&path));
         let is_damaged = self.look(|view| bucket::is_damaged(view, &digest));
         let is_damaged = is_damaged.map_err(unreachable)?;
-        // A read at the end of the blob only checks that the blob exists. Report a damaged object as absent, so that a
-        // pushing client uploads the blob again. A pull still tries to read, since the object may have been restored.
+        // Callers read at the end of a blob only to check that the blob exists. In that case, report a damaged object
+        // as absent, so that a pushing client uploads the blob again. A pull still tries to read the object, since the
+        // object may have been restored.
         if offset_bytes >= size_bytes && (is_damaged || suspects.contains(&digest, &key)) {
             return Err(absent);
         }

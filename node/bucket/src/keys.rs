@@ -97,8 +97,8 @@ pub(crate) fn is_of_live_image(view: &dyn MetadataView, key: &str) -> Result<boo
     )
 }
 
-/// Returns the ticket under which an object was written, and its digest. The digest is absent for a streamed object that
-/// was never recorded. Returns `None` for a key in an unknown format.
+/// Returns the ticket under which an object was written, and the digest of the object's blob. The digest is absent for
+/// a streamed object that was never recorded. Returns `None` for a key in an unknown format.
 fn content_of(
     view: &dyn MetadataView,
     key: &str,

@@ -137,8 +137,9 @@ impl Bucket {
             .unwrap_or(Err(BucketError::Timeout))
     }
 
-    /// Returns `Some(true)` if the bucket has seen no change that this node's state lacks, and `Some(false)` if the
-    /// bucket cannot confirm that. Returns `None` until this node has checked as the leader.
+    /// Returns whether the bucket proves that this node's state is up to date. `Some(true)` means that the state
+    /// includes every change that the bucket has seen, and `Some(false)` means that the bucket cannot confirm this. The
+    /// result is `None` until this node has checked the bucket as the leader.
     pub fn proves_current(&self) -> Option<bool> {
         match *self.ownership.borrow() {
             _ if !self.is_leased() || self.is_leaving() => Some(false),
@@ -206,11 +207,12 @@ impl Bucket {
         Ok(head)
     }
 
-    /// Records the heartbeat read from the bucket, and starts a repair if it is older than expected. That happens when
-    /// the bucket was restored or failed over to a replica, and has lost its latest writes.
+    /// Records the heartbeat that was read from the bucket, and starts a repair if that heartbeat is older than
+    /// expected. An old heartbeat means that the bucket has lost its latest writes, because it was restored or has
+    /// failed over to a replica.
     fn note_heartbeat(&self, found: &Head, history: &mut BucketHistory) {
-        // `seen_beat` only covers heartbeats that were read back from the bucket. The bucket should also have the newer
-        // heartbeat that this process wrote last.
+        // `seen_beat` only covers heartbeats that were read back from the bucket. This process may have written a newer
+        // heartbeat since then, and the bucket should have that heartbeat too.
         let written = self.last_beat.fetch_min(found.beat, Ordering::Relaxed);
         let expected = history.seen_beat.max(if found.session == self.session {
             written
@@ -269,8 +271,8 @@ impl Bucket {
             }
             return self.fence().await;
         }
-        // Subtract the time for which this node has already watched the bucket without seeing a foreign heartbeat. A
-        // new leader then usually need not wait after a failover.
+        // Shorten the wait by the time for which this node has already watched the bucket without seeing a foreign
+        // heartbeat. After a failover, the new leader then usually does not have to wait at all.
         let watched = self
             .first_contact
             .get()

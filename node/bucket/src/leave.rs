@@ -14,8 +14,9 @@ use crate::status::InUse;
 use crate::{Bucket, BucketError, Result};
 
 impl Bucket {
-    /// Returns true if this cluster is a fenced clone, so that leaving the bucket would make it writable again. Fails
-    /// if that cannot be determined, because a clone must stop its background jobs before it leaves.
+    /// Returns true if this cluster is a fenced clone, which would become writable again by leaving the bucket. Such a
+    /// clone must stop its background jobs before it leaves, so this function fails if it cannot determine whether the
+    /// cluster is fenced.
     pub async fn leaves_as_copy(&self) -> Result<bool> {
         self.barrier().await?;
         Ok(self.is_in_use() && !self.is_leaving() && self.is_fenced().await?)
@@ -61,8 +62,8 @@ impl Bucket {
         {
             return Ok(());
         }
-        // The count above omits blobs that are scheduled for deletion. Remove the bucket from their holders too,
-        // because a push would revive such a blob with its old holders.
+        // The count above omits blobs that are scheduled for deletion. Remove the bucket from the holders of those
+        // blobs too. Otherwise a push could revive such a blob with the bucket still listed as a holder.
         while let Some(digest) = self
             .look(|view| query::blobs_of_node(view, NodeId::BUCKET, None, 1))?
             .pop()
@@ -73,8 +74,8 @@ impl Bucket {
             }))
             .await?;
         }
-        // Delete the metadata in the bucket, or an empty node would restore an outdated registry from it. A fenced
-        // clone leaves the metadata alone, because it belongs to the original cluster.
+        // Delete the metadata in the bucket. Otherwise an empty node would restore an outdated registry from that
+        // metadata. A fenced clone deletes nothing, because the metadata belongs to the original cluster.
         match self.compact_once().await {
             Ok(())
             | Err(
@@ -91,8 +92,8 @@ impl Bucket {
     }
 }
 
-/// Returns how many more bytes of disk space the required copies need. A node can take at most one copy of each blob, so
-/// one large disk does not make up for a small one.
+/// Returns the disk space, in bytes, that the nodes lack to store the required copies of the bucket's blobs. A node can
+/// take at most one copy of each blob, so one large disk does not make up for a small disk.
 fn lacking_bytes(
     mut topology: Topology,
     groups: Vec<BlobGroup>,

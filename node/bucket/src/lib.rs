@@ -3,9 +3,10 @@
 //! The bucket is treated as one more node that holds blobs, [`NodeId::BUCKET`](metadata::ids::NodeId::BUCKET). A blob
 //! in the bucket needs no other copy.
 //!
-//! An object's key contains the ID of the ticket (the upload's lease) under which it was written, and the replicated
-//! state records that ID. Only an open ticket can be recorded, so an object whose ticket closed without being recorded
-//! is permanently garbage. A delayed delete is therefore safe: if the blob is pushed again, it gets a different key.
+//! Each object is written under a ticket, which is the lease of an upload. The object's key contains the ticket's ID,
+//! and the replicated state records that ID for the blob. The ID can be recorded only while the ticket is open, so if
+//! the ticket closes first, the object is garbage forever. A delayed delete is therefore safe: if the blob is pushed
+//! again, it gets a different key.
 //!
 //! This crate must not depend on HTTP servers, gRPC or Raft.
 
@@ -96,7 +97,8 @@ pub enum BucketError {
          run `clusterctl bucket claim`"
     )]
     Stale,
-    /// The leader has not yet read the test object that proves this node uses the same bucket.
+    /// This node has written a test object to prove that it uses the same bucket as the leader, but the leader has not
+    /// read that object yet.
     #[error("the leader has not confirmed yet that this node uses the same bucket as the leader")]
     Unproven,
     /// The bucket is full, and the remaining space is reserved for metadata.
@@ -113,7 +115,8 @@ pub enum BucketError {
          store, and run `clusterctl gc run --now` again"
     )]
     OverQuota,
-    /// The bucket refuses all writes, and a read or a delete also failed during the attempt to delete its garbage.
+    /// The bucket refuses all writes, and the attempt to delete its garbage failed too, because a read or a delete
+    /// failed.
     #[error("failed to free space in the bucket, which refuses every write: {0}")]
     NotFreed(String),
     /// The blobs that are only in the bucket do not fit on the nodes' disks.
@@ -166,11 +169,11 @@ pub enum BucketError {
     /// The cluster has never used the bucket, or has moved its blobs out of it.
     #[error("this cluster keeps no blobs in the bucket")]
     NotInUse,
-    /// Another bucket is configured after `bucket leave`.
+    /// The cluster has left its bucket with `bucket leave`, and a different bucket is configured.
     #[error(
-        "the cluster has left its bucket, but a different bucket is now configured. The earlier \
-         leave still keeps the cluster from using any bucket; run `clusterctl bucket leave \
-         --cancel` to start using the new bucket"
+        "the cluster has left its bucket, but a different bucket is now configured. After \
+         `bucket leave`, the cluster uses no bucket until that command is cancelled; run \
+         `clusterctl bucket leave --cancel` to start using the new bucket"
     )]
     Left,
     /// The cluster keeps its blobs in another bucket.
@@ -274,8 +277,8 @@ pub struct Bucket {
     /// Keeps the background job and an operator's request from emptying the trash at the same time.
     deleting: tokio::sync::Mutex<()>,
     trash_now: Arc<Notify>,
-    /// Objects moved to the trash before this log time are deleted without the usual delay, because an operator has
-    /// already tried to delete them and failed.
+    /// Objects that were moved to the trash before this log time are deleted without the usual delay, because an
+    /// operator has already tried to delete them and failed.
     trash_due_ms: AtomicU64,
     check_now: Notify,
     ownership: watch::Sender<Ownership>,

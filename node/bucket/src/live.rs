@@ -63,8 +63,8 @@ impl Bucket {
     /// Fails with `Stale` if this node uses a copy of the cluster's bucket.
     ///
     /// `is_behind` is true if this node's bucket lacks a heartbeat that the leader has already read back. On a
-    /// follower, that indicates a copy. On the leader, it indicates that the bucket was rolled back, which is not an
-    /// error here.
+    /// follower, a missing heartbeat means that the follower uses a copy. On the leader, it means that the bucket was
+    /// rolled back, which is not an error here.
     ///
     /// The check fails on the leader only if an earlier leader found this node's bucket to be a copy, and another
     /// member is known to use the original.

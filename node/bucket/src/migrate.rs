@@ -1,5 +1,5 @@
-//! Moves blobs from the nodes' disks to the bucket. Each node uploads a share of them, after which the copies on disk
-//! are no longer needed.
+//! Moves blobs from the nodes' disks to the bucket. Each node uploads a share of the blobs. Once a blob is uploaded,
+//! its copies on disk are not needed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,8 +80,8 @@ impl Bucket {
         let is_mine = |topology: &Topology, group: &BlobGroup| {
             let is_allowed = topology.may_store(&group.rules, NodeId::BUCKET);
             if group.holders.contains(&NodeId::BUCKET) {
-                // The blob may no longer be stored in the bucket, for example because a placement rule now restricts it
-                // to certain regions.
+                // The blob is in the bucket, but may not be allowed to stay there, for example because a placement rule
+                // has since restricted it to certain regions.
                 is_leader && !is_allowed && topology.is_settled(&group.rules, &group.holders)
             } else {
                 is_allowed
@@ -122,14 +122,14 @@ impl Bucket {
         self.copy_from_disk(digest).await
     }
 
-    /// Sets the callback for a local copy that cannot be read. The callback triggers the copy's verification and
-    /// repair. Only the first call has an effect.
+    /// Sets the callback that is called when this node's copy of a blob cannot be read. The callback triggers the
+    /// copy's verification and repair. Only the first call of this function has an effect.
     pub fn report_damage_to(&self, report: impl Fn(Digest) + Send + Sync + 'static) {
         self.report_damage.get_or_init(|| Box::new(report));
     }
 
-    /// Uploads this node's copy of a blob. A copy that is missing or corrupt is reported, so that it stops counting and
-    /// the blob's next holder moves the blob instead.
+    /// Uploads this node's copy of a blob. If the copy is missing or corrupt, it is reported as damaged. This node then
+    /// stops counting as a holder of the blob, and the next holder moves the blob instead.
     pub(crate) async fn copy_from_disk(&self, digest: Digest) -> Result<()> {
         let outcome = self.upload_copy(digest).await;
         if let (Err(BucketError::Source(_)), Some(report)) = (&outcome, self.report_damage.get()) {

@@ -1,9 +1,11 @@
 //! Deletes garbage from a bucket that is so far over its quota that it refuses writes even after the reserve is freed.
 //!
-//! A deletion normally follows a heartbeat and a flush of the journal. The heartbeat fences clones of the cluster, and
-//! the flush ensures that a restore from the bucket does not need the deleted objects. Without those writes, an object
-//! is deleted only if no live image needs it according to both this cluster's state and the journal. A clone or a
-//! restore therefore loses no image whose deletion the bucket has not recorded.
+//! Before objects are deleted, the leader normally writes a heartbeat and flushes the journal. The heartbeat fences
+//! clones of the cluster, and the flush ensures that a restore from the bucket does not need the deleted objects.
+//!
+//! A bucket that is over its quota refuses both writes. An object is therefore deleted only if no live image needs it,
+//! according to both this cluster's state and the journal. As a result, a clone or a restored cluster can lose an image
+//! only if the bucket has recorded the deletion of that image.
 
 use std::collections::BTreeSet;
 
@@ -14,20 +16,21 @@ use proto::resource::TrashedObject;
 use crate::journal::Listed;
 use crate::{Bucket, BucketError, Load, Result, ScratchState, keys};
 
-/// The number of objects that are deleted before the write is tried again.
+/// The number of objects to delete between two attempts to write to the bucket.
 const BATCH: usize = 16;
 
 type Trashed = Stored<TrashedObject>;
 
-/// The state that a restore from the journal would get.
+/// The state that a restore from the bucket's journal would produce.
 struct Recorded {
-    /// The journal's objects at the time of loading. Any change means that the state must be loaded again.
+    /// The objects that made up the journal when the state was loaded. If this list changes, the state must be loaded
+    /// again.
     listed: Vec<Listed>,
     state: Box<dyn ScratchState>,
 }
 
 impl Recorded {
-    /// Returns the keys of those objects that a live image needs.
+    /// Returns the keys of the entries in `objects` that hold a blob of an image that has not been deleted.
     fn needed(&self, objects: &[Trashed]) -> Result<BTreeSet<String>> {
         let mut needed = BTreeSet::new();
         self.state.read(&mut |view| {
@@ -49,8 +52,11 @@ async fn discard(recorded: &mut Option<Recorded>) {
 }
 
 impl Bucket {
-    /// Deletes the due objects of the trash until the bucket accepts writes again, or until none is left. Fails with
-    /// `OverQuota` if writes are still refused and the journal needs some of the objects, or if there is no journal.
+    /// Deletes the objects in the trash that are due for deletion, until the bucket accepts writes again or no such
+    /// object is left.
+    ///
+    /// If the bucket keeps refusing writes, this fails with `OverQuota` in two cases: the journal needs some of the
+    /// objects, or there is no journal.
     pub(crate) async fn delete_over_quota(
         &self,
         is_due: &(dyn Fn(&Trashed) -> bool + Sync),
@@ -67,7 +73,8 @@ impl Bucket {
         })
     }
 
-    /// If one object cannot be deleted, the others are still tried and the error is returned at the end.
+    /// Deletes the due objects that no live image in the journal needs. If one object cannot be deleted, the others are
+    /// still tried and the error is returned at the end.
     async fn delete_unneeded(
         &self,
         recorded: &mut Option<Recorded>,
@@ -103,8 +110,9 @@ impl Bucket {
         outcome
     }
 
-    /// Retries the heartbeat and the flush, and returns true if they succeed. If it returns false, it has confirmed
-    /// from the owner object that this cluster still owns the bucket, and has brought `recorded` up to date.
+    /// Tries again to write a heartbeat and flush the journal, and returns true if both succeed. Before it returns
+    /// false, this function confirms from the owner object that this cluster still owns the bucket, and brings
+    /// `recorded` up to date.
     async fn is_writable_again(&self, recorded: &mut Option<Recorded>) -> Result<bool> {
         loop {
             match self.announce_deletes().await {

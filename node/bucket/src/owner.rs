@@ -23,8 +23,8 @@ const SESSIONS_MAX: usize = 32;
 /// The lease expires after its holder has missed this many heartbeats.
 const LEASE_BEATS: u32 = 3;
 
-/// A heartbeat as stored in the owner object. The leader commits its session and sequence number to the Raft log before
-/// writing it to the bucket.
+/// A heartbeat as stored in the owner object. The leader commits the heartbeat's session and sequence number to the
+/// Raft log before it writes the heartbeat to the bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct Head {
@@ -81,8 +81,9 @@ impl Head {
             * if self.is_released { 0 } else { LEASE_BEATS }
     }
 
-    /// Raises this heartbeat's number above every number in `history`, including heartbeats that never reached the
-    /// bucket. No earlier copy of the state can then recognize the heartbeat as its own.
+    /// Raises this heartbeat's number above every number in `history`, including the numbers of heartbeats that never
+    /// reached the bucket. A node that runs on an earlier copy of the state then cannot mistake this heartbeat for one
+    /// that it wrote.
     pub(crate) fn after(mut self, history: &BucketHistory) -> Head {
         let known = history.sessions.iter().map(|session| session.beat);
         self.beat = known.fold(self.beat, |beat, known| beat.max(known.saturating_add(1)));
@@ -195,7 +196,7 @@ impl Store {
         .await
     }
 
-    /// Whether a cluster keeps, or kept, its blobs under this prefix.
+    /// Returns true if the prefix has an owner object, which means that a cluster keeps or once kept its blobs there.
     pub async fn has_owner(&self) -> Result<bool> {
         match self.owner().await {
             Err(BucketError::OwnerDamaged) => Ok(true),

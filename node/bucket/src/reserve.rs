@@ -1,6 +1,6 @@
 //! Reserves space in the bucket with a filler object, which is deleted when the bucket is full. Garbage collection must
-//! write a heartbeat and the metadata before it deletes anything, so without this reserve it could not free a full
-//! bucket.
+//! write a heartbeat and the metadata before it deletes anything. Without this reserve, garbage collection could not
+//! free any space in a full bucket.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,8 @@ use crate::failures::{Folder, filler};
 use crate::{Bucket, BucketError, Result, promptly};
 
 const RESERVE: &str = "argosy/reserve";
-/// The size of the reserve. It is small because its upload competes with the first pushes on a slow link.
+/// The size of the reserve object. The object is small because, on a slow link, its upload competes with the first
+/// pushes.
 const RESERVE_BYTES: u64 = 1 << 20;
 const INTERVAL: Duration = Duration::from_secs(5);
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
@@ -121,8 +122,8 @@ impl Bucket {
         self.claim().await?;
         let (objects, path) = (&self.store.client.objects, self.store.path(RESERVE));
         if is_spent == Some(true) {
-            // Require space for twice the reserve. Space for one reserve proves nothing, because deleting the reserve
-            // freed that much.
+            // Recreate the reserve only if there is space for twice its size. Space for a single reserve does not show
+            // that the bucket has room again, because deleting the reserve freed that much.
             self.probe(Folder::Owner, 2 * RESERVE_BYTES).await?;
         }
         let found = promptly(objects.head(&path)).await;

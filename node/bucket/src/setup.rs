@@ -21,7 +21,7 @@ const SETUP: (Duration, Duration) = (Duration::from_millis(50), Duration::from_s
 const VERIFY_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Bucket {
-    /// Whether pushes go to the bucket.
+    /// Returns true if the cluster stores pushed blobs in the bucket.
     pub fn is_in_use(&self) -> bool {
         matches!(self.look(in_use), Ok(Some(_)))
     }
@@ -43,8 +43,8 @@ impl Bucket {
     }
 
     pub(crate) async fn claim(&self) -> Result<BucketInUse> {
-        // Read the expected heartbeat number before reading the bucket. In the other order, a new heartbeat could make
-        // a current bucket look stale.
+        // Read the expected heartbeat number before reading the bucket. In the opposite order, a heartbeat written
+        // between the two reads could make an up-to-date bucket look stale.
         let seen_beat = self.facts().map_or(0, |facts| facts.history.seen_beat);
         let (read, facts) = self.own().await?;
         if read.owner.cluster_id == facts.cluster_id {

@@ -44,7 +44,8 @@ pub(crate) fn waiting(
     Ok(waiting)
 }
 
-/// Returns the bucket URL that all members use. If they disagree, returns the URL with which the bucket was set up.
+/// Returns the bucket URL that all members use. If the members use different URLs, returns the URL with which the
+/// bucket was set up.
 fn address(view: &dyn MetadataView, bucket: BucketInUse) -> std::result::Result<String, ViewError> {
     let mut urls = Vec::new();
     for node in query::nodes(view)? {

@@ -26,8 +26,9 @@ use crate::failures::Folder;
 use crate::upload::{Multipart, PART_BYTES, PARTS_MAX, Part, Uploads};
 use crate::{Bucket, BucketError, Result, keys};
 
-/// The maximum number of bytes received from a client but not yet sent to the bucket. This must exceed one part plus
-/// the buffered writes that are not readable yet.
+/// The maximum number of bytes that may have been received from a client but not yet sent to the bucket. This limit
+/// must exceed the size of one part, plus the received bytes that are still in write buffers and cannot be read back
+/// yet.
 const LEAD_BYTES: u64 = 4 * PART_BYTES;
 
 /// The hash of the bytes sent to the bucket. An unfinished upload has no checksums on disk yet, so its bytes are hashed
@@ -157,8 +158,8 @@ impl Streaming {
             digest: blob.digest().to_string(),
             key: self.key,
         };
-        // Make both changes in one log entry, so that it is rejected if the leader has already aborted the upload and
-        // deleted its record.
+        // Make both changes in one log entry. If the leader has already aborted the upload and deleted the upload's
+        // record, the whole entry is then rejected.
         let change = ChangeResources {
             puts: vec![resource::put_command::<Streamed>(
                 &self.ticket.as_u64().to_string(),

@@ -137,8 +137,8 @@ impl Bucket {
         }
         // Recreate the reserve now if there is space, so that pushes are accepted as soon as this function returns.
         drop(self.fill_reserve().await);
-        // A recorded failure may be out of date, because it is only retried later. Report it only if this sweep has
-        // failed too.
+        // A recorded failure may be out of date, because the failed request may not have been retried yet. Report such
+        // a failure only if this sweep has failed too.
         let is_failing = !sweep.error.is_empty() && self.failures.require_none().is_err();
         sweep.refuses_pushes = is_failing || self.require_room().is_err();
         self.trash_now.notify_one();
@@ -215,8 +215,8 @@ impl Bucket {
         outcome
     }
 
-    /// Deletes objects and their records in the trash. Returns the number of deleted objects and the store's first error.
-    /// `tries_all` is as for [`Bucket::delete_each`].
+    /// Deletes `objects` from the bucket, and removes their records from the trash. Returns the number of deleted
+    /// objects and the store's first error. `tries_all` has the same meaning as in [`Bucket::delete_each`].
     pub(crate) async fn delete_trashed(
         &self,
         mut objects: Vec<Stored<TrashedObject>>,

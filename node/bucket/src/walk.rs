@@ -16,8 +16,9 @@ use crate::{Bucket, Result, keys};
 const PAGE: usize = 256;
 const CHECKS_AT_ONCE: usize = 16;
 
-/// A listing of the bucket, stored as an 8-byte hash per object. The whole listing is kept because it cannot be
-/// compared in digest order: stores may list in any order, and the keys of streamed objects contain no digest.
+/// A listing of the bucket, stored as an 8-byte hash per object. The whole listing is kept in memory, because it cannot
+/// be compared with the replicated state in digest order. Stores may list objects in any order, and the keys of
+/// streamed objects contain no digest.
 #[derive(Default)]
 struct Listing {
     hasher: RandomState,
@@ -35,8 +36,8 @@ impl Listing {
 pub(crate) enum Walk {
     /// The leader's periodic sweep, which also uses the listing to find garbage.
     Sweep,
-    /// An operator's request, or a scrub that checks only sizes. Damaged objects are read again, because an operator
-    /// may have restored them.
+    /// An operator requested the check, or a scrub that checks only sizes is running. Damaged objects are read again,
+    /// because an operator may have restored them.
     Request,
 }
 
@@ -129,8 +130,11 @@ impl Bucket {
         }
     }
 
-    /// Checks one page of blobs, starting after `after`, and records the archived objects. Returns the next cursor.
-    /// An archived object is listed with its right size, so only a read reveals it. This reads one byte of each object.
+    /// Checks one page of blobs, starting after the digest `after`, and records which of their objects the store has
+    /// archived. Returns the cursor for the next page.
+    ///
+    /// An archived object appears in listings with its correct size, so this function reads one byte of each object to
+    /// detect it.
     pub async fn find_archived(&self, after: Option<Digest>) -> Result<Option<Digest>> {
         if !self.is_leased() {
             return Ok(None);

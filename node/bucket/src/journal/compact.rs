@@ -75,8 +75,8 @@ impl Bucket {
         Ok(index.0)
     }
 
-    /// Writes a checkpoint and then flushes the log, so that a restore can also reach the same state from the previous
-    /// checkpoint.
+    /// Writes a checkpoint and then flushes the log. With the log flushed, a restore can also reach the same state by
+    /// replaying the log from the previous checkpoint.
     pub(super) async fn checkpoint_with_log(&self, replica: &dyn Replica) -> Result<()> {
         self.checkpoint(replica).await?;
         self.flush().await
@@ -105,8 +105,8 @@ impl Bucket {
         .on_leader(log::leading(&self.log))
         .delayed();
         loop {
-            // Skip the round if the prefix is not known to be ours. Other jobs report that problem, and they clear the
-            // report sooner once it is fixed.
+            // Skip the round unless this node has verified that the cluster owns the prefix. Other jobs report a failed
+            // verification, and they clear their reports sooner than this job would once the problem is fixed.
             let step = async {
                 if self.verified().is_none() {
                     return Ok(());
@@ -117,8 +117,9 @@ impl Bucket {
         }
     }
 
-    /// Deletes obsolete metadata objects, and then writes a checkpoint if one is due. Deleting comes first, so that the
-    /// objects of the replaced journal survive this round. A delayed write of the owner object may still refer to them.
+    /// Deletes obsolete metadata objects, and then writes a checkpoint if one is due. In this order, the objects that
+    /// the new checkpoint makes obsolete are kept until the next round. They must be kept because a delayed write of
+    /// the owner object may still refer to them.
     pub(crate) async fn compact_once(&self) -> Result<()> {
         if !self.is_leased() {
             return Ok(());
@@ -127,8 +128,8 @@ impl Bucket {
         let turn = self.journal.checkpointing.lock().await;
         let before = self.beat(|_| {}).await?;
         let listed = self.store.list_metadata().await?;
-        // Check the lease again after the listing. If this process still holds it, the listing cannot contain objects
-        // of a new owner.
+        // Check the lease again after the listing. If this process still holds the lease, the listing cannot contain
+        // objects that a new owner wrote.
         let Some(head) = self
             .own()
             .await?
@@ -145,8 +146,8 @@ impl Bucket {
                 .flatten(),
         );
         let mut deleted = Ok(());
-        // Delete old objects only if the current journal is complete. Otherwise they may be the only metadata left to
-        // restore from.
+        // Delete old objects only if the current journal is complete. If it is incomplete, the old objects may be the
+        // only metadata left to restore from.
         if kept
             .first()
             .is_none_or(|journal| Chain::of(journal, &listed).is_complete)

@@ -34,7 +34,7 @@ pub trait ScratchState: Loader + Sync {
         &self,
         reader: &mut dyn FnMut(&dyn MetadataView) -> std::result::Result<(), ViewError>,
     ) -> Result<()>;
-    /// Frees the disk space that the state takes.
+    /// Frees the disk space that this temporary state uses.
     async fn discard(self: Box<Self>);
 }
 
@@ -44,7 +44,7 @@ pub enum Load {
     /// A single node restores automatically because it started with an empty disk. This is allowed only if the previous
     /// cluster also had a single node, and no placement rules.
     Automatic,
-    /// An operator requested the restore, and it fails if any metadata is missing.
+    /// An operator requested the restore. The restore fails if any metadata is missing.
     Complete,
     /// An operator requested the restore, and accepts losing the log entries after the first missing segment.
     Partial,
@@ -71,7 +71,7 @@ fn starts(journal: &Journal, listed: &[Listed], load: Load) -> Result<Vec<(Strin
 }
 
 impl Bucket {
-    /// Loads the bucket's metadata into `loader`, and returns true if none was missing.
+    /// Loads the bucket's metadata into `loader`. Returns true if the metadata was complete.
     ///
     /// Loading also acquires the lease on the prefix for this process. However, a partial restore does not acquire the
     /// lease if it had to find the metadata without the owner object.

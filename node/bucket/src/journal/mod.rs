@@ -19,11 +19,10 @@ use tokio::sync::Mutex;
 pub(crate) use layout::Listed;
 pub use load::{Load, Loader, ScratchState};
 
-/// This node's copy of the state and the log.
+/// Gives the journal access to this node's copy of the replicated state and the Raft log.
 #[async_trait]
 pub trait Replica: Send + Sync + 'static {
-    /// Returns a batch of limited size of the applied entries after `index`. Returns `None` if those entries have been
-    /// purged.
+    /// Returns the applied entries after `index`, up to a size limit. Returns `None` if those entries have been purged.
     async fn entries_after(&self, index: LogIndex) -> io::Result<Option<Vec<Bytes>>>;
     /// Returns the log index of the current state, and the whole state as a snapshot stream.
     async fn export_state(&self) -> io::Result<(LogIndex, BoxStream<'static, io::Result<Bytes>>)>;
@@ -36,8 +35,8 @@ pub trait Replica: Send + Sync + 'static {
 
 #[derive(Default)]
 pub(crate) struct State {
-    /// The log index after which this process appends to the journal. The task that holds the lock also writes the
-    /// entries of the tasks waiting for it.
+    /// The log index after which this process appends to the journal. The task that holds this lock writes not only its
+    /// own entries, but also the entries of the tasks that are waiting for the lock.
     cursor: Mutex<Option<u64>>,
     /// The last index that this process knows to be in the bucket.
     shipped: AtomicU64,
@@ -47,8 +46,8 @@ pub(crate) struct State {
     repaired_breaks: AtomicU64,
     /// True if the log has a change that must be saved to the bucket soon, even though the change produced no event.
     pub(crate) is_urgent: AtomicBool,
-    /// True if another checkpoint is needed, because a restore could not fall back to the previous checkpoint if the
-    /// newest were damaged.
+    /// True if a restore could not fall back to the previous checkpoint in case the newest checkpoint is damaged.
+    /// Another checkpoint must then be written.
     lacks_fallback: AtomicBool,
     checkpointing: Mutex<()>,
     verified: Mutex<verify::Progress>,

@@ -1,4 +1,4 @@
-//! Copies the log entries that the leader has applied to the bucket.
+//! Copies the leader's applied log entries to the bucket.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +21,8 @@ use crate::{Bucket, BucketError, Result};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_LONGEST: Duration = Duration::from_secs(5);
-/// Internal entries such as clock ticks and heartbeats cause a write to the bucket only once per this many entries.
+/// Internal log entries, such as clock ticks and heartbeats, trigger a write to the bucket only once for this many
+/// entries.
 const IDLE_ENTRIES: u64 = 100;
 
 impl Bucket {
@@ -34,8 +35,9 @@ impl Bucket {
             .filter(|_| self.is_in_use() && !self.is_leaving() && !self.is_only_holding())
     }
 
-    /// Returns the journal in `head` if this cluster wrote it. Returns `None` for the journal of a previous cluster, or
-    /// one that existed before `bucket claim`. Such a journal stays restorable until a new checkpoint replaces it.
+    /// Returns the journal in `head` if this cluster wrote it. Returns `None` if a previous cluster wrote the journal,
+    /// or if the journal existed before `bucket claim`. Such a journal stays restorable until a new checkpoint replaces
+    /// it.
     pub(super) fn own_journal(&self, head: &Head) -> Result<Option<Journal>> {
         let facts = self.facts()?;
         Ok(head.journal.clone().filter(|journal| {
@@ -117,8 +119,8 @@ impl Bucket {
 
     async fn resume(&self, replica: &dyn Replica) -> Result<u64> {
         let head = self.beat(|_| {}).await?;
-        // Check for unknown log entries again, because the previous owner could still acknowledge writes until the
-        // heartbeat that we just wrote.
+        // Check again whether the bucket has log entries that this node lacks. The previous owner could still
+        // acknowledge writes until this node wrote the heartbeat above.
         if self.lacks_tail(&head).await? {
             return self.fence().await;
         }
@@ -238,9 +240,9 @@ impl Archive for Bucket {
     }
 
     async fn confirm(&self, index: LogIndex) -> std::result::Result<(), LogError> {
-        // Metadata is saved to the bucket only once every node, including edges, is upgraded. That can take long, so a
-        // cluster of several nodes does not wait for it. A single node does wait, because it raises its feature level
-        // almost at once.
+        // Metadata is saved to the bucket only once every node, including edges, is upgraded. The upgrade can take a
+        // long time, so a cluster of several nodes confirms changes without waiting for it. A single node does wait,
+        // because it raises its feature level almost at once.
         if !self.is_leased() && self.look(query::nodes).map_err(not_archived)?.len() > 1 {
             return Ok(());
         }
