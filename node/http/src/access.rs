@@ -20,7 +20,7 @@ use super::peer::Peer;
 use super::request::{Head, has_role};
 use super::{Front, challenge, headers, token};
 
-/// The `service` parameter in challenges for tokens that this registry issues itself.
+/// The value of the `service` parameter in a Bearer challenge, when this registry issues the tokens itself.
 const SERVICE: &str = "argosy";
 
 /// The authenticator and access control settings of the HTTP server.
@@ -38,7 +38,7 @@ pub struct Gate {
 /// The permission that a route requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Need {
-    /// Valid credentials, or an anonymous token.
+    /// The caller needs valid credentials, or a token that was issued to an anonymous client.
     Credentials,
     Catalog,
     Role(RepositoryName, Role),
@@ -154,8 +154,8 @@ impl Front {
         let Some(gate) = &self.gate else {
             return Ok(());
         };
-        // A client can ask for a stale read with the `Argosy-Read` header. Sync with the leader at least once since
-        // startup anyway, because authentication may have been enabled while this node was down.
+        // A client can ask for a stale read with the `Argosy-Read` header. Even then, this node must have synced with
+        // the leader at least once since startup, because authentication may have been enabled while the node was down.
         if head.caller.wish.is_some() && gate.is_open()? {
             self.registry
                 .refresh(&head.caller, Freshness::SinceStart)
@@ -166,8 +166,8 @@ impl Front {
         }
         let refuse = |error| self.refusal(error, &head.parts, need);
         let credentials = credentials(&head.parts, &gate.access).map_err(refuse)?;
-        // Challenge requests to `/v2/` without credentials even if anonymous pulls are allowed, because clients log in
-        // only after this challenge.
+        // If a request to `/v2/` has no credentials, challenge it even if anonymous pulls are allowed. Clients log in
+        // only after they have received this challenge.
         if *need == Need::Credentials && !gate.is_presented(&credentials) {
             return Err(refuse(AccessError::LoginRequired));
         }
@@ -193,8 +193,8 @@ impl Front {
         need: &Need,
         freshness: Freshness,
     ) -> Result<Session, HttpError> {
-        // Check credentials first at the weaker freshness used for reads by digest. With the read level `tags`, the 401
-        // response that starts every pull then needs no round trip to the leader.
+        // For the first check of the credentials, require only the weaker freshness that reads by digest use. With the
+        // read level `tags`, the 401 response that starts every pull then needs no round trip to the leader.
         let first = if freshness == Freshness::Configured {
             Freshness::Digest
         } else {
@@ -302,8 +302,9 @@ impl Front {
         Ok(())
     }
 
-    /// Refuses a request that was admitted without authentication, if authentication turns out to be enabled. This node
-    /// may have applied that change only while catching up to serve the request.
+    /// Refuses a request that was admitted without authentication, if authentication turns out to be enabled. This can
+    /// happen because the node may apply the log entry that enables authentication while it catches up to serve the
+    /// request.
     pub(super) fn recheck_open(
         &self,
         head: &Head,
@@ -328,7 +329,7 @@ impl Front {
         }
     }
 
-    /// Whether the caller may see the names of all repositories.
+    /// Returns true if the caller may see the names of all repositories.
     pub(super) async fn may_see_everything(&self, parts: &Parts) -> bool {
         let Some(gate) = self
             .gate

@@ -1,4 +1,4 @@
-//! Browser protections: security headers, and the origin check against cross-site request forgery.
+//! Protects browser users with security headers, and with an origin check against cross-site request forgery.
 
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, COOKIE, ORIGIN, REFERRER_POLICY,
@@ -56,8 +56,8 @@ pub(super) fn check_origin(parts: &Parts, own_origin: &str, cors: &Cors) -> Resu
         }),
         (None, None) => is_api || !parts.headers.contains_key(COOKIE),
     };
-    // If CORS allows any origin (`*`), accept only requests that need a preflight. The preflight response stops the
-    // browser from attaching the user's credentials.
+    // If the origin is allowed only through the CORS wildcard (`*`), accept only requests that need a preflight. The
+    // preflight response stops the browser from attaching the user's credentials.
     let is_preflighted = parts.method != http::Method::POST
         || headers::text(&parts.headers, http::header::CONTENT_TYPE)
             .is_some_and(|text| text.starts_with("application/json"));

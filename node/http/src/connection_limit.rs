@@ -1,4 +1,6 @@
-//! Reports connections that are refused at the limit to the log, to `clusterctl requests` and to the list of obstacles.
+//! Reports the connections that are refused because the node has reached its connection limit. The refusals appear in
+//! the log, in `clusterctl requests`, and in the node's list of obstacles (the conditions that keep it from serving
+//! requests).
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -14,12 +16,13 @@ use tokio::sync::Semaphore;
 
 use super::{Front, trace};
 
-/// At most one refusal is recorded in this time, so that an overload cannot flood the log.
+/// The minimum interval between two recorded refusals, so that an overload cannot flood the log.
 const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct ConnectionLimit {
-    /// The server's semaphore, which has one permit for each connection that it can still accept.
+    /// The semaphore that enforces the connection limit. It has one free permit for each connection that the server can
+    /// still accept.
     pub(super) places: OnceLock<Arc<Semaphore>>,
     refusals: Refusals,
     /// The time of the last recorded refusal, and the number of refusals since then.
@@ -32,7 +35,8 @@ impl ConnectionLimit {
         self.places.get().is_some_and(is_full) || self.refusals.are_lasting()
     }
 
-    /// Counts a refusal. If it is to be recorded, returns the number of refusals that were skipped since the last record.
+    /// Counts a refused connection. If this refusal should be recorded, returns the number of refusals that were
+    /// skipped since the last record. Otherwise returns `None`.
     fn count(&self) -> Option<u64> {
         self.refusals.note();
         let mut recorded = self.recorded.lock();

@@ -56,7 +56,8 @@ pub(super) struct Exchange {
 
 #[derive(Default)]
 struct Outcome {
-    /// The account of a caller who was authenticated, but was refused before the request had a session.
+    /// The caller's account, if the credentials were valid but the request was refused before a session was attached to
+    /// it.
     principal: Option<String>,
     /// The response status, or `None` if there is no response yet.
     status: Option<StatusCode>,
@@ -69,7 +70,7 @@ struct Outcome {
 
 struct Received {
     bytes: Arc<AtomicU64>,
-    /// Present if the request counts towards the node's load.
+    /// The node's record of client traffic, or `None` if this request does not count towards the node's load.
     clients: Option<Clients>,
 }
 
@@ -138,8 +139,9 @@ impl Exchange {
     }
 
     fn note_fault(&self, fault: Option<Fault>) {
-        // Two kinds of failure do not count against this node's health. A lost quorum is already reported separately. A
-        // client that sets consistency headers may ask for a revision that no node has.
+        // Two kinds of failure do not count against this node's health. The first is a failure without a quorum,
+        // because a lost quorum is reported separately. The second is a failed request with consistency headers,
+        // because the client may have asked for a revision that no node has.
         let is_excused = !self.front.registry.has_quorum() || self.head.asks_for_consistency();
         let Some(mut fault) = fault.filter(|_| !is_excused) else {
             return;
@@ -232,7 +234,7 @@ impl Exchange {
         match outcome.refusal.as_ref().or(outcome.error.as_ref()) {
             Some(reason) => Some(without_secrets(reason)),
             None if outcome.status.is_none() => {
-                Some("the client left before the response was sent".to_owned())
+                Some("the client disconnected before the response was sent".to_owned())
             }
             None => (sent < outcome.length_bytes).then(|| {
                 format!(
@@ -276,8 +278,9 @@ impl Exchange {
         }
     }
 
-    /// Records the finished request if it is notable or the access log wants it. Other requests return early, which
-    /// saves entering their tracing span.
+    /// Records the finished request if it was refused, failed, not found or slow, or if the access log is configured to
+    /// include it. For any other request, this function returns early to avoid the cost of entering the request's
+    /// tracing span.
     fn finish(&self, gate: &Gate) {
         let duration = self.started.age();
         let kind = self.kind(duration);

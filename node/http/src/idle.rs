@@ -1,5 +1,6 @@
-//! Detects idle connections, so that clients that leak connections cannot use up the connection limit. hyper's own idle
-//! timeout covers only HTTP/1, and starts only once hyper has detected the connection's HTTP version.
+//! Detects idle connections, so that a client cannot use up the connection limit by leaking connections. hyper's own
+//! idle timeout is not enough: it covers only HTTP/1, and starts only once hyper has detected the connection's HTTP
+//! version.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use responses::carried::Carried;
 
-/// The requests of one connection. Clones share the same count.
+/// Counts the requests in progress on one connection. Clones share the same count.
 #[derive(Clone)]
 pub(super) struct Activity(Arc<Mutex<State>>);
 
@@ -15,11 +16,11 @@ struct State {
     requests: usize,
     idle_since: Instant,
     has_been_used: bool,
-    /// True once a request has shown that the connection speaks HTTP/1, whose timeouts are left to hyper.
+    /// True once a request has shown that the connection uses HTTP/1. hyper handles the timeouts of such a connection.
     is_http1: bool,
 }
 
-/// Counts as a request in progress until it is dropped.
+/// A guard that keeps a request counted as in progress until the guard is dropped.
 pub(super) struct Busy(Activity);
 
 impl Carried for Busy {}
@@ -42,7 +43,8 @@ impl Activity {
         })))
     }
 
-    /// Notes a request. An HTTP/2 request gets a guard, which must live until its response has been sent.
+    /// Records the start of a request. For an HTTP/2 request, returns a guard that must be kept until the response has
+    /// been sent.
     pub(super) fn begin(&self, version: http::Version) -> Option<Busy> {
         let mut state = self.0.lock();
         state.has_been_used = true;

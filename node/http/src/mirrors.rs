@@ -1,4 +1,5 @@
-//! Handles the headers that the caches and sync rules of Argosy clusters send. See [`mirror::headers`].
+//! Handles the request headers that an Argosy cluster sends when its pull-through cache or a sync rule pulls from this
+//! registry. See [`mirror::headers`].
 
 use axum::body::Body;
 use axum::response::Response;
@@ -18,7 +19,8 @@ pub(super) fn wants_only_stored(head: &Head) -> bool {
 }
 
 impl Front {
-    /// Refuses a request from this cluster's own cache, which could otherwise wait for itself.
+    /// Refuses a request that comes from this cluster's own pull-through cache. Otherwise the cache could end up
+    /// waiting for its own request.
     pub(super) fn refuse_own_cache(&self, head: &Head) -> Result<(), HttpError> {
         let sender = headers::text(&head.parts.headers, ARGOSY_CACHE);
         match sender.zip(self.mirror.get()) {
@@ -33,8 +35,8 @@ impl Front {
         }
     }
 
-    /// Adds the response header `Argosy-Sync` if the request has that header and the response does not have it yet.
-    /// `image` is the requested tag, if the caller may pull it.
+    /// Adds the `Argosy-Sync` header to the response, if the request has that header and the response does not have it
+    /// yet. `image` is the requested repository and tag, or `None` if there is no tag that the caller may pull.
     pub(super) fn reply_to_sync(
         &self,
         head: &Head,

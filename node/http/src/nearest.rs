@@ -16,11 +16,11 @@ use super::peer::Peer;
 use super::request::Head;
 
 const PARAMETER: &str = "argosy-download=";
-/// The placeholder for a download token when authentication is disabled and there are no signing keys. The URL still
-/// needs the parameter, which prevents a second redirect.
+/// The value that replaces the download token when authentication is disabled and there are no signing keys. The URL
+/// still needs the token parameter, because that parameter prevents a second redirect.
 const UNSIGNED: &str = "open";
-/// Headers that show that a request passed through an HTTP proxy, which must have terminated the client's TLS
-/// connection, if any.
+/// The headers that show that a request passed through an HTTP proxy. If the client used TLS, such a proxy must have
+/// terminated the TLS connection.
 const PROXY_HEADERS: [&str; 3] = ["x-forwarded-for", "x-forwarded-proto", "forwarded"];
 
 /// Returns the signed download token from the URL of a redirected request.

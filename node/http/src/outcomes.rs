@@ -18,10 +18,11 @@ use super::connection_limit::ConnectionLimit;
 /// is longer than a failover takes.
 const FAILURES_MIN: u64 = 2;
 const LASTING: Duration = Duration::from_secs(10);
-/// How long a series of failures stays reported after its last request failed. That request's duration is added, up to
-/// [`DURATION_MAX`]. If the problem persisted, a client's retry would have failed within this time.
+/// How long a series of failures stays reported after its last request failed. The duration of that request is added to
+/// this time, up to [`DURATION_MAX`]. If the problem still existed, a client's retry would have failed by then.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
-/// Replaces [`FORGOTTEN_AFTER`] once a request has succeeded for the same operation and repository as the last failure.
+/// The shorter time that is used instead of [`FORGOTTEN_AFTER`] once a request has succeeded with the same operation
+/// and repository as the last failure.
 const RECOVERED_AFTER: Duration = Duration::from_secs(5);
 const DURATION_MAX: Duration = Duration::from_secs(30);
 
@@ -36,7 +37,7 @@ pub(super) struct Failure {
     pub(super) started: Instant,
 }
 
-/// Failures that followed each other closely.
+/// A series of failed requests that followed each other closely.
 struct Series {
     began: Instant,
     last: Failure,
@@ -44,8 +45,8 @@ struct Series {
     has_recovered: bool,
     /// The number of failures and the latest error message for each cause.
     causes: BTreeMap<&'static str, (u64, String)>,
-    /// The blob's digest, if all failures concern the same blob. Such failures are left to `clusterctl repair status`
-    /// to report.
+    /// The blob's digest, if all failures concern the same blob. Such failures are not reported here, because
+    /// `clusterctl repair status` reports them.
     only_blob: Option<Digest>,
 }
 

@@ -1,5 +1,5 @@
-//! Serves pulls whose repository name resolves to other repositories or to an upstream registry. Each candidate is a
-//! `Place`, and only those that the caller may pull from are used.
+//! Serves pulls whose repository name resolves to other repositories or to an upstream registry. Each such repository
+//! or upstream is a `Place`. A pull uses only the places that the caller may pull from.
 
 use std::borrow::Cow;
 
@@ -74,8 +74,9 @@ pub(super) fn moved_to(mut route: Route, name: RepositoryName) -> Route {
     route
 }
 
-/// Returns the repository name on which the caller needs a grant to pull from `place`. This is normally the place's own
-/// repository. If the request fell back to the upstream in the node's configuration file, it is the requested name.
+/// Returns the name of the repository on which the caller needs a grant in order to pull from `place`. This is normally
+/// the place's own repository. However, if the request fell back to the upstream that is set in the node's
+/// configuration file, the caller needs a grant on `requested`.
 fn granted_as<'a>(place: &'a Place, requested: &'a RepositoryName) -> &'a RepositoryName {
     if place.is_implied && place.upstream.as_ref().is_some_and(Target::is_configured) {
         requested
@@ -130,15 +131,16 @@ impl Front {
         Ok(places)
     }
 
-    /// Whether the caller may be about to make the first push to a repository.
+    /// Returns true if this request could precede the first push to the repository `name`: the registry is writable,
+    /// and the caller may create content in that repository.
     pub(super) fn may_create(&self, head: &Head, name: &RepositoryName) -> bool {
         let session = head.session.as_ref();
         self.registry.require_writable().is_ok()
             && session.is_none_or(|session| session.is_granted(name, Role::Create))
     }
 
-    /// Serves a read from those of `places` that the caller may pull from. If there are none, the requested name is
-    /// handled like any repository that does not exist.
+    /// Serves a read from the entries of `places` that the caller may pull from. If there are no such entries, the
+    /// requested name is handled like any repository that does not exist.
     pub(super) async fn pull_from(
         &self,
         head: &mut Head,
@@ -167,15 +169,17 @@ impl Front {
                 .then(|| namespace.into_owned()),
             _ => None,
         };
-        // If the namespace was ignored, the name may still lead to another registry, through an upstream's prefix or
-        // through the upstream in the configuration file. Another cluster's cache must not get that content, because it
-        // would store one registry's image under another's name. A 404 would make it delete its cached tags.
+        // If the `ns` parameter was ignored, the repository name may still resolve to a different registry, through an
+        // upstream's prefix or through the upstream in the configuration file. Another cluster's cache must not get
+        // that content, because it would store the image under the wrong registry's name. Respond with 403, because a
+        // 404 would make that cache delete its cached tags.
         if honoured.is_none()
             && !places.is_empty()
             && namespace(head).is_some()
             && head.parts.headers.contains_key(ARGOSY_CACHE)
         {
-            let message = "the requested namespace is neither a registry that this cluster mirrors, nor its own name";
+            let message = "the requested namespace is neither a registry that this cluster \
+                           mirrors, nor this cluster's own name";
             return Err(HttpError::new(
                 StatusCode::FORBIDDEN,
                 ErrorCode::Denied,

@@ -1,4 +1,4 @@
-//! The PROXY protocol, versions 1 and 2, with which a TCP load balancer passes on the client's address.
+//! Implements versions 1 and 2 of the PROXY protocol, which a TCP load balancer uses to pass on the client's address.
 
 use std::io;
 use std::net::IpAddr;

@@ -1,9 +1,10 @@
-//! The body of a response to several ranges: `multipart/byteranges` (RFC 9110, section 14.6).
+//! Builds the `multipart/byteranges` response body for a request that asks for several byte ranges (RFC 9110, section
+//! 14.6).
 
 use oci::ByteRange;
 use registry::Segment;
 
-/// The value of `Content-Range`.
+/// Formats the value of the `Content-Range` header for `range`.
 pub(super) fn content_range(range: &ByteRange, size_bytes: u64) -> String {
     format!("bytes {}-{}/{size_bytes}", range.start, range.end_inclusive)
 }
@@ -32,7 +33,7 @@ pub(super) fn multipart(ranges: &[ByteRange], size_bytes: u64) -> (String, Vec<S
     )
 }
 
-/// The value of `Content-Length`.
+/// Returns the total length of `segments`, for the `Content-Length` header.
 pub(super) fn length_bytes(segments: &[Segment]) -> u64 {
     let lengths = segments.iter().map(|segment| match segment {
         Segment::Literal(bytes) => bytes.len() as u64,

@@ -1,5 +1,6 @@
-//! An answer for connections that find no place: a load balancer and a client learn at once that they should ask again
-//! or ask another node, and need not wait in a queue that nobody sees.
+//! Responds with 503 to connections that arrive when the node has reached its connection limit. The load balancer or
+//! client then learns at once that it should retry or use another node, instead of waiting unnoticed in the kernel's
+//! accept queue.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,18 +19,18 @@ use tokio::sync::Semaphore;
 use super::peer::Peer;
 use super::routes::Routes;
 
-/// Refusals at the same time. Whoever comes beyond them waits to be accepted.
+/// The maximum number of connections that are being refused at the same time. Further connections wait to be accepted.
 const AT_ONCE: usize = 32;
-/// How long a client may take to read it. A connection that is closed while its client still sends is reset, and the
-/// answer lost.
+/// How long a refused connection stays open, so that the client can read the response. If the connection were closed
+/// while the client is still sending, it would be reset and the response would be lost.
 const PATIENCE: Duration = Duration::from_millis(500);
 const DISCARD_BYTES: usize = 4096;
-/// How long the request line is waited for.
+/// How long to wait for the client's request line before responding.
 const REQUEST_WAIT: Duration = Duration::from_millis(250);
-/// The limit on the size of a probe's response, which is one line.
+/// The maximum size of the response body of a health or readiness probe. The body is a single line.
 const PROBE_BODY_MAX_BYTES: usize = 16 << 10;
 
-/// Refuses connections, some at a time.
+/// Refuses the connections that exceed the connection limit, up to `AT_ONCE` at a time.
 pub(super) struct Refusals {
     places: Arc<Semaphore>,
     routes: Routes,
@@ -45,7 +46,8 @@ impl Refusals {
         })
     }
 
-    /// Answers and closes in the background; waits only while too many are being refused.
+    /// Starts a background task that sends the refusal and closes the connection. This function waits only if too many
+    /// connections are already being refused.
     pub(super) async fn refuse(
         self: &Arc<Self>,
         stream: TcpStream,
@@ -101,8 +103,8 @@ impl Refusals {
             words.next().unwrap_or_default(),
         );
         let path = target.split('?').next().unwrap_or_default();
-        // Probes get their real response. A busy node that failed them would be restarted, or would leave the balancer
-        // although all other nodes are just as busy.
+        // Health and readiness probes get their real response instead of a refusal. A busy node that failed its probes
+        // would be restarted or removed from the load balancer, even though all other nodes are just as busy.
         let probed = match (method, path) {
             ("GET" | "HEAD", "/healthz" | "/readyz") => {
                 self.probe(target, method == "HEAD", client).await
@@ -137,7 +139,7 @@ impl Refusals {
     }
 }
 
-/// The response to everything but a probe.
+/// Builds the 503 response that is sent for every request except health and readiness probes.
 fn refusal(request_id: &str) -> String {
     let error = HttpError::new(
         StatusCode::SERVICE_UNAVAILABLE,
@@ -152,7 +154,7 @@ fn refusal(request_id: &str) -> String {
     )
 }
 
-/// Whether the first byte is that of a TLS handshake record.
+/// Returns true if the connection's first byte is the start of a TLS handshake record. The byte is not consumed.
 pub(super) async fn starts_tls(stream: &TcpStream) -> std::io::Result<bool> {
     let mut first = [0];
     stream.peek(&mut first).await?;

@@ -1,4 +1,4 @@
-//! Accepting connections and speaking HTTP on them.
+//! Accepts TCP connections and serves HTTP on them.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -30,44 +30,46 @@ use super::send_file::{FileQueue, FileStream};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Bounds of the connections.
+/// The limits and timeouts of the server's connections.
 #[derive(Clone, Copy, Debug)]
 pub struct ServeOptions {
-    /// More connections are refused with 503.
+    /// The maximum number of open connections. Further connections are refused with 503.
     pub connections_max: usize,
-    /// Memory for the large read buffers of all connections.
+    /// The total memory, in bytes, that all connections may use for large read buffers.
     pub read_buffers_bytes: usize,
-    /// Largest head of a request.
+    /// The maximum size of a request's head (its request line and headers), in bytes.
     pub header_max_bytes: usize,
-    /// A head must be complete within this time, the first one counted from when the connection is accepted.
+    /// How long a client may take to send all headers of a request. For the first request on a connection, the time is
+    /// counted from when the connection is accepted.
     pub header_timeout: Duration,
-    /// How long requests in flight may go on after `stop`.
+    /// How long in-flight requests may continue after the server is told to stop.
     pub drain: Duration,
 }
 
-/// hyper refuses more headers than this by itself.
+/// The maximum number of headers in an HTTP/1 request. hyper enforces this limit.
 const HEADERS_MAX: usize = 128;
-/// Read buffer of one connection: large enough that an upload arrives in few, large frames.
+/// The maximum size of one connection's read buffer. It is large enough that an upload arrives in a few large frames.
 const READ_BUFFER_BYTES: usize = 512 * 1024;
-/// Concurrent requests on one HTTP/2 connection.
+/// The maximum number of concurrent requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 128;
-/// A client that takes nothing of its answer for this long is gone, though its machine may still say that it listens.
+/// A connection is closed if its client accepts no response data for this many milliseconds (`TCP_USER_TIMEOUT`). The
+/// client is then assumed to be gone, even if its machine still responds at the TCP level.
 const STALL_MS: u32 = 600_000;
-/// For the first byte, and again for the TLS handshake.
+/// The timeout for receiving a connection's first byte. The same timeout applies again to the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a failed accept, which means that file descriptors ran out.
+/// How long to pause after `accept` has failed. Such a failure means that the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// TLS on the listener.
+/// The TLS configuration of a listener.
 #[derive(Clone)]
 pub struct Https {
-    /// Performs the handshakes.
+    /// The TLS server that performs the handshakes.
     pub tls: Arc<Tls>,
-    /// For connections that start without one.
+    /// The routes for connections that send plain HTTP instead of starting a TLS handshake.
     pub plain: Router,
 }
 
-/// Serves plain HTTP until `stop`, then lets requests in flight finish within the drain time.
+/// Serves plain HTTP until `stop` is cancelled. In-flight requests then have up to `options.drain` to finish.
 pub async fn serve(
     listener: TcpListener,
     router: Router,
@@ -77,7 +79,7 @@ pub async fn serve(
     serve_either(listener, router, None, options, stop).await;
 }
 
-/// [`serve`], with or without TLS.
+/// Like [`serve`], but also serves TLS if `https` is given.
 pub async fn serve_either(
     listener: TcpListener,
     router: Router,
@@ -96,7 +98,7 @@ pub async fn serve_either(
     .await;
 }
 
-/// [`serve_either`], accepting the PROXY protocol from `proxies`.
+/// Like [`serve_either`], but also accepts the PROXY protocol from `proxies`.
 pub(crate) async fn serve_behind(
     proxies: Proxies,
     listener: TcpListener,
@@ -166,7 +168,8 @@ fn connection_builder(options: ServeOptions) -> Builder<TokioExecutor> {
         .max_headers(HEADERS_MAX)
         .max_buf_size(READ_BUFFER_BYTES.max(options.header_max_bytes))
         .half_close(true)
-        // `send_file` depends on it: hyper must never copy what it is given to write. (`pipeline_flush` would make it.)
+        // `send_file` needs vectored writes, because hyper must never copy the buffers that it is given to write. For
+        // the same reason, `pipeline_flush` must stay off.
         .writev(true);
     builder
         .http2()
@@ -177,7 +180,7 @@ fn connection_builder(options: ServeOptions) -> Builder<TokioExecutor> {
     builder
 }
 
-/// What all connections share.
+/// The settings and state that all connections of one listener share.
 struct Server {
     builder: Builder<TokioExecutor>,
     buffers: ReadBuffers,
@@ -196,7 +199,7 @@ impl Server {
         is_proxy: bool,
         watcher: Watcher,
     ) -> Result<(), BoxError> {
-        // Small answers must not wait for a full segment.
+        // Disable Nagle's algorithm, so that small responses do not wait for a full TCP segment.
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "failed to set TCP_NODELAY");
         }
@@ -287,7 +290,7 @@ impl Server {
         });
         let connection = self.builder.serve_connection(TokioIo::new(stream), service);
         let mut connection = pin!(connection.into_owned());
-        // A child token keeps the connections from contending for the lock of the server's token.
+        // Use a child cancellation token, so that connections do not contend for the lock inside the server's token.
         let stop = self.stop.child_token();
         tokio::select! {
             ended = &mut connection => return ended,

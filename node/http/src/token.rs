@@ -1,4 +1,5 @@
-//! The token endpoint of the Docker token flow, by GET and by OAuth 2 POST.
+//! The token endpoint of Docker's token authentication. Clients request a token either with a GET or with an OAuth 2
+//! POST.
 
 use std::time::{Duration, SystemTime};
 
@@ -18,8 +19,8 @@ use super::access::{self as gate, Need};
 use super::request::Head;
 use super::{Front, lists};
 
-/// The path of the token endpoint. It is under `/v2/` because many proxies forward nothing else, and it conflicts with
-/// no route of the OCI specification.
+/// The path of the token endpoint. It is under `/v2/` because many proxies forward only those paths. The path conflicts
+/// with no route of the OCI specification.
 pub(super) const PATH: &str = "/v2/token";
 
 const ALIASED_MAX: usize = 8;
@@ -80,8 +81,8 @@ impl Front {
             .authenticate(gate, head, &credentials, &need, Freshness::Blob)
             .await?;
         let mut issued = gate.access.issue_token(&session, &requested);
-        // If a scope was denied, catch up and try again. A grant that this node has not applied yet would otherwise be
-        // missing for the token's whole lifetime.
+        // If a scope was denied, catch up with the log and try again. This node may not have applied a new grant yet,
+        // and the token would then lack that scope for its whole lifetime.
         if issued
             .as_ref()
             .is_ok_and(|issued| !issued.scopes.starts_with(&named))

@@ -138,7 +138,8 @@ impl Front {
     ) -> Result<Response, HttpError> {
         let is_head = head.parts.method == Method::HEAD;
         let found = cache.manifest_with_freshness(&head.caller, target, reference);
-        // Another cluster's cache would take a 404 for a deleted tag, so it gets the real error.
+        // Do not hide upstream errors from another cluster's cache, because that cache would interpret a 404 as a
+        // deleted tag.
         let hides_errors = target.is_default && !head.parts.headers.contains_key(ARGOSY_CACHE);
         let found = match found.await {
             // Docker Hub responds with "denied" for unknown repositories. Report "not found" instead, because clients

@@ -25,7 +25,7 @@ use super::peer::Peer;
 use super::request::{self, Head};
 use super::{Front, access as gate, browser};
 
-/// How long a page that also works without a quorum waits for up-to-date state.
+/// How long a request waits for up-to-date state if its page can also be served without a quorum.
 const QUORUM_WAIT: Duration = Duration::from_secs(1);
 /// The maximum number of API and UI requests that build a response concurrently.
 const TURNS: usize = 16;
