@@ -38,7 +38,7 @@ pub enum Failure {
     Unreadable,
     /// The store refuses the credentials or the request.
     Denied,
-    /// The store is rate limiting requests.
+    /// The store is throttling requests.
     Throttled,
     /// The store fails, or cannot be reached.
     Down,

@@ -32,13 +32,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The kind of program that uses the client, which determines the retries and timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// For a registry node. Requests fail quickly, because the registry's client then gets a 503 and retries.
+    /// The profile for a registry node. Requests fail quickly, because the registry's client then gets a 503 and
+    /// retries.
     ///
     /// Environment variables that configure HTTP, such as `AWS_ALLOW_INVALID_CERTIFICATES`, are ignored, because they
     /// may be meant for backups.
     Node,
-    /// For a command-line tool. Errors such as `503 SlowDown` are retried for up to a few minutes, and for at least
-    /// twelve seconds.
+    /// The profile for a command-line tool. Errors such as `503 SlowDown` are retried for at least twelve seconds and
+    /// at most a few minutes.
     Command,
 }
 
@@ -78,7 +79,7 @@ pub struct Options {
     pub settings: Vec<(String, String)>,
     /// A file of CA certificates to trust in addition to the public roots. For S3, it defaults to `AWS_CA_BUNDLE`.
     pub ca_file: Option<PathBuf>,
-    /// Selects retries and timeouts.
+    /// The profile that selects the retries and timeouts.
     pub profile: Profile,
     /// Callbacks that are invoked for every request, for tracing and metrics.
     pub observer: Option<Observer>,
@@ -91,7 +92,7 @@ pub struct Client {
     pub objects: Arc<dyn ObjectStore>,
     /// The low-level multipart API, which addresses uploads by their IDs.
     pub multipart: Arc<dyn MultipartStore>,
-    /// Presigns URLs.
+    /// The signer that creates presigned URLs.
     pub signer: Option<Arc<dyn Signer>>,
     /// A prefix that the credentials are allowed to list. It is initialized to the prefix in the URL.
     pub root: Path,

@@ -22,8 +22,8 @@ use crate::transport::SingleAttempt;
 /// A store that fails at random makes an intact object look unreadable in at most 1 of 10,000 reads.
 const ROUNDS: [usize; 5] = [1, 2, 3, 1, 2];
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
-/// The maximum number of other objects that are tried as proof that the store works. Several are needed, because they
-/// may be unreadable too.
+/// The maximum number of control objects that are read to prove that the store works. Several are needed, because some
+/// of them may be unreadable too.
 const CONTROLS_MAX: usize = 8;
 
 /// An object that is being read.
@@ -135,8 +135,8 @@ impl Client {
             return Ok(outcome);
         }
         match self.attempt(path, range, true).await {
-            // The object is listed, and no other read has shown that the store works. Report the 404 as a store
-            // failure, not as a missing object.
+            // The read returned 404, but the object appears in the listing, and no other read has shown that the store
+            // works. Report the 404 as a store failure, not as a missing object.
             Err(Error::NotFound { source, .. }) if self.is_listed(path).await? => {
                 Err(generic(std::io::Error::other(source)))
             }
@@ -144,8 +144,9 @@ impl Client {
         }
     }
 
-    /// Determines why a read failed. Returns an error if the object is absent or unreadable, and the object if another
-    /// attempt succeeds. Returns `None` if the whole store may be failing, in which case the caller should retry.
+    /// Determines why a read failed, by reading the object again. If one of these reads succeeds, returns the object.
+    /// If the object is absent or unreadable, returns an error. If the whole store may be failing, returns `None`, and
+    /// the caller should retry.
     async fn diagnose(
         &self,
         path: &Path,
@@ -172,8 +173,9 @@ impl Client {
             .map_err(generic)?;
         let is_alone = controls.is_empty();
         self.drop_unreadable(&mut controls).await;
-        // All control objects so far may be damaged too, so try the top-level objects, which are rewritten often. They
-        // prove nothing after a denial, because they may have different permissions.
+        // All control objects tried so far may be damaged too, so try the top-level objects, which are rewritten often.
+        // Skip this if the read was denied, because the top-level objects may have different permissions and would
+        // prove nothing.
         if controls.is_empty() && !is_alone && failure != Failure::Denied {
             let top = self.objects.list_with_delimiter(Some(&self.root)).await;
             controls = top.map_err(generic)?.objects;
@@ -181,8 +183,8 @@ impl Client {
             controls.truncate(CONTROLS_MAX);
             self.drop_unreadable(&mut controls).await;
         }
-        // If the store has no other object, the successful listing counts as proof that the store works. That is not
-        // enough after a denial, because listing and reading need different permissions.
+        // If the store has no other object, the successful listing counts as proof that the store works. The listing is
+        // not enough if the read was denied, because listing and reading need different permissions.
         if controls.is_empty() && (!is_alone || failure == Failure::Denied) {
             return Ok(None);
         }

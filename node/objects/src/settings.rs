@@ -156,8 +156,9 @@ pub fn is_harmless(name: &str) -> bool {
     HARMLESS.contains(&name)
 }
 
-/// Returns the settings that a node's client would use, other than its address and credentials. They come from
-/// `explicit` and from the environment. A value is left empty unless the setting [`is_harmless`].
+/// Returns the settings that a node's client would use, other than the store's address and the credentials. The
+/// settings come from `explicit` and from the environment. A setting's value is left empty unless [`is_harmless`]
+/// returns true for that setting.
 pub fn further_settings(url: &str, explicit: &[(String, String)]) -> BTreeMap<String, String> {
     let scheme = url.split_once("://").unwrap_or_default().0;
     further(scheme, explicit, input::cloud::variables(scheme))
@@ -180,8 +181,8 @@ fn further(
 /// Returns the names of the `inherited` environment variables to remove when a child process is started with the
 /// `given` variables.
 ///
-/// Only the given variables may set the endpoint. If they include credentials, all inherited store settings are
-/// removed, except the machine's CA bundle.
+/// Only the `given` variables may set the endpoint. If the `given` variables include credentials, all inherited store
+/// settings are removed, except the machine's CA bundle.
 pub fn overridden_variables(url: &str, given: Settings, inherited: Settings) -> Vec<String> {
     let scheme = url.split_once("://").unwrap_or_default().0;
     let lower = |(name, value): (String, String)| (name.to_ascii_lowercase(), value);

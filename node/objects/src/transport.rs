@@ -85,8 +85,8 @@ struct Transport {
     profile: Profile,
     observer: Option<Observer>,
     was_reached: AtomicBool,
-    /// Set when a large upload times out, and cleared when one finishes quickly. While it is set, uploads get a longer
-    /// timeout, because buffering may hide their progress on a slow link.
+    /// True from the time a large upload times out until another large upload finishes quickly. While this flag is set,
+    /// uploads get a longer timeout, because buffering may hide their progress on a slow link.
     is_slow: AtomicBool,
 }
 
@@ -154,8 +154,8 @@ pub(crate) fn drain_time(length: u64, is_slow: bool) -> Duration {
     Duration::from_secs(length.min(BUFFERED_MAX_BYTES) / rate)
 }
 
-/// Awaits `request`, and returns `None` if the upload stalls. The timeout after the last progress is `limit` plus the
-/// time spent uploading so far, which allows buffered data to drain.
+/// Awaits `request`, and returns `None` if the upload stalls. The upload counts as stalled when it has made no progress
+/// for `limit` plus the time spent uploading so far. The extra time allows buffered data to drain.
 pub(crate) async fn while_moving<T>(
     request: impl Future<Output = T>,
     moved: watch::Receiver<Instant>,
