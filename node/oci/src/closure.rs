@@ -26,11 +26,12 @@ pub struct Links {
 /// The next action that the caller of a walk must perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Look the manifest up and, if it exists, call [`Walk::follow`].
+    /// The caller must look up this manifest and, if it exists, call [`Walk::follow`].
     Read(Digest),
-    /// Store the manifest. All of its children that exist have been stored.
+    /// The caller must store this manifest. All of its children that exist have already been stored.
     Store(Digest),
-    /// Set this attachment tag. Its manifest has been stored, if that manifest exists.
+    /// The caller must set this attachment tag. If the manifest that the tag points to exists, it has already been
+    /// stored.
     Tag(Tag, Digest),
 }
 
@@ -38,8 +39,8 @@ pub enum Step {
 #[derive(Debug, Default)]
 pub struct Walk {
     stack: Vec<Step>,
-    /// The steps for roots and attachments. They wait until the stack is empty, because they may list an index that is
-    /// still on the stack.
+    /// The steps for the root manifests, referrers and attachment tags. These steps wait until the stack is empty,
+    /// because their manifests may list an index that is still on the stack.
     later: VecDeque<Step>,
     seen: HashSet<Digest>,
 }
@@ -83,12 +84,14 @@ impl Walk {
     }
 }
 
-/// How much of an index a store has. `docker save` and caches keep only the platforms that were pulled.
+/// Describes how many of an index's child manifests a store has. Some may be missing, because `docker save` and caches
+/// keep only the platforms that were pulled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completeness {
     /// The store has all child manifests. A manifest that is not an index is always whole.
     Whole,
-    /// The store lacks this many child manifests, but has the image of at least one platform.
+    /// The store lacks some child manifests, but has the image of at least one platform. The value is the number of
+    /// missing manifests.
     Sparse(usize),
     /// The store has none of the index's images. The digest is that of the first missing manifest.
     Hollow(Digest),

@@ -1,4 +1,4 @@
-//! The storage layout of Docker's registry, whether it is in a directory, a tar or a bucket.
+//! The storage layout of Docker's registry. The layout is the same in a directory, a tar archive or a bucket.
 
 use crate::{Digest, ParseError, RepositoryName, Tag};
 
@@ -11,8 +11,9 @@ pub const DATABASE_MARKER: &str = "docker/registry/lockfiles/database-in-use";
 pub const DATABASE_REFUSAL: &str =
     "its tags are in GitLab's database; copy the images with `clusterctl sync`";
 
-/// Returns the warning for repositories that have manifests but no tags, or `None` if there are none. Harbor's storage
-/// looks like this. Unlike GitLab's, it has no marker file, so the import cannot recognise and refuse it.
+/// Returns the warning for repositories that have manifests but no tags, or `None` if `repositories` is empty. Such
+/// repositories are typical of Harbor's storage. Unlike GitLab, Harbor writes no marker file, so the import cannot
+/// recognise and refuse its storage.
 pub fn untagged_warning(repositories: &[String]) -> Option<String> {
     let first = repositories.iter().min()?;
     let subject = match repositories.len() {

@@ -56,7 +56,7 @@ pub enum ParseError {
     #[error("docker schema 1 manifests are not supported, push schema 2 or an OCI manifest")]
     ManifestSchemaOne,
     /// The upload id was not issued by this cluster for this repository.
-    #[error("upload id was not issued here for this repository")]
+    #[error("this registry did not issue the upload id for this repository")]
     UploadId,
     /// The `Content-Range` of a chunk is neither `a-b` nor `bytes a-b/*`.
     #[error("content range {text:?} is invalid: {reason}")]

@@ -1,4 +1,4 @@
-//! Patterns in which `*` stands for any characters.
+//! Matches text against patterns in which `*` stands for any sequence of characters.
 
 /// Whether all of `text` matches `pattern`.
 pub fn glob_matches(pattern: &str, text: &str) -> bool {
@@ -20,7 +20,7 @@ pub fn glob_matches(pattern: &str, text: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// Whether some text matches both patterns.
+/// Returns true if there is any text that matches both patterns.
 pub fn globs_overlap(one: &str, other: &str) -> bool {
     if !one.contains('*') || !other.contains('*') {
         return glob_matches(one, other) || glob_matches(other, one);

@@ -41,7 +41,7 @@ pub fn host_prefix(host: &str) -> String {
     host.replace(':', "_")
 }
 
-/// Whether `text` is a lower-case DNS name or IPv4 address, perhaps with a port.
+/// Returns true if `text` is a lower-case DNS name or an IPv4 address, with an optional port.
 pub fn is_host(text: &str) -> bool {
     let (name, port) = text.split_once(':').unwrap_or((text, "1"));
     let is_label = |label: &str| {

@@ -100,8 +100,8 @@ impl Platforms {
         self.0.iter().cloned().collect()
     }
 
-    /// Returns the images in `index` that machines of the selected platforms would run. If the exact variant is not
-    /// offered, the next lower one is used.
+    /// Returns the images in `index` that machines of the selected platforms would run. If the index lacks the exact
+    /// variant, such as `v7`, the next lower variant is used.
     fn wanted<'m>(&self, index: &'m Manifest) -> Vec<&'m Descriptor> {
         let mut wanted = Vec::new();
         for name in &self.0 {
@@ -147,8 +147,8 @@ impl Platforms {
             .clone()
     }
 
-    /// Returns the images of unselected platforms, and their attestations. If the index has none of the selected
-    /// platforms, nothing is left out.
+    /// Returns the manifests of `index` that the selection leaves out: the images of unselected platforms, and their
+    /// attestations. If the index has none of the selected platforms, nothing is left out.
     pub fn left_out(&self, index: &Manifest) -> BTreeSet<Digest> {
         let wanted = BTreeSet::from_iter(self.wanted(index).into_iter().map(|child| child.digest));
         if wanted.is_empty() {
@@ -196,8 +196,9 @@ impl Platforms {
 }
 
 impl Manifest {
-    /// Returns each manifest that this index lists, with a name for its role that stays the same from one build of the
-    /// image to the next. The name is a platform, the attestation of a platform, or empty if the index gives neither.
+    /// Returns each manifest that this index lists, together with a name for the manifest's role. That name stays the
+    /// same from one build of the image to the next. It identifies a platform or the attestation of a platform, and is
+    /// empty if the index gives neither.
     pub fn children_by_role(&self) -> Vec<(Digest, String)> {
         let platform_of = |child: &Descriptor| {
             child.platform.as_ref().map_or(String::new(), |platform| {

@@ -1,4 +1,4 @@
-//! A `Range` header that may name several ranges (RFC 9110, section 14.2).
+//! Parses a `Range` header that may name several ranges (RFC 9110, section 14.2).
 
 use crate::range::{ByteRange, RangeOutcome, RangeRequest};
 
@@ -17,8 +17,9 @@ pub enum RangeSet {
 }
 
 impl RangeSet {
-    /// Fits a `Range` header to a blob. The header is ignored if it is malformed, names more than [`MAX_RANGES`], or asks
-    /// for more bytes than the blob has, so that overlapping ranges cannot amplify a request.
+    /// Resolves a `Range` header against a blob of `size_bytes` bytes. The header is ignored if it is malformed or
+    /// names more than [`MAX_RANGES`] ranges. It is also ignored if its ranges add up to more than the blob's size, so
+    /// that overlapping ranges cannot make the response larger than the blob.
     pub fn resolve(header: &str, size_bytes: u64) -> RangeSet {
         let Some((unit, list)) = header.split_once('=') else {
             return RangeSet::Full;

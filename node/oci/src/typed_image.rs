@@ -106,13 +106,14 @@ impl fmt::Display for TypedImage {
 /// A digest, or at least its first 12 hexadecimal digits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DigestPrefix {
-    /// The lowest digest that starts with the digits.
+    /// The lowest digest that starts with this prefix.
     first: Digest,
     digits: usize,
 }
 
 impl DigestPrefix {
-    /// Parses the digits, with or without the algorithm in front. The default algorithm is SHA-256.
+    /// Parses a digest prefix, with or without an algorithm such as `sha256:` in front. The default algorithm is
+    /// SHA-256.
     pub fn parse(text: &str) -> Option<DigestPrefix> {
         let text = text.to_ascii_lowercase();
         let (algorithm, hex) = match text.split_once(':') {
@@ -139,7 +140,8 @@ impl DigestPrefix {
             && digest.hex()[..self.digits] == self.first.hex()[..self.digits]
     }
 
-    /// Returns the bytes with which [`Digest::to_key`] starts for every matching digest.
+    /// Returns the key prefix of the matching digests. The result of [`Digest::to_key`] starts with these bytes for
+    /// every digest that matches.
     pub fn key(&self) -> Vec<u8> {
         let mut key = self.first.to_key();
         key.truncate(1 + self.digits / 2);
