@@ -13,11 +13,11 @@ use tokio::time::Instant;
 use crate::obstacles::Report;
 use crate::{Replication, convert, state};
 
-/// A peer counts as steadily reachable after it has responded for this long. A gap of the same length restarts the
-/// count.
+/// A peer counts as steadily reachable once it has been responding for this long. If the peer is silent for the same
+/// length of time, the period starts again.
 const STEADY: Duration = Duration::from_secs(5);
-/// The time without a response after which a peer is reported as unreachable. By then other nodes have stopped
-/// reporting a dead peer as reachable, so a crash is never mistaken for a broken link.
+/// A peer is reported as unreachable after it has not responded for this long. If the peer has crashed, the other nodes
+/// have stopped reporting it as reachable by then, so a crash is never mistaken for a broken link.
 pub(crate) const UNREACHED: Duration = Duration::from_secs(10);
 
 /// A peer's reachability and status, as learned from pings.

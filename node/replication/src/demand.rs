@@ -18,8 +18,8 @@ use crate::error::{PeerError, ReplicationError};
 use crate::{Replication, placement};
 
 const BLOBS_AT_ONCE: usize = 4;
-/// The polling interval while no node can make a missing copy. In the meantime, repair may make the copy, or its region
-/// may be marked as lost so that it is no longer required.
+/// The polling interval while no node can make a missing copy. In the meantime, repair may make the copy. The region
+/// that needs the copy may also be marked as lost, in which case the copy is not required.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of polling intervals after which a node that failed to make a copy is tried again.
 const LOOKS_BEFORE_RETRY: u32 = 10;
@@ -116,7 +116,7 @@ impl Replication {
             // Catch up with the leader, so that the next iteration sees the new copies.
             let deadline = runtime::now() + self.options.propose_timeout;
             if self.log.barrier(deadline).await.is_err() {
-                // Ignore the error here. The caller proposes the manifest next, which reports the problem.
+                // Ignore the error here. The caller proposes the manifest next, and that proposal reports the problem.
                 break;
             }
         }
@@ -161,9 +161,9 @@ impl Replication {
                 .copied()
                 .filter(|node| topology.may_hold(&rules, *node)),
         );
-        // Fail if the missing copies could only be made outside the regions that the blob is restricted to. A client
-        // must upload the blob again to store it there. Do not fail while new placement rules are being applied, since
-        // the blob may still have its old rules.
+        // Fail if the missing copies could only be made outside the regions that the blob is restricted to. To store
+        // the blob outside those regions, a client must upload it again. Do not fail while new placement rules are
+        // being applied, since the blob may still have its old rules.
         if !is_enough(&allowed) && is_enough(&up) && topology.rules.recount.is_none() {
             let Tally { reached, wanted } = copies;
             return Err(ReplicationError::TooFewCopies { reached, wanted });
@@ -185,8 +185,9 @@ impl Replication {
         }))
     }
 
-    /// Returns true if `node` is worth waiting for. An unresponsive node that is not marked as down or lost may only be
-    /// restarting. A marked node qualifies if it responds again, because the mark is only cleared a few seconds later.
+    /// Returns true if `node` is worth waiting for. A node that is unresponsive, but not marked as down or lost, may
+    /// only be restarting. A node that is marked as down or lost is worth waiting for if it responds again, because the
+    /// mark is only cleared a few seconds later.
     fn may_return_soon(&self, topology: &Topology, node: NodeId) -> bool {
         match topology.presence(node) {
             Presence::Present | Presence::Silent => true,

@@ -44,7 +44,8 @@ pub trait ObjectHolder: Send + Sync + 'static {
     ) -> Option<Box<dyn ObjectUpload>> {
         None
     }
-    /// As [`BlobPeers::fetch`](crate::peers::BlobPeers::fetch), but the bytes are unverified.
+    /// Reads a blob from the bucket. Unlike [`BlobPeers::fetch`](crate::peers::BlobPeers::fetch), this does not verify
+    /// the bytes.
     async fn fetch(&self, digest: &Digest, offset_bytes: u64) -> Result<Fetched, PeerError>;
     /// Schedules a check of the blob's object, after a read of it returned corrupt data.
     fn suspect(&self, _digest: Digest) {}

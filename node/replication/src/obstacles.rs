@@ -1,5 +1,5 @@
-//! The list of what keeps a node from doing its work. The node publishes its own list here, and pings carry it to the
-//! other nodes.
+//! Tracks obstacles, which are conditions that keep a node from accepting pushes or serving pulls. Each node publishes
+//! its own obstacles here, and ping responses carry them to the other nodes.
 
 use std::time::{Duration, Instant};
 
@@ -13,40 +13,42 @@ const STALL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The kind of an [`Obstacle`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// A write to the disk of the Raft log hangs.
+    /// A write to the disk that holds the Raft log is hanging.
     LogDiskStalled,
     /// The node has no quorum, lags, or is not a full member of the cluster.
     Consensus,
-    /// The node has no quorum, and does not vote because it started from a copy that may be out of date.
+    /// The node has no quorum, and does not vote because it started from a copy of its data that may be out of date.
     VoteWithheld,
-    /// The bucket has another owner.
+    /// The bucket is owned by another cluster, or by a clone of this cluster.
     BucketFenced,
     /// The blob directory is read-only, unmounted, or has failed a write.
     BlobDiskUnwritable,
-    /// The disk has no room, even after everything that can be displaced is gone.
+    /// The disk would be full even after deleting all data that may be deleted to make room, such as cached blobs.
     DiskFull,
-    /// The node has rejoined empty, and blobs of its predecessor still lack copies.
+    /// The node has rejoined with an empty disk, and some blobs that it held under its previous node ID still lack
+    /// copies.
     Refilling,
-    /// An operation on the disk of the blobs hangs.
+    /// An operation on the disk that holds the blobs is hanging.
     BlobDiskStalled,
     /// Even this node's smallest requests to the object store fail.
     BucketFailing,
-    /// The node refuses connections at its limit.
+    /// The node has reached its connection limit and refuses new connections.
     ConnectionLimit,
-    /// The node refuses requests at a limit on its memory.
+    /// The node has reached one of its memory limits and refuses requests.
     MemoryLimit,
     /// The operator has set `registry.read_only`.
     ReadOnly,
     /// Kubernetes has told the pod to stop, and the pod keeps running as long as the cluster needs it.
     Terminating,
-    /// The pod no longer waits, and is shutting down.
+    /// The pod has stopped waiting for the cluster (see `Terminating`), and is shutting down.
     Stopping,
-    /// Anything else, such as a node that is starting. A cause from a newer version also counts as this.
+    /// Any other cause, such as a node that is still starting. An unknown cause that a newer version reports is also
+    /// mapped to this variant.
     Other,
 }
 
 impl Cause {
-    /// Every cause.
+    /// All variants of `Cause`.
     pub const ALL: [Cause; 15] = [
         Cause::LogDiskStalled,
         Cause::Consensus,
@@ -65,7 +67,7 @@ impl Cause {
         Cause::Other,
     ];
 
-    /// Returns the name that is used between nodes, in `clusterctl status` and in metrics.
+    /// Returns the name of this cause, as it appears in messages between nodes, in `clusterctl status` and in metrics.
     pub fn name(self) -> &'static str {
         match self {
             Cause::LogDiskStalled => "log-disk-stalled",
@@ -96,7 +98,8 @@ impl Cause {
         matches!(self, Cause::ConnectionLimit | Cause::MemoryLimit)
     }
 
-    /// Returns true if the cause keeps a leader from doing its jobs, such as backups and the bucket's journal.
+    /// Returns true if the cause keeps a leader from running its jobs, such as making backups and saving the metadata
+    /// to the bucket.
     pub fn hinders_leading(self) -> bool {
         matches!(
             self,
@@ -108,7 +111,7 @@ impl Cause {
     }
 }
 
-/// One thing that keeps this node from taking pushes, and perhaps from serving pulls.
+/// A condition that keeps this node from accepting pushes, and possibly also from serving pulls.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Obstacle {
     /// The kind of obstacle.
@@ -126,7 +129,7 @@ pub struct Obstacle {
 pub struct Report {
     /// The causes that keep the node from taking pushes. Every obstacle is listed here.
     pub of_pushes: Vec<Cause>,
-    /// What keeps the node from serving pulls.
+    /// The causes that keep the node from serving pulls.
     pub of_pulls: Vec<Cause>,
 }
 
@@ -140,7 +143,8 @@ impl Report {
     }
 }
 
-/// Writes the obstacles into a ping's response. It also sets the two flags that nodes before version 0.6.0 read.
+/// Writes the obstacles into a ping response. Also sets the flags `is_full` and `refuses_copies`, which nodes older
+/// than version 0.6.0 read.
 pub(crate) fn describe(obstacles: &[Obstacle], reply: &mut PingReply) {
     let has = |cause| obstacles.iter().any(|obstacle| obstacle.cause == cause);
     let name = |obstacle: &Obstacle| obstacle.cause.name().to_owned();
@@ -154,8 +158,8 @@ pub(crate) fn describe(obstacles: &[Obstacle], reply: &mut PingReply) {
 }
 
 impl Replication {
-    /// Replaces this node's list of obstacles. An obstacle whose cause was already listed keeps its start time. Returns
-    /// the list as it is now.
+    /// Replaces this node's list of obstacles, and returns the new list. An obstacle whose cause was already listed
+    /// keeps its start time.
     pub fn publish_obstacles(&self, mut obstacles: Vec<Obstacle>) -> Vec<Obstacle> {
         let mut published = self.obstacles.lock();
         for earlier in published.iter().flatten() {
@@ -171,8 +175,8 @@ impl Replication {
         self.obstacles.lock().clone().unwrap_or_default()
     }
 
-    /// Returns what another node has reported within the last five seconds. Returns `None` if the node is silent, or is
-    /// older than version 0.6.0.
+    /// Returns the obstacles that `node` has reported within the last five seconds. Returns `None` if that node has not
+    /// responded in this time, or runs a version older than 0.6.0.
     pub fn obstacles_of(&self, node: NodeId) -> Option<Report> {
         self.peers.contact(node)?.obstacles()
     }

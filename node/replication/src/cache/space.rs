@@ -8,13 +8,15 @@ use async_trait::async_trait;
 
 use super::{Cache, Place};
 
-/// A growing blob asks for room each time it has grown by this many bytes.
+/// While a blob is being received, disk space is freed for it each time it has grown by this many bytes.
 const APPEND_STEP_BYTES: u64 = 1 << 20;
-/// The room that a growing blob asks for in advance: one more step, and the bytes that are still in memory.
+/// How much disk space is freed in advance for a blob that is being received. It covers the next `APPEND_STEP_BYTES`,
+/// plus the received bytes that are still in memory.
 const LOOKAHEAD_BYTES: u64 = 3 * APPEND_STEP_BYTES;
 const TRASH_FILES_AT_ONCE: usize = 1000;
 
-/// The uploads that were refused for lack of space, and that no request has resumed. Most clients never cancel them.
+/// The uploads that were refused for lack of disk space and have not been resumed. Most clients never cancel such an
+/// upload.
 #[async_trait]
 pub trait RefusedUploads: Send + Sync {
     /// Returns the disk space that these uploads take.
@@ -24,7 +26,8 @@ pub trait RefusedUploads: Send + Sync {
 }
 
 impl Cache {
-    /// Lets arriving bytes displace `uploads`. Only the first call has an effect.
+    /// Registers the refused uploads, so that they can be deleted to make room for incoming data. Only the first call
+    /// has an effect.
     pub fn displace(&self, uploads: Weak<dyn RefusedUploads>) {
         self.refused_uploads.get_or_init(|| uploads);
     }
@@ -41,14 +44,14 @@ impl Cache {
         trash.bytes + cached.unwrap_or(0) + refused.unwrap_or(0)
     }
 
-    /// Returns true if this many bytes fit on the disk once everything else is displaced. It also returns true if the
-    /// free space cannot be determined, because the write then reports the error.
+    /// Returns true if `size_bytes` bytes would fit on the disk after all data that can be displaced has been deleted.
+    /// Also returns true if the free space cannot be determined, because the write then reports the error.
     pub async fn can_make_room(&self, size_bytes: u64) -> bool {
         let lacking_bytes = self.lacking_bytes(size_bytes).await;
         lacking_bytes == 0 || lacking_bytes <= self.displaceable_bytes().await
     }
 
-    /// Returns how many bytes must be displaced before `size_bytes` more fit on the disk.
+    /// Returns how many bytes must be deleted before another `size_bytes` bytes fit on the disk.
     pub async fn lacking_bytes(&self, size_bytes: u64) -> u64 {
         if self.blobs.has_ample_room(size_bytes) {
             return 0;
@@ -59,13 +62,14 @@ impl Cache {
         })
     }
 
-    /// Displaces data until this many bytes fit on the disk. If they can never fit, nothing is displaced.
+    /// Deletes displaceable data until `size_bytes` bytes fit on the disk. If deleting all such data would not be
+    /// enough, nothing is deleted.
     pub async fn make_room_on_disk(&self, size_bytes: u64) {
         if !self.is_short_of(size_bytes).await || !self.can_make_room(size_bytes).await {
             return;
         }
-        // `empty_trash` has its own target for free space, which is far more than uploads need. No file has expired at
-        // `UNIX_EPOCH`, so this call deletes files only to free space.
+        // `empty_trash` has its own target for free space, which is far more than uploads need. Passing `UNIX_EPOCH` as
+        // the cutoff means that no file counts as expired, so this call deletes files only to free space.
         let emptied = self
             .blobs
             .empty_trash(SystemTime::UNIX_EPOCH, TRASH_FILES_AT_ONCE);
@@ -81,8 +85,8 @@ impl Cache {
         }
     }
 
-    /// Like [`Cache::make_room_on_disk`], for bytes that are about to be appended at `offset_bytes`. It looks at the disk
-    /// once per MiB.
+    /// Like [`Cache::make_room_on_disk`], but for bytes that are about to be appended to a blob at `offset_bytes`. The
+    /// free space is checked only once for each MiB that is appended.
     pub async fn make_room_to_append(&self, offset_bytes: u64, added_bytes: usize) {
         let added_bytes = added_bytes as u64;
         if offset_bytes == 0 {
@@ -92,8 +96,8 @@ impl Cache {
         }
     }
 
-    /// Returns true if data must be displaced before this many bytes fit. On a node with cached blobs, that happens
-    /// earlier, because the cache keeps a part of the disk free.
+    /// Returns true if data must be deleted before `size_bytes` bytes fit on the disk. A node with cached blobs reaches
+    /// this point earlier, because the cache keeps a part of the disk free.
     async fn is_short_of(&self, size_bytes: u64) -> bool {
         match self.order.get().filter(|order| order.lock().len() > 0) {
             Some(order) => !self.fits(order, size_bytes, Place::Disk).await,

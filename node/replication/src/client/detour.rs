@@ -1,4 +1,5 @@
-//! Reaches a peer through a third node while the direct link is cut. That node passes the bytes on without storing them.
+//! Reaches a peer through a third node while the direct link is down. The third node forwards the data without storing
+//! it.
 
 use std::sync::Arc;
 

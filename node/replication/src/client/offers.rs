@@ -74,8 +74,8 @@ impl GrpcPeers {
         if nodes.is_empty() {
             return None;
         }
-        // Record the attempt before sending the request. If the request fails, the next downloads then do not wait for
-        // it again.
+        // Record the attempt before sending the request. If the request fails, the next downloads then do not have to
+        // wait for another attempt.
         let unknown = nodes.iter().map(|node| (*node, (asked_at, None)));
         self.offers.known().extend(unknown);
         let request = PingRequest {

@@ -1,4 +1,4 @@
-//! Pings the other members, each at the rate chosen for it.
+//! Pings the other members. Each member is pinged at its own rate (see `Pace`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tonic::Status;
 use super::GrpcPeers;
 use super::pace::Pace;
 
-/// How often round trips are measured.
+/// The interval between rounds of pings, which measure the round-trip time to each peer.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The minimum time between pings to an idle peer. Since pings are sent in rounds, the actual interval is 3 to 4

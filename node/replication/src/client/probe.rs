@@ -1,7 +1,8 @@
 //! Detects links that deliver pings but drop large packets, such as a tunnel with the wrong MTU (decision 63).
 //!
-//! A failed transfer or a lost full-size packet makes a link suspect, which only starts probing. After two failed
-//! probes in a row the link is marked as blocked, and it stays blocked until a probe succeeds.
+//! A failed transfer or a lost full-size packet marks a link as suspect. The only effect of that mark is that this node
+//! starts probing the link. After two failed probes in a row the link is marked as blocked, and it stays blocked until
+//! a probe succeeds.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -25,8 +25,8 @@ use crate::{Replication, placement};
 /// The timeout for asking a node in the same region whether it has a blob. A hung node delays each fetch by this long,
 /// until pings mark it as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for a log entry that the requesting node has already applied. Nodes receive the same entry at
-/// slightly different times.
+/// How long this node waits to apply a log entry that the requesting node has already applied. Nodes receive the same
+/// entry at slightly different times.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBED_MAX: usize = 16;
 
@@ -38,8 +38,9 @@ pub(super) struct Neighbour {
     pub(super) fills_at: Option<LogIndex>,
 }
 
-/// Returns the nodes in the region of `me` that could fetch the blob for the region, best first: the nodes that repair
-/// would copy it to, then other storage nodes, then edges. `usable` must include `me`, and the result may too.
+/// Returns the nodes in the region of `me` that could fetch the blob for the whole region, best first. The nodes that
+/// repair would copy the blob to come first, then the other storage nodes, then the edges. `usable` must include `me`.
+/// The result may include `me` too.
 fn ranked(
     topology: &Topology,
     me: NodeId,
@@ -155,8 +156,8 @@ impl Replication {
                 .ok()?;
             keep_of(self, digest)?;
         }
-        // The other node is resuming a download. Do not start a new transfer for it, which would fetch the bytes that
-        // it already has again.
+        // The other node is resuming a download. Do not start a new transfer for that node, because the transfer would
+        // fetch bytes that the node already has.
         if offset_bytes > 0 && self.received_bytes(digest).is_none() {
             return None;
         }

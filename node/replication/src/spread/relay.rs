@@ -17,7 +17,8 @@ use crate::error::PeerError;
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Returns the nodes that `me` sends the blob to directly, each with the nodes that it should forward the blob to.
+/// Returns the nodes to which `me` sends the blob directly. Each of these nodes is paired with the nodes to which it
+/// should forward the blob.
 pub(super) fn routes(
     topology: &Topology,
     me: NodeId,
@@ -38,8 +39,8 @@ pub(super) fn routes(
 }
 
 impl Copy {
-    /// Waits for the relay node `first` to forward the blob, and sends it directly if the relay fails or stalls. `mark`
-    /// shows how much has been sent to the relay.
+    /// Waits for the relay node `first` to forward the blob to the target node. If the relay fails or stalls, sends the
+    /// blob to the target directly. `mark` shows how much of the blob has been sent to the relay.
     pub(super) async fn run_through(
         self,
         first: NodeId,

@@ -151,8 +151,8 @@ impl Transfer {
         on_miss: OnMiss,
         bytes: &mut ByteStream,
     ) -> Result<Bytes, PeerError> {
-        // Allow more time if the source is itself still fetching the blob, since it may switch sources or be rate
-        // limited. If it hangs, pings detect that sooner.
+        // Allow more time if the source node is itself still fetching the blob, since that node may switch sources or
+        // be rate limited. If the source node hangs, pings detect the hang before this timeout does.
         let stalls = match on_miss {
             OnMiss::Report | OnMiss::Refuse => 1,
             OnMiss::Fill {
