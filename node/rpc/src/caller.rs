@@ -13,8 +13,8 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// Returns the caller of a request. A request without the `Caller` extension comes from an operator if it was
-    /// authenticated with a cluster certificate, and is rejected otherwise.
+    /// Returns the caller of a request. If the request has no `Caller` extension but was authenticated with a cluster
+    /// certificate, the caller is the operator. A request that has neither is rejected.
     pub(crate) fn of<T>(request: &Request<T>) -> Result<Caller, Status> {
         let extensions = request.extensions();
         let operator = || {

@@ -27,8 +27,8 @@ use super::{Members, status, was_forwarded};
 
 /// The timeout for one round of garbage collection. It is long because a round may scan every manifest.
 const ROUND_TIME: Duration = Duration::from_secs(3600);
-/// The request header that tells the leader not to write an audit event for a GC round. The forwarding node writes the
-/// event itself, with the name of its user.
+/// The request header that tells the leader not to write an audit event for a GC round. The node that forwards the
+/// request writes the event instead, with the name of the user who made the request.
 const AUDITED: &str = "argosy-audited";
 /// The default and maximum number of items in one page of a list.
 const PAGE: usize = 1_000;
@@ -50,7 +50,7 @@ impl GcFront {
         }
     }
 
-    /// Adds the catalog, which implements tag histories and restores for all APIs.
+    /// Attaches the catalog service, which provides tag histories and restores deleted images for all APIs.
     pub(crate) fn with_catalog(self, catalog: Catalog) -> GcFront {
         GcFront {
             catalog: Some(catalog),

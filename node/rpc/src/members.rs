@@ -37,8 +37,8 @@ pub fn unreachable(node: NodeId, error: tonic::transport::Error) -> Status {
     status
 }
 
-/// Returns the reason if a member is reachable but the call was refused, because of a certificate or a failed
-/// precondition. Returns `None` for any other error.
+/// If `status` shows that a reachable member refused the call, returns the reason. The reason is either a certificate
+/// problem or a failed precondition. Returns `None` for any other error.
 pub fn refusal(status: &Status) -> Option<String> {
     match std::error::Error::source(status) {
         Some(source) => trust::refused_certificate(source),

@@ -1,4 +1,5 @@
-//! The gRPC adapter that runs another call with review options, such as dry run, and returns the plan of its changes.
+//! The gRPC adapter for the `Plans` service. That service runs another gRPC call with review options, such as dry run,
+//! and returns a plan that lists the call's changes.
 
 use admin::{Held, Review, ReviewOptions};
 use bytes::{BufMut as _, Bytes, BytesMut};

@@ -30,8 +30,8 @@ use super::status::of_admin;
 const CUT_TIMEOUT: Duration = Duration::from_secs(10);
 /// An import is aborted if its client sends nothing for this long, so that it does not block other imports and exports.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The maximum size of a request message. It leaves room for the list of missing digests from an import receipt, and
-/// for the largest allowed manifest together with a batch of others.
+/// The maximum size of a request message. A message of this size can hold the list of missing digests from an import
+/// receipt, or the largest allowed manifest together with a batch of other manifests.
 const MESSAGE_MAX_BYTES: usize = 32 << 20;
 /// The maximum number of list items in one response message.
 const PAGE: usize = 2000;
@@ -117,7 +117,7 @@ impl Snapshot for SnapshotService {
     ) -> Reply<Self::ImportStream> {
         let mut parts = request.into_inner();
         let Some(Imported::Options(wanted)) = next_part(&mut parts).await.map_err(of_admin)? else {
-            return Err(invalid("the first message must be the options"));
+            return Err(invalid("the first message must contain the options"));
         };
         let input = receive(parts, wanted.inventory_bytes);
         let options = ImportOptions {

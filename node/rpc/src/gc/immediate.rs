@@ -1,4 +1,4 @@
-//! The calls between nodes for `gc run --now`.
+//! The gRPC calls that nodes send to each other to implement `gc run --now`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -137,8 +137,8 @@ impl GcFront {
         &self,
         abandon_pushes: bool,
     ) -> Result<wire::GcRunNowReply, GcError> {
-        // Skip the edge nodes that are recorded as absent. This includes edges that respond but are not ready, because
-        // they cannot report which blobs they use.
+        // Skip the edge nodes that are recorded as absent. An edge that responds but is not ready also counts as
+        // absent, because it cannot report which blobs it uses.
         let absences =
             log::read(&*self.members.raft, edges::absences).map_err(GcError::Unreadable)?;
         let skipped = &BTreeSet::from_iter(absences.iter().map(|one| NodeId(one.node_id)));
