@@ -1,15 +1,16 @@
-//! Estimates the rate and the end of a job's long-running work, from reports of how much is left.
+//! Estimates the rate and the completion time of a job's long-running work. The estimates are based on the job's
+//! reports of how much work is left.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The rate is averaged over the last [`SAMPLES_MAX`] samples, which lie at least this far apart. A sample is taken only
-/// after progress, so the average covers five minutes for small blobs, and hours for huge ones.
+/// The minimum interval between two progress samples. The rate is averaged over the last [`SAMPLES_MAX`] samples. A
+/// sample is taken only after progress, so the average covers five minutes for small blobs, and hours for huge blobs.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const SAMPLES_MAX: usize = 60;
-/// The work must be observed for this long before it counts as late, because its first rates are unreliable.
+/// How long the work must be observed before it can be reported as late. The first rate estimates are unreliable.
 const WARM_UP: Duration = Duration::from_secs(60);
 /// No rate is estimated until this many bytes or about 1% of the work are done, whichever comes first.
 const ENOUGH_DONE_BYTES: u64 = 1 << 30;
@@ -23,7 +24,7 @@ pub struct Backlog {
     pub left_bytes: u64,
     /// The recent rate, or `None` until enough work is done to estimate it.
     pub bytes_per_second: Option<u64>,
-    /// How long the rest will take at that rate.
+    /// How long the remaining work will take at the recent rate.
     pub time_left: Option<Duration>,
     /// The time at which the work is expected to end.
     pub end_ms: Option<u64>,
@@ -36,7 +37,8 @@ pub struct Backlog {
 pub(crate) struct Estimator {
     left_bytes: u64,
     due_ms: Option<u64>,
-    /// The sum of all decreases of `left_bytes`. New work that arrives meanwhile therefore does not erase past progress.
+    /// The number of bytes processed so far, computed as the sum of all decreases of `left_bytes`. New work that
+    /// arrives in the meantime therefore does not erase past progress.
     done_bytes: u64,
     began: Instant,
     /// Earlier values of `done_bytes`, oldest first.

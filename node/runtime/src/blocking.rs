@@ -57,7 +57,8 @@ pub(crate) mod inline {
         static IS_ON: Cell<bool> = const { Cell::new(false) };
     }
 
-    /// From now on, [`blocking`](crate::blocking) work that this thread starts runs as a task.
+    /// Makes all [`blocking`](crate::blocking) work that the current thread starts after this call run as an async
+    /// task.
     pub fn block_inline() {
         IS_ON.set(true);
     }

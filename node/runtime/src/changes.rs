@@ -6,8 +6,8 @@ use tokio::sync::watch;
 
 /// How often jobs poll for changes until the first change is announced.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How often jobs check again without an announcement. A job may have seen a change that was reverted before it could
-/// be announced.
+/// How often jobs check for changes even though no change was announced. This is needed because a job may have seen a
+/// change that was reverted before it could be announced.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Notifies jobs of changes. The channel's value is true once any change has been announced.

@@ -1,4 +1,5 @@
-//! The runner of background jobs: schedule, leadership, back-off, and a status that operators can list.
+//! Runs background jobs. It schedules each job, restricts jobs to the leader if needed, backs off after failures, and
+//! keeps a status that operators can list.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -102,20 +103,21 @@ impl Jobs {
     }
 }
 
-/// A handle with which a long run updates the status of its job.
+/// A handle that lets a job update its status during a long run.
 #[derive(Clone, Debug, Default)]
 pub struct JobProgress(Arc<Mutex<State>>);
 
 impl JobProgress {
-    /// Reports how many bytes of `work` are left, from which the job's status estimates a rate and an end. Report 0 when
-    /// the work has ended. For periodic work, `due_ms` is the Unix time at which its next run should begin.
+    /// Reports how many bytes of `work` are left. The job's status uses these reports to estimate a rate and a
+    /// completion time. Report 0 when the work has ended. For periodic work, `due_ms` is the Unix time at which the
+    /// next run should begin.
     pub fn report_backlog(&self, work: &'static str, left_bytes: u64, due_ms: Option<u64>) {
         let backlogs = &mut self.0.lock().backlogs;
         let estimator = backlogs.entry(work).or_insert_with(Estimator::new);
         estimator.report(left_bytes, due_ms);
     }
 
-    /// Returns the backlog of `work`, or `None` if nothing of it is left.
+    /// Returns the backlog of `work`, or `None` if no bytes of that work are left.
     pub fn backlog(&self, work: &str) -> Option<Backlog> {
         let mut all = self.0.lock().backlogs().into_iter();
         all.find(|backlog| backlog.work == work && backlog.left_bytes > 0)
@@ -272,16 +274,16 @@ impl Job {
         self
     }
 
-    /// Sets whether the job's failures are only ever warnings. Use it for failures that someone other than the operator
-    /// must fix.
+    /// Sets whether the job is advisory. An advisory job's failures are reported only as warnings, however long they
+    /// last. Use this for failures that someone other than the operator must fix.
     #[must_use]
     pub fn advisory(self, is_advisory: bool) -> Job {
         self.state().is_advisory = is_advisory;
         self
     }
 
-    /// Returns a handle for reporting progress. Without it, a long run would keep showing the failure of the previous
-    /// run.
+    /// Returns a handle for reporting progress. Without such reports, the job's status would keep showing the previous
+    /// run's failure throughout a long run.
     pub fn progress(&self) -> JobProgress {
         self.state.clone()
     }

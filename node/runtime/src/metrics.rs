@@ -1,5 +1,5 @@
-//! Counters and histograms that are updated when an event happens. Values that can be read at any time are collected by
-//! the node instead.
+//! Counters and histograms that are updated when an event happens. Values that can be read at any time are not handled
+//! here, because the node collects those itself.
 
 use std::sync::OnceLock;
 use std::time::Duration;

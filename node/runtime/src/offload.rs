@@ -1,7 +1,8 @@
-//! Runs administrative requests off the async threads, a few at a time. See decision 69.
+//! Runs administrative requests on blocking threads instead of the async worker threads, a few requests at a time. See
+//! decision 69.
 //!
-//! Each poll of a request runs on a blocking thread. A request holds a slot only while it computes, so one that waits for a
-//! quorum, another node or its client keeps nobody else waiting.
+//! Each poll of a request runs on a blocking thread, and the request holds a slot in the pool only during that poll. A
+//! request that is waiting for a quorum, another node or its client therefore does not delay other requests.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -136,7 +137,7 @@ impl Pool {
 /// Like [`crate::blocking`], but if it is called from a pooled request, the work counts against the pool's limits.
 ///
 /// # Errors
-/// `work` panicked, or the runtime is shutting down.
+/// Fails if `work` panicked, or if the runtime is shutting down.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {

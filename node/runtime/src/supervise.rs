@@ -10,7 +10,7 @@ use tokio_util::sync::DropGuard;
 
 use crate::{Job, Shutdown};
 
-/// Like [`try_supervise`], for a `wanted` function that cannot fail.
+/// Like [`try_supervise`], but for a `wanted` function that cannot fail.
 pub fn supervise<K, T, F>(
     work: &Shutdown,
     name: &'static str,
@@ -25,8 +25,9 @@ pub fn supervise<K, T, F>(
 
 /// Keeps one task running for each key that `wanted` returns, until `work` shuts down.
 ///
-/// A job called `name` calls `wanted` after each change. It starts `run` for each new key, and cancels the task of each
-/// key that is gone. If `wanted` fails, the job reports the failure and leaves the running tasks alone.
+/// A job called `name` calls `wanted` after each change of leadership or of the replicated state. The job starts `run`
+/// for each new key, and cancels the task of each key that is gone. If `wanted` fails, the job reports the failure and
+/// leaves the running tasks alone.
 pub fn try_supervise<K, T, F, E>(
     work: &Shutdown,
     name: &'static str,

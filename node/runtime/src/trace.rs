@@ -1,6 +1,7 @@
 //! OpenTelemetry spans, and the W3C trace context that links them across nodes.
 //!
-//! Spans are made explicitly instead of from `tracing` spans: an unsampled request then costs one sampling decision.
+//! The code creates these spans explicitly instead of deriving them from `tracing` spans. A request that is not sampled
+//! then costs only one sampling decision.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -55,7 +56,7 @@ impl TraceContext {
             .map(TraceContext)
     }
 
-    /// The inverse of [`TraceContext::traceparent`].
+    /// Parses a trace context from the text that [`TraceContext::traceparent`] returns.
     pub fn parse(traceparent: &str) -> Option<TraceContext> {
         TraceContext::of_headers(|name| (name == TRACEPARENT).then_some(traceparent))
     }

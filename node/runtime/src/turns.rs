@@ -1,4 +1,4 @@
-//! A lock for each key.
+//! Async locks that are looked up by key, so that tasks with different keys do not wait for each other.
 
 use std::collections::HashMap;
 use std::hash::Hash;
