@@ -1,6 +1,7 @@
-//! Hashing the batches of an upload on one thread while the next ones are written on another.
+//! Hashes the batches of an upload on one thread while another thread writes the next batches.
 //!
-//! SHA-256 is the slowest step of a push and cannot be split, so its thread should never wait.
+//! SHA-256 is the slowest step of a push and cannot be parallelized, so the hashing thread should never have to wait
+//! for data.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Tests the disks of the blobs with a small write and read, so that an idle node also notices a disk that hangs.
+//! Tests the disks that hold the blobs with a small write and read, so that even an idle node notices a disk that
+//! hangs.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -32,7 +33,7 @@ impl Prober {
         }
         let (disk, running) = (Arc::clone(disk), Arc::new(()));
         *latest = Some((runtime::now(), Arc::clone(&running)));
-        // The probe does not queue for the store's threads, because hung requests may hold all of them.
+        // Do not run the probe on the blob store's own threads, because hung requests may occupy all of them.
         drop(runtime::blocking(move || {
             for (directory, stalls) in disk.file_systems() {
                 if let Err(error) = write_and_read(directory, stalls) {
@@ -45,7 +46,7 @@ impl Prober {
     }
 }
 
-/// Uses a file without a name, so that a crash leaves nothing behind.
+/// Writes one block to a temporary file and reads it back. The file has no name, so a crash leaves nothing behind.
 fn write_and_read(directory: &Path, stalls: &StallDetector) -> io::Result<()> {
     let file = stalls.track(Direction::Write, || {
         let mut file = tempfile::tempfile_in(directory)?;
@@ -56,7 +57,8 @@ fn write_and_read(directory: &Path, stalls: &StallDetector) -> io::Result<()> {
     rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
     let mut block = [0; BLOCK.len()];
     stalls.track(Direction::Read, || read_full(&file, 0, &mut block))?;
-    // Closing the file frees its block, which waits for a frozen file system like any other write.
+    // Closing the file frees its block, so the close counts as a write. Like any other write, it hangs if the file
+    // system is frozen.
     stalls.track(Direction::Write, || drop(file));
     Ok(())
 }

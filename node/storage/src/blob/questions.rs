@@ -1,4 +1,5 @@
-//! Asks the file system about its state, such as its free space, without letting a hung disk keep the caller waiting.
+//! Queries the state of the file system, such as its free space. Each query has a timeout, so that a hung disk cannot
+//! block the caller.
 
 use std::io;
 use std::sync::Arc;
@@ -12,10 +13,11 @@ use super::threads;
 use crate::error::BlobError;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout once the disk is known to hang. A frozen file system still responds to these calls, but a hung NFS
-/// mount does not.
+/// The shorter timeout that is used once the disk is known to hang. A frozen file system still responds to these
+/// queries, but a hung NFS mount does not.
 const STALLED_TIMEOUT: Duration = Duration::from_millis(200);
-/// The maximum number of concurrent calls. Each call that hangs keeps its thread.
+/// The maximum number of concurrent queries. The limit is needed because each query that hangs keeps occupying a
+/// thread.
 const CALLS_MAX: usize = 16;
 
 pub(super) struct Questions(Arc<Semaphore>);

@@ -18,15 +18,15 @@ use runtime::Age as _;
 
 const VALID_FOR: Duration = Duration::from_secs(1);
 
-/// How long a file must be unchanged before pulls share its verification. A second change within one tick of the file
-/// system's clock would not alter the change time.
+/// How long a file must be unchanged before pulls may share a verification of it. This delay is needed because a second
+/// change within one tick of the file system's clock would not alter the file's change time.
 const SETTLED_AFTER: Duration = Duration::from_secs(2);
 
 /// The minimum file size for which a commit's verification is remembered. Smaller files are cheap to read again.
 const COMMIT_MIN_BYTES: u64 = 8 << 20;
 
-/// The number of verified ranges to remember. At up to 1 MiB each, they cover more than a node can verify within
-/// [`VALID_FOR`].
+/// The number of verified ranges to remember. Each range is up to 1 MiB, so together they cover more data than a node
+/// can verify within [`VALID_FOR`].
 const RANGES: usize = 8192;
 
 static CHECKED: LazyLock<Cache<Check, Instant>> = LazyLock::new(|| Cache::new(RANGES));

@@ -1,7 +1,7 @@
 //! Detects a disk that hangs. Such a disk returns no errors, so the only sign is an operation that does not end.
 //!
-//! A slow disk also keeps operations waiting, but it is not stalled while it makes progress. One sync can take minutes
-//! there, so the byte counters of the block device count as progress too.
+//! A slow disk also keeps operations waiting, but it does not count as stalled while it makes progress. On such a disk
+//! a single sync can take minutes, so a rise in the block device's byte counters also counts as progress.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,23 +11,24 @@ use parking_lot::Mutex;
 
 /// A disk is stalled when an operation has waited this long, and the disk has made no progress in that time.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(10);
-/// A faster read probably came from the page cache, so it does not show that the disk works.
+/// A read that finishes faster than this probably came from the page cache, so it does not show that the disk works.
 const CACHED_READ_TIME: Duration = Duration::from_millis(50);
 /// The number of 512-byte sectors that a device must transfer to count as making progress. This is 256 KiB.
 const PROGRESS_SECTORS: u64 = 512;
 
-/// The direction of an operation. Each is judged separately, because a frozen file system still serves reads.
+/// Whether an operation reads or writes. Stalls are detected separately for reads and writes, because a frozen file
+/// system still serves reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Direction {
     Read,
-    /// A write that is synced. Other writes only reach the page cache.
+    /// A write that is synced to disk. Writes without a sync are not tracked, because they only reach the page cache.
     Write,
 }
 
-/// The unfinished operations of one direction.
+/// The unfinished operations in one direction, either reads or writes.
 #[derive(Default)]
 struct Queue {
-    /// The start time of each operation, by a number that grows with each start.
+    /// The start time of each unfinished operation, keyed by a sequence number that increases with each operation.
     pending: BTreeMap<u64, Instant>,
     started_count: u64,
     progressed_at: Option<Instant>,
@@ -69,7 +70,7 @@ impl StallDetector {
         }
     }
 
-    /// Runs a blocking operation, which counts as waiting until it returns.
+    /// Runs a blocking operation, and tracks it as unfinished until it returns.
     pub(super) fn track<T>(&self, direction: Direction, operation: impl FnOnce() -> T) -> T {
         let number = self.begin(direction, runtime::now());
         let outcome = operation();

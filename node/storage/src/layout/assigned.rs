@@ -1,4 +1,4 @@
-//! The data directory of a node whose ID the cluster assigns.
+//! Manages the data directory of a node that gets its node ID from the cluster.
 
 use std::path::Path;
 
@@ -15,15 +15,16 @@ use crate::identity::Identity;
 /// The subdirectories that may exist in an otherwise empty data directory, because they can be mount points.
 pub const SUBDIRECTORIES: [&str; 5] = [RAFT, STATE, BLOBS, LOCAL, SNAPSHOTS];
 
-/// The marker file of a founding node: one that found all listed members empty, and bootstraps the cluster with them.
+/// The marker file of a founding node. A founding node has found that all listed members are empty, and bootstraps the
+/// cluster together with those members.
 const FOUNDER: &str = "founder";
 /// The marker file of a directory that is to be emptied, because the cluster no longer needs its data. The marker is
 /// removed last, so that the cleanup resumes after a crash.
 const DISCARD: &str = "discard";
 /// The marker file of a node that autopilot has removed, and that is waiting for a new node ID.
 const REMOVED: &str = "removed";
-/// The marker file of a removed node that has received a new ID. It stays until the blob store has recorded that its
-/// blobs date from the old ID.
+/// The marker file of a removed node that has received a new ID. The marker stays until the blob store has recorded
+/// that the existing blobs were stored under the old ID.
 const RETURNED: &str = "returned";
 
 /// Returns the ID of the node that owns the directory, and whether that node has joined a cluster. Returns `None` if
@@ -100,8 +101,8 @@ pub fn has_returned(root: &Path) -> bool {
     root.join(RETURNED).exists()
 }
 
-/// Removes the marker that [`renew`] left. Call it once the blob store has recorded that its blobs date from the old
-/// node ID.
+/// Removes the marker that [`renew`] left. Call this once the blob store has recorded that the existing blobs were
+/// stored under the old node ID.
 pub fn forget_return(root: &Path) -> Result<(), StorageError> {
     durable::remove_file(&root.join(RETURNED))
 }
@@ -119,7 +120,7 @@ pub fn finish_discarding(root: &Path) -> Result<(), StorageError> {
     discard(root)
 }
 
-/// Empties a directory that is not in use. Its subdirectories stay, since they may be mounts.
+/// Empties a data directory that is not in use. The subdirectories themselves are kept, since they may be mount points.
 pub fn discard(root: &Path) -> Result<(), StorageError> {
     let _lock = lock(root)?;
     durable::remove_file(&root.join(FORMAT_FILE))?;

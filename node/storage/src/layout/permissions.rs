@@ -1,4 +1,4 @@
-//! Keeps the files of a data directory usable for the service after root has worked on them.
+//! Ensures that the service's user can still use the files of a data directory after a command has run there as root.
 //!
 //! This module never walks the blob files, because there may be millions of them.
 
@@ -18,8 +18,9 @@ use crate::error::StorageError;
 const DEPTH_MAX: usize = 4;
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// Fails if this process cannot write or hard-link a file of the databases. RocksDB would open such a file, but backups
-/// and snapshots would fail later. Access is tested instead of ownership, because pods get their access from a group.
+/// Fails if any database file cannot be written or hard-linked by this process. RocksDB would open such a file, but
+/// backups and snapshots would fail later. The check tests access instead of ownership, because a Kubernetes pod gets
+/// its access through a group.
 pub(super) fn require_access(root: &Path) -> Result<(), StorageError> {
     let databases = [RAFT, STATE, LOCAL].map(|name| root.join(name));
     let Some(denied) = databases
@@ -48,7 +49,8 @@ fn find_denied(path: &Path, depth: usize) -> Option<PathBuf> {
     let needed = if metadata.is_dir() {
         Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK
     } else if is_own_table {
-        // RocksDB never changes a table file, and the kernel lets the owner of a file link it.
+        // Read access is enough for a table file that this user owns. RocksDB never changes a table file, and the
+        // kernel lets a file's owner create hard links to it.
         Access::READ_OK
     } else {
         Access::READ_OK | Access::WRITE_OK
@@ -87,7 +89,8 @@ pub fn return_to_owner(root: &Path) -> Result<(), StorageError> {
     returned.map_err(StorageError::io("change the owner of the files in", root))
 }
 
-/// `depth_below` says how many levels to descend below an entry, or `None` to leave the entry alone.
+/// Changes the owner of root's entries in `directory` to `owner`. For each entry, `depth_below` returns how many levels
+/// to descend below the entry, or `None` to leave the entry alone.
 ///
 /// The directory's owner could plant links to files elsewhere. Each entry is therefore opened without following
 /// symbolic links, and a file with several hard links is skipped.

@@ -1,5 +1,5 @@
-//! Marks a data directory as unfinished while `argosy init` or `join` sets it up. No node starts on a marked directory,
-//! so repeating the command can safely delete the leftovers of an interrupted run.
+//! Marks a data directory as unfinished while `argosy init` or `join` sets it up. No node starts on a marked directory.
+//! If the command is interrupted and run again, it can therefore safely delete the files that the first run left.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read as _, Write as _};

@@ -83,8 +83,9 @@ impl Lookups {
         }
     }
 
-    /// Removes the cached scans whose prefix matches `key`. Any such prefix is also a prefix of the nearest map entry
-    /// before `key`, so each step can shorten the key to the part that the two have in common.
+    /// Removes each cached scan whose prefix is a prefix of `key`. Such a prefix must also be a prefix of the closest
+    /// map entry at or before `key`. Each step of the loop can therefore shorten `key` to the part that it shares with
+    /// that entry.
     fn forget_scans_over(&mut self, mut key: &[u8]) {
         while let Some((before, _)) = self
             .scans

@@ -1,4 +1,4 @@
-//! Adds blobs to a blob directory and removes them, each under the lock of its digest.
+//! Adds blobs to a blob directory and removes them. Each change holds the lock for the blob's digest.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::blob::{StagedBlob, Unlink, unlink};
 use crate::error::BlobError;
 
 impl DirectoryBlobs {
-    /// Makes bytes in memory durable with one synced batch; see `Shelf::commit_file` for large blobs.
+    /// Durably stores a small blob that is staged in memory, with a single synced write to the local index. For large
+    /// blobs, see `Shelf::commit_file`.
     pub(super) async fn commit_inline(
         &self,
         staged: &StagedBlob,
@@ -37,7 +38,7 @@ impl DirectoryBlobs {
         .await
     }
 
-    /// Makes a staged file durable under its digest.
+    /// Durably stores a staged file as the blob `digest`.
     pub(super) async fn commit_file(
         &self,
         staged: &mut StagedBlob,
@@ -53,7 +54,7 @@ impl DirectoryBlobs {
         staged.run(commit).await
     }
 
-    /// Removes a blob if the unlink rule allows it.
+    /// Removes a blob, unless `unlink::judge` finds that this node must keep it.
     pub(super) async fn remove_if_unneeded(
         &self,
         digest: Digest,

@@ -32,8 +32,8 @@ impl Recent {
         }
     }
 
-    /// Reads like `LogStore::read`; `range` must exist in the log. Returns `None` if the first entry of the range is
-    /// not cached.
+    /// Reads entries from the cache, with the same result as `LogStore::read`. `range` must exist in the log. Returns
+    /// `None` if the first entry of the range is not cached.
     pub(super) fn read(&self, range: &Range<u64>, max_bytes: usize) -> Option<Vec<(u64, Bytes)>> {
         let skipped = usize::try_from(range.start.checked_sub(self.entries.front()?.0)?).ok()?;
         let mut bytes: usize = 0;
