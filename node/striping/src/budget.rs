@@ -7,8 +7,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// The memory reserved for each receiving connection, in MiB: the HTTP/2 stream window plus buffers.
 const RECEIVING_MIB: u32 = 5;
 const SENDING_MIB: u32 = 2;
-/// Each peer may use one additional connection per this many MiB of the budget. A single peer then leaves more than a
-/// third of the budget to the others.
+/// The number of additional connections to one peer is limited to the budget, in MiB, divided by this number. A single
+/// peer then leaves more than a third of the budget to the other peers.
 const MIB_PER_STRIPE_OF_A_LINK: usize = 8;
 
 /// The memory budget for additional connections, shared by all clones. When it is exhausted, a transfer uses only its

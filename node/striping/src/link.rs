@@ -40,7 +40,8 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    /// Awaits `period`, and returns the number of bytes transferred in the meantime along with its output.
+    /// Awaits the future `period`. Returns the number of bytes that were transferred in the meantime, and the future's
+    /// output.
     pub(crate) async fn during<T>(&self, period: impl Future<Output = T>) -> (u64, T) {
         let before = self.bytes.load(Ordering::Relaxed);
         let outcome = period.await;

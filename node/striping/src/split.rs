@@ -30,8 +30,8 @@ pub(crate) struct Splitter {
     pub(crate) failed: CancellationToken,
 }
 
-/// Prepares `body` for striping. The returned body carries the data until the first stripe is added, and the trailers.
-/// The remaining data goes through the `Splitter`.
+/// Prepares `body` for striping. The returned body carries the data until the first stripe is added, and it always
+/// carries the trailers. Once a stripe has been added, the remaining data goes through the `Splitter`.
 pub(crate) fn split(body: Body) -> (Body, Arc<Splitter>) {
     let (queue, pieces) = mpsc::channel(1);
     let splitter = Arc::new(Splitter {
