@@ -51,8 +51,8 @@ pub(crate) struct Acme {
 }
 
 impl Acme {
-    /// Creates the ACME client. The certificate is stored under a hash of the CA's URL and the domains, so that nodes
-    /// keep their own certificate while a configuration change rolls out.
+    /// Creates the ACME client. The certificate is stored under a hash of the CA's URL and the domains. While a
+    /// configuration change rolls out, each node therefore keeps the certificate that matches its own configuration.
     pub(crate) fn new(
         options: AcmeOptions,
         log: Arc<dyn MetadataLog>,
@@ -126,8 +126,9 @@ impl Acme {
         Ok((slot.revision, key.transpose()?))
     }
 
-    /// Returns the revision to replace if the stored certificate is missing or due for renewal. Returns `None`
-    /// otherwise, or if the certificate cannot be read.
+    /// Checks whether a new certificate must be ordered. If the stored certificate is missing or due for renewal,
+    /// returns the revision that the new certificate must replace. Returns `None` if no renewal is due, or if the
+    /// stored certificate cannot be read.
     fn due(&self, advice: &Advice) -> Option<LogIndex> {
         let (revision, key) = self.stored(&self.certificate_name).ok()?;
         let leaf = key.and_then(|key| Certificate::parse(key.cert.first()?));
@@ -342,8 +343,9 @@ fn is_gone(error: &instant_acme::Error) -> bool {
     )
 }
 
-/// Creates an order that names the certificate it replaces, which exempts it from rate limits. Falls back to a plain
-/// order if the CA refuses, as it does for a second replacement or a different account.
+/// Creates an order that names the certificate to be replaced, so that the order is exempt from the CA's rate limits.
+/// If the CA refuses that order, falls back to a plain order. The CA refuses if the certificate was already replaced,
+/// or was issued to a different account.
 async fn new_order(
     account: &Account,
     identifiers: &[Identifier],

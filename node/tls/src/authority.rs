@@ -1,7 +1,7 @@
 //! The cluster's own CA, which issues the HTTPS certificates that registry clients see.
 //!
-//! It is stored encrypted in the replicated state, so it survives a rotation of the cluster secret. It uses P-256,
-//! because browsers reject Ed25519, which the CA for connections between nodes uses.
+//! The CA is stored encrypted in the replicated state, so it survives a rotation of the cluster secret. Unlike the CA
+//! for connections between nodes, it uses P-256 instead of Ed25519, because browsers reject Ed25519.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -182,8 +182,8 @@ impl Authority {
                         )?)?;
                         issued = (issuer, now);
                     }
-                    // The leader creates the first CA. A CA that cannot be decrypted is only replaced by an operator,
-                    // because clients still trust it.
+                    // The leader creates the first CA. If a CA exists but cannot be decrypted, only an operator may
+                    // replace it, because clients still trust that CA.
                     None if log.is_leader() && !self.is_lost()? => {
                         log.barrier(runtime::now() + BARRIER_TIMEOUT).await?;
                         if self.certificate()?.is_none() && !self.is_lost()? {

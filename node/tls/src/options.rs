@@ -13,7 +13,7 @@ pub struct TlsOptions {
     pub client_certificate_required: bool,
 }
 
-/// Where the certificate comes from.
+/// The source of the HTTP port's TLS certificate.
 #[derive(Clone, Debug)]
 pub enum CertificateSource {
     /// The certificate and key are read from PEM files. Both may be in the same file.
@@ -40,11 +40,11 @@ pub struct AcmeOptions {
     pub email: Option<String>,
     /// A file with the root certificate to trust when connecting to the ACME server, instead of the system's roots.
     pub ca_file: Option<PathBuf>,
-    /// How control of the domains is proved.
+    /// The ACME challenge that proves to the CA that the cluster controls the domains.
     pub challenge: ChallengeType,
 }
 
-/// How control of a domain is proved.
+/// The ACME challenge that proves to the CA that the cluster controls a domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChallengeType {
     /// The TLS-ALPN-01 challenge (RFC 8737), which the CA checks on port 443.

@@ -10,12 +10,13 @@ use trust::x509::Certificate;
 /// range.
 pub(crate) const POLL: (Duration, Duration) =
     (Duration::from_secs(60), Duration::from_secs(86_400));
-/// The delay before renewal information is requested after a failure or for a new certificate. It prevents a loop of
-/// orders if the CA suggests a window in the past.
+/// How long to wait before requesting renewal information, after a request has failed or a new certificate has been
+/// issued. Without this delay, the leader would order certificates in a loop if the CA suggested a renewal window in
+/// the past.
 pub(crate) const PAUSE: Duration = Duration::from_secs(3600);
 
-/// Returns when to renew the certificate, in Unix milliseconds. The position within the window is derived from the
-/// public key, so it is random but the same on every leader.
+/// Returns when to renew the certificate, in Unix milliseconds. The position within the renewal window is derived from
+/// the certificate's public key, so the position is random, but every leader computes the same time.
 pub(crate) fn time_ms(leaf: &Certificate, window: Option<Range<u64>>) -> u64 {
     let life_ms = leaf.not_after_ms.saturating_sub(leaf.not_before_ms);
     let Some(window) = window.filter(|window| !window.is_empty()) else {
