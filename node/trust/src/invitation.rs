@@ -77,7 +77,7 @@ impl Invitation {
         Ok(decode(&said).ok_or(TokenError::Malformed)?.0)
     }
 
-    /// Replaces the token in a file by the secret that it was exchanged for.
+    /// Overwrites the token file at `path` with the cluster secret that was received in exchange for the token.
     pub fn redeemed(path: &Path, secret: &ClusterSecret) -> Result<(), TrustError> {
         overwrite(path, &secret.to_text())
     }

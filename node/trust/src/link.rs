@@ -30,13 +30,13 @@ pub fn connect_lazy(endpoint: &Endpoint) -> Channel {
     endpoint.connect_with_connector_lazy(tcp)
 }
 
-/// A connection that is being made.
+/// The future of a connection attempt.
 pub type Connecting =
     Pin<Box<dyn Future<Output = Result<Channel, tonic::transport::Error>> + Send>>;
 
 /// Opens gRPC channels to other nodes, over a real or a simulated network.
 pub trait Network: Debug + Send + Sync + 'static {
-    /// Connects now, within the endpoint's own timeout.
+    /// Connects immediately, using the connect timeout that is set on `endpoint`.
     fn connect(&self, endpoint: Endpoint) -> Connecting;
 
     /// Returns a channel that connects on first use, like [`connect_lazy`].

@@ -22,8 +22,8 @@ static ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
     }
 });
 
-/// The server certificates in the system's trust store, whether self-signed or not. A server that presents one of them
-/// is trusted, as it is by curl and Docker.
+/// The server certificates in the system's trust store, whether self-signed or not. A server that presents one of these
+/// certificates is trusted. curl and Docker trust such a server too.
 static SELF_SIGNED_SERVERS: LazyLock<Vec<CertificateDer<'static>>> =
     LazyLock::new(|| Vec::from_iter(ROOTS.iter().filter(|root| names_a_server(root)).cloned()));
 

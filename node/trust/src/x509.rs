@@ -1,4 +1,4 @@
-//! The fields of a certificate that webpki validates but does not expose.
+//! Parses the certificate fields that webpki validates but does not expose.
 
 use std::net::IpAddr;
 
@@ -18,7 +18,7 @@ pub struct Certificate {
     pub not_before_ms: u64,
     /// `notAfter`, in Unix milliseconds.
     pub not_after_ms: u64,
-    /// The subject's first CN.
+    /// The first common name (CN) in the certificate's subject.
     pub common_name: Option<String>,
     /// Whether subject and issuer are the same.
     pub is_self_issued: bool,
@@ -90,7 +90,8 @@ pub fn is_valid_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
     both.is_some_and(|(leaf, name)| leaf.verify_is_valid_for_subject_name(&name).is_ok())
 }
 
-/// Whether `chain`, leaf first, is valid now and leads to one of `roots`, whatever its extended key usage.
+/// Returns true if `chain` is currently valid and leads to one of `roots`. The chain must start with the leaf
+/// certificate. Extended key usages are ignored.
 pub fn chains_to(chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>]) -> bool {
     let anchors = roots.iter().flat_map(webpki::anchor_from_trusted_cert);
     let anchors: Vec<_> = anchors.collect();
