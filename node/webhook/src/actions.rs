@@ -1,4 +1,4 @@
-//! Finds the action patterns of a webhook that can never select an event for it.
+//! Finds the action patterns of a webhook that cannot match any event that the webhook may receive.
 
 use metadata::event::{QUOTA_WARNING, SCAN_REFUSAL, TAG_UPDATE};
 use metadata::kinds::KINDS;
@@ -7,17 +7,20 @@ use proto::resource::Webhook;
 
 use crate::envelope::Format;
 
-/// The actions of the events about a repository's content, separated by spaces. Only these fit the format `docker`.
+/// The actions of the events that concern a repository's content, separated by spaces. The `docker` format can
+/// represent only these events.
 const CONTENT_ACTIONS: &str = "blob.push blob.mount blob.delete manifest.push manifest.delete manifest.restore manifest.collect \
     tag.set tag.delete tag.restore";
-/// The actions of the events about the whole cluster. Each audited kind of resource also has `KIND.put` and `KIND.delete`.
+/// The actions of the events that concern the whole cluster. In addition to these, each audited kind of resource has
+/// the actions `KIND.put` and `KIND.delete`.
 const CLUSTER_ACTIONS: &str = "autopilot.add autopilot.voters autopilot.transfer autopilot.down autopilot.drain \
     autopilot.reinstate autopilot.remove autopilot.rebalance autopilot.fail backup.start backup.restore bucket.leave \
     bucket.restore certs.rotate cluster.recover content.publish gc.run gc.pause gc.resume gc.delete leader.transfer member.add \
     member.remove member.promote member.demote member.token node.join node.state node.remove placement.set rebalance.start \
     rebalance.stop replication.set scrub.start";
 
-/// Returns the reason why `pattern` selects no event for the webhook, or `None` if it can select one.
+/// Returns the reason why `pattern` cannot match any event that the webhook may receive, or `None` if the pattern can
+/// match such an event.
 fn obstacle(webhook: &Webhook, pattern: &str) -> Option<&'static str> {
     let matches = |action: &str| glob_matches(pattern, action);
     if pattern == TAG_UPDATE || CONTENT_ACTIONS.split(' ').any(matches) {

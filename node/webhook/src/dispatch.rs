@@ -138,8 +138,8 @@ impl Worker {
         Ok(outcome?)
     }
 
-    /// Returns the next batch to deliver. Returns `None` if the webhook was replaced or removed, because this worker is
-    /// not stopped immediately.
+    /// Returns the next batch to deliver. Returns `None` if the webhook was replaced or removed, which this worker may
+    /// see because it is not stopped immediately after such a change.
     fn batch(&self, view: &dyn MetadataView, format: Format) -> Result<Option<Batch>, ViewError> {
         let current = resource::get::<Webhooks>(view, &self.webhook.name)?;
         if current.is_none_or(|current| current.revision != self.webhook.revision) {

@@ -34,7 +34,8 @@ fn allows(entry: &str, url: &str) -> bool {
 }
 
 impl AllowedHosts {
-    /// Returns true if requests may be sent to the webhook. An administrator's webhook needs no allowed host.
+    /// Returns true if requests may be sent to the webhook. A team's webhook must use a host on the allowlist, whereas
+    /// an administrator's webhook may use any host.
     pub(crate) fn allow_delivery(
         view: &dyn MetadataView,
         webhook: &Webhook,

@@ -14,7 +14,8 @@ use crate::endpoint;
 use crate::envelope::Format;
 
 const DEFAULT_ACTIONS: &[&str] = &["manifest.*", "tag.*"];
-/// The default actions of a Slack webhook. People read these messages, so signatures and scan reports would be noise.
+/// The default actions of a Slack webhook. People read these messages, so the defaults leave out noise such as pushes
+/// of signatures and scan reports.
 const DEFAULT_SLACK_ACTIONS: &[&str] = &[TAG_UPDATE, QUOTA_WARNING, SCAN_REFUSAL];
 const DEFAULT_BACKLOG: u64 = 100_000;
 const PATTERNS_MAX: usize = 64;
@@ -55,7 +56,8 @@ impl Kind for Webhooks {
     }
 
     fn feature_level(body: &Webhook) -> u32 {
-        // An older leader would skip the events that these actions select, and never deliver them.
+        // A leader that runs an older version would skip the events with these actions, and they would never be
+        // delivered.
         let has_new_action = body
             .actions
             .iter()
@@ -98,7 +100,7 @@ fn default_actions(format: Format) -> &'static [&'static str] {
     }
 }
 
-/// Returns true if the webhook has the actions that its format gets when a request names none.
+/// Returns true if the webhook's actions are the default actions for its format.
 pub fn has_default_actions(webhook: &Webhook) -> bool {
     Format::parse(&webhook.format).is_ok_and(|format| webhook.actions == default_actions(format))
 }
@@ -132,7 +134,8 @@ pub fn definition(request: &AddWebhookRequest) -> Result<Webhook, Invalid> {
 }
 
 pub(crate) fn wants(view: &dyn MetadataView, webhook: &Webhook, event: &Event) -> bool {
-    // The target of a quota's warning is a pattern. It matches only if the webhook covers all of the quota's repositories.
+    // The target of a quota warning is the quota's repository pattern. The warning matches the webhook only if the
+    // webhook covers all of the quota's repositories.
     let names_repositories = [QUOTA_WARNING, SCAN_REFUSAL].contains(&event.action.as_str())
         || event::repository(event).is_some();
     let mut patterns = webhook.repositories.iter();

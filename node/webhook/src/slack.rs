@@ -19,7 +19,7 @@ fn code(text: &str) -> String {
     format!("`{text}`")
 }
 
-/// Names the event's tags, or its target if it has none.
+/// Formats the event's tags as a list for the message. If the event has no tags, formats its target instead.
 fn objects(event: &Event) -> String {
     let tags = event.tags.iter().take(TAGS_MAX);
     let mut names = Vec::from_iter(tags.map(|tag| code(&format!("{}:{tag}", event.target))));
