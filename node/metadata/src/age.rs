@@ -1,5 +1,5 @@
-//! Computes the ages on which deletions are based. A wall clock can jump, so an item only counts as old if both the
-//! wall clock and log time say so.
+//! Computes how old an item is, for the jobs that delete items by age. A wall clock can jump, so an item counts as old
+//! only if it is old by both the wall clock and log time.
 
 use proto::resource::ClockOffset;
 
@@ -30,8 +30,8 @@ pub struct Now {
     pub unix_ms: u64,
     /// The current log time. The leader advances it in ticks, so it can be up to one tick late.
     pub log_time: LogTime,
-    /// Unix time minus log time, in milliseconds, used to date stamps that have no log time. The offset never
-    /// increases, so a clock that later jumps ahead does not make those stamps look older.
+    /// Unix time minus log time, in milliseconds. If a stamp has no log time, this offset is used to estimate it. The
+    /// offset never increases, so those stamps do not look older if the clock later jumps ahead.
     pub offset_ms: u64,
 }
 
@@ -52,8 +52,8 @@ impl Now {
         })
     }
 
-    /// Returns the command that stores this clock offset. Returns `None` if an offset is already stored, unless this
-    /// one is lower by more than one tick.
+    /// Returns the command that stores `offset_ms` in the replicated state. If an offset is already stored, returns
+    /// `None` unless `offset_ms` is lower than the stored offset by more than one tick.
     pub fn record(&self, view: &dyn MetadataView) -> Result<Option<Command>, ViewError> {
         let stored = resource::get::<Offset>(view, SINGLETON)?;
         let is_news = stored.as_ref().is_none_or(|stored| {

@@ -19,8 +19,8 @@ macro_rules! kind {
 }
 
 kind! {
-    /// The heartbeats that this cluster has written, or was about to write, to the bucket. The cluster uses them to
-    /// verify that it still owns the bucket.
+    /// The heartbeats that this cluster has written to the bucket, or was about to write there. The cluster uses this
+    /// history to verify that it still owns the bucket.
     History(BucketHistory) = "bucket-history"
 }
 kind! {
@@ -28,13 +28,13 @@ kind! {
     Trash(TrashedObject) = "bucket-trash"
 }
 kind! {
-    /// Objects whose upload began before their digest was known, so that their object key contains no digest. Keyed by
-    /// upload ticket.
+    /// The objects whose key in the bucket contains no digest, because their upload began before the digest was known.
+    /// Each record is named after the upload's ticket.
     Streamed(StreamedObject) = "bucket-object"
 }
 kind! {
-    /// Missing and corrupt objects. The bucket stays recorded as a holder of their blobs, so that an object that
-    /// reappears is not deleted as garbage.
+    /// The objects that are missing from the bucket or corrupt. The bucket stays recorded as a holder of the affected
+    /// blobs, so that an object is not deleted as garbage if it reappears.
     Damaged(DamagedObject) = "bucket-damage"
 }
 kind! {

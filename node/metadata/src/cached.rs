@@ -1,8 +1,9 @@
-//! The records of the pull-through cache, and the search for an image of a cached tag that can be pulled without the
-//! upstream.
+//! Defines the records of the pull-through cache, and finds the image that a cached tag can serve while the upstream is
+//! down.
 //!
-//! A cached tag moves as soon as its new index is stored, but a platform's image is stored only when a client pulls it.
-//! The tag's history therefore serves as the record of earlier images. See decision 72.
+//! A cached tag moves as soon as its new index is stored, but a platform's image is stored only when a client pulls
+//! that platform. The tag's current image may therefore be incomplete, and the tag's history is then searched for an
+//! earlier image. See decision 72.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +39,7 @@ pub fn is_cached(view: &dyn MetadataView, name: &RepositoryName) -> Read<bool> {
     Ok(!resource::list::<Cached>(view, &format!("{name}@"), None, 1)?.is_empty())
 }
 
-/// Returns true if the tag exists and the cache was the last to set it.
+/// Returns true if the tag exists and its last change was made by the pull-through cache.
 pub fn is_cached_tag(view: &dyn MetadataView, name: &RepositoryName, tag: &Tag) -> Read<bool> {
     let last = query::tag_history(view, name, tag, 1)?.pop();
     Ok(last.is_some_and(|last| {
@@ -46,18 +47,20 @@ pub fn is_cached_tag(view: &dyn MetadataView, name: &RepositoryName, tag: &Tag) 
     }))
 }
 
-/// The image of a cached tag that is served while the upstream cannot be used.
+/// The image that the cache serves for a tag while the upstream is unavailable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WholeImage {
-    /// The tag's newest image that has all platforms which clients have pulled from it or from an earlier image.
+    /// The digest of the tag's newest *whole* image. An image is whole if the cache has stored it for every platform
+    /// that clients have pulled, whether they pulled that platform from this image or from an earlier image of the tag.
     pub digest: Digest,
     /// The change that moved the tag away from this image, or `None` if the tag still points to it.
     pub replaced_by: Option<TagChange>,
-    /// The newest later image that has some of the pulled platforms, but not all.
+    /// The newest image of the tag that is later than `digest`, and that is stored for only some of the pulled
+    /// platforms.
     pub partial: Option<Digest>,
 }
 
-/// The platforms that an image lists, and those of them that are stored.
+/// The platforms that an image lists, and the subset of those platforms that is stored.
 #[derive(Default)]
 struct Coverage {
     listed: BTreeSet<String>,
@@ -97,9 +100,11 @@ fn coverage(
     Ok(coverage)
 }
 
-/// Searches a cached tag's history for its newest whole image. Returns `None` if no image of the tag has any platform.
+/// Searches a cached tag's history for the newest [`WholeImage`]. Returns `None` if none of the tag's images has a
+/// stored platform.
 ///
-/// `has_all` says whether the given blobs are available. An edge uses it to search only its own disk.
+/// `has_all` returns true if all the given blobs are available. An edge uses this callback to consider only the blobs
+/// on its own disk.
 pub fn whole_image_with(
     view: &dyn MetadataView,
     has_all: &mut dyn FnMut(Vec<Digest>) -> bool,
@@ -108,7 +113,7 @@ pub fn whole_image_with(
 ) -> Read<Option<WholeImage>> {
     let (mut pulled, mut found) = (BTreeSet::new(), None::<WholeImage>);
     let mut moves = query::tag_moves(view, name, tag)?;
-    // An immutable tag always names the same image.
+    // An immutable tag must always resolve to the same image, so do not fall back to its earlier images.
     let rules = policy::matching::<Immutables>(view, name)?;
     if policy::immutable_by(&rules, tag).is_some() {
         moves.truncate(1);
@@ -124,7 +129,8 @@ pub fn whole_image_with(
                 partial: None,
             });
         } else if let Some(whole) = &mut found {
-            // The tag may have returned to an image that was whole when fewer platforms had been pulled.
+            // The tag may have moved back to the image that was found earlier. That image was whole at the time,
+            // because clients had pulled fewer platforms.
             if whole.digest == digest {
                 whole.replaced_by = None;
             } else {
@@ -137,7 +143,8 @@ pub fn whole_image_with(
     Ok(found)
 }
 
-/// Like [`whole_image_with`], for the whole cluster. The cache stores a manifest only after all of its blobs.
+/// Like [`whole_image_with`], but considers the blobs of the whole cluster. The blobs need no check, because the cache
+/// stores a manifest only after it has stored all of the manifest's blobs.
 pub fn whole_image(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -146,8 +153,8 @@ pub fn whole_image(
     whole_image_with(view, &mut |_| true, name, tag)
 }
 
-/// Returns the repository's cached tags whose current image is not whole, each with its current digest and with the
-/// earlier image that is served in an outage.
+/// Returns the repository's cached tags whose current image lacks a platform that clients have pulled before. Each item
+/// holds the tag, its current digest, and the earlier image that is served while the upstream is down.
 pub fn incomplete_tags(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -168,8 +175,8 @@ pub fn incomplete_tags(
     Ok(found)
 }
 
-/// Returns the earlier images that the repository's cached tags need for an outage, each with such a tag. Rules for
-/// untagged images must not delete them.
+/// Returns the earlier images that the repository's cached tags fall back to while the upstream is down. Each digest
+/// maps to one tag that needs the image. Rules that delete untagged images must not delete these images.
 pub fn earlier_images(
     view: &dyn MetadataView,
     name: &RepositoryName,

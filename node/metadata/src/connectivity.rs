@@ -46,8 +46,8 @@ impl Connectivity {
     pub fn cut_pairs(&self) -> BTreeSet<(NodeId, NodeId)> {
         let mut pairs = BTreeSet::new();
         for (&node, report) in &self.0 {
-            // Only count peers that some node reaches steadily. A peer that has just restarted already sends reports,
-            // but the others do not list it as reached yet.
+            // Count a peer only if some node reaches it steadily. A peer that has just restarted is already sending
+            // reports, but the other nodes do not list it as reached yet.
             let is_reached =
                 |peer: &&NodeId| self.0.values().any(|other| other.reached.contains(peer));
             let peers = report.unreached.iter().filter(is_reached);

@@ -32,7 +32,8 @@ pub fn absences(view: &dyn MetadataView) -> Result<Vec<EdgeAbsence>, ViewError> 
     Ok(stored.map(|stored| stored.body.edges).unwrap_or_default())
 }
 
-/// Returns the absent edge nodes that do not respond to the leader.
+/// Returns the absent edge nodes that do not respond to the leader. This excludes the edges that respond again but are
+/// still catching up.
 pub fn silent(view: &dyn MetadataView) -> Result<BTreeSet<NodeId>, ViewError> {
     let silent = absences(view)?.into_iter().filter(|one| !one.is_back);
     Ok(silent.map(|one| NodeId(one.node_id)).collect())

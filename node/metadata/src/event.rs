@@ -1,4 +1,5 @@
-//! The event table: every change in log order, hash-chained and bounded. Only `apply` writes it.
+//! The event table, which records every change in log order. The events form a hash chain, and old events are removed
+//! to limit the table's size. Only `apply` writes the table.
 
 pub mod kept;
 
@@ -44,8 +45,8 @@ pub const BY_RETENTION: &str = "by retention";
 /// The action of the event that warns of a nearly full quota. Its target is the quota's repository pattern.
 pub const QUOTA_WARNING: &str = "quota.warning";
 
-/// The action of the event which reports that a scan rule now refuses tags that could be pulled before. The event's
-/// target is the repository.
+/// The action of the event that is written when a scan rule starts to refuse pulls of tags that were allowed before.
+/// The event's target is the repository.
 pub const SCAN_REFUSAL: &str = "scan.refuse";
 
 /// A pseudo-action for filters: it matches every event for which [`updated_tags`] returns a tag. No stored event has
@@ -91,8 +92,8 @@ pub fn get(view: &dyn MetadataView, sequence: u64) -> Result<Option<Event>, View
     scan::load(view, &key::event(sequence))
 }
 
-/// Returns the sequence number after which the events of log entries newer than `revision` begin. Retention may already
-/// have removed some of those events.
+/// Returns a cursor for reading the events of the log entries after `revision`. The cursor is the sequence number that
+/// precedes those events. Some of the events may already have been removed from the table.
 pub fn cursor_at(view: &dyn MetadataView, revision: LogIndex) -> Result<u64, ViewError> {
     let chain = chain(view)?;
     let (mut low, mut high) = (chain.removed, chain.last);
@@ -126,7 +127,7 @@ pub fn repository(event: &Event) -> Option<RepositoryName> {
         .filter(|_| matches!(object, "blob" | "manifest" | "tag"))
 }
 
-/// Returns true if the event adds an image to a repository, or points tags to one.
+/// Returns true if the event adds an image to a repository, or points tags to an image.
 pub fn adds_image(event: &Event) -> bool {
     matches!(
         event.action.as_str(),
@@ -134,8 +135,8 @@ pub fn adds_image(event: &Event) -> bool {
     )
 }
 
-/// Returns the tags to which the event gave a new image, whether by a push, a release, an import or a restore. Tags that
-/// already had that image are left out, and so are the tags of signatures and other attachments.
+/// Returns the tags that the event pointed to a new image, whether by a push, a release, an import or a restore. The
+/// result excludes tags that already pointed to that image, and the tags of signatures and other attachments.
 pub fn updated_tags(view: &dyn MetadataView, event: &Event) -> Result<Vec<Tag>, ViewError> {
     let Some(name) = repository(event).filter(|_| adds_image(event)) else {
         return Ok(Vec::new());
@@ -144,7 +145,8 @@ pub fn updated_tags(view: &dyn MetadataView, event: &Event) -> Result<Vec<Tag>, 
     let tags = event.tags.iter().flat_map(|tag| Tag::parse(tag));
     for tag in tags.filter(|tag| tag.attachment().is_none()) {
         let change = query::tag_history_before(view, &name, &tag, Some(next), 1)?.pop();
-        // If the history no longer reaches back to the event, a repeated update does less harm than a missed one.
+        // If the tag's history does not reach back to the event, count the tag as updated. Reporting an update twice
+        // does less harm than missing it.
         if change.is_none_or(|change| change.index.0 == event.revision) {
             updated.push(tag);
         }
@@ -152,8 +154,8 @@ pub fn updated_tags(view: &dyn MetadataView, event: &Event) -> Result<Vec<Tag>, 
     Ok(updated)
 }
 
-/// Returns true if `pattern` selects the event by its action. A read error counts as a match of [`TAG_UPDATE`], so that no
-/// update is missed.
+/// Returns true if the event's action matches `pattern`. If the pattern is [`TAG_UPDATE`] and the state cannot be read,
+/// the event counts as a match, so that no update is missed.
 pub fn has_action(view: &dyn MetadataView, event: &Event, pattern: &str) -> bool {
     if pattern == TAG_UPDATE {
         !updated_tags(view, event).is_ok_and(|tags| tags.is_empty())
@@ -162,7 +164,8 @@ pub fn has_action(view: &dyn MetadataView, event: &Event, pattern: &str) -> bool
     }
 }
 
-/// Removes the source repository from a `blob.mount` event, because it may belong to another team.
+/// Removes the name of the source repository from a `blob.mount` event, because that repository may belong to another
+/// team.
 pub fn hide_source(event: &mut Event) {
     if event.action == "blob.mount" {
         event.detail.clear();
@@ -175,11 +178,12 @@ pub struct Selection {
     pub events: Vec<Event>,
     /// The sequence number of the last event that was scanned, whether or not it matched.
     pub cursor: u64,
-    /// True if a scanned import or release may have changed more tags than it created events for.
+    /// True if the scanned events include an import or a release that may have changed some tags without creating
+    /// events for them.
     pub omits_tags: bool,
 }
 
-/// Returns up to `limit` events after the sequence number `cursor` that match `is_wanted`. One call scans at most
+/// Returns up to `limit` events that follow the sequence number `cursor` and match `is_wanted`. One call scans at most
 /// `SCANNED_MAX` events.
 pub fn after(
     view: &dyn MetadataView,

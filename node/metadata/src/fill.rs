@@ -1,4 +1,4 @@
-//! The resources of a restore whose blobs did not fit on its first node (decision 76).
+//! The resources that track a restore whose blobs did not fit on the first node of the new cluster (decision 76).
 //!
 //! While such a restore is pending, a blob without a holder is *unfilled*, which means that it is expected to come from
 //! the backup store. It counts as lost only once `clusterctl backup fill` has failed to find it there.
@@ -10,13 +10,15 @@ use crate::resource::{self, SINGLETON};
 use crate::view::{MetadataView, ViewError};
 
 crate::plain_kind! {
-    /// Exists until every blob has been filled in, or is known to be absent from the backup store.
+    /// Marks a restore as pending. This resource exists until every blob has been copied from the backup store, or is
+    /// known to be absent from that store.
     pub Pending(PendingFill) = "pending-fill",
     const IS_BOOKKEEPING: bool = true;
 }
 
 crate::plain_kind! {
-    /// The blobs that the backup store lacks, keyed by digest. The marks are deleted after the restore has ended.
+    /// Marks the blobs that the backup store lacks, keyed by digest. These marks are deleted after the restore has
+    /// ended.
     pub Absent(AbsentFromStore) = "absent-from-store",
     const IS_BOOKKEEPING: bool = true;
 }

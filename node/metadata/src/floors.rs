@@ -10,8 +10,8 @@ use parking_lot::RwLock;
 
 use crate::view::{MetadataView, ViewError};
 
-/// The number of tombstones that a scan must skip before its starting key is cached. Skipping fewer is cheaper than
-/// caching.
+/// The position of a prefix's first live key is cached only if a scan had to skip at least this many tombstones.
+/// Skipping fewer tombstones is cheaper than caching.
 const SKIPPED_MIN: u64 = 8;
 /// The maximum number of cached prefixes. A full cache is cleared, and later scans fill it again.
 const FLOORS_MAX: usize = 1024;
@@ -21,8 +21,8 @@ pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
 /// A view whose scans are slowed down by the tombstones of deleted keys.
 pub trait Stepping: MetadataView {
-    /// Scans like [`MetadataView::scan`], but without the cache. Returns the number of tombstones skipped, which
-    /// includes at least all those before the first live key.
+    /// Scans like [`MetadataView::scan`], but without the cache. Returns the number of tombstones that the scan
+    /// skipped. That number includes at least all tombstones before the first live key.
     fn step(
         &self,
         prefix: &[u8],
@@ -74,9 +74,9 @@ impl Floors {
     /// Lowers the cached bounds so that scans find `key`. It must be called for every key that is written.
     pub fn lower(&mut self, key: &[u8]) {
         let floors = self.0.get_mut();
-        // Find all cached prefixes of `key` by searching the sorted map backwards. Any such prefix is also a prefix of
-        // the nearest entry before `key`, so each step can shorten the search key to the part that it shares with that
-        // entry.
+        // Find all cached prefixes of `key` by searching the sorted map backwards. Every cached prefix of `key` is also
+        // a prefix of the nearest map entry before `key`. Each step can therefore shorten the search key to the bytes
+        // that `key` and that entry have in common.
         let mut end = Bound::Included(key);
         while let Some((prefix, floor)) = floors
             .range_mut::<[u8], _>((Bound::Unbounded, end))

@@ -8,8 +8,8 @@ use crate::query;
 use crate::resource::{self, SINGLETON};
 use crate::view::{MetadataView, ViewError};
 
-/// How long the addresses of former members are watched: 30 days of log time. After that, they may have been
-/// reassigned.
+/// How long the addresses of former members are watched: 30 days of log time. After that time, the addresses may belong
+/// to other machines.
 const WATCHED_MS: u64 = 30 * 24 * 3600 * 1000;
 
 crate::plain_kind! {
@@ -32,8 +32,8 @@ pub fn record(view: &dyn MetadataView) -> Result<FormerMembers, ViewError> {
     })
 }
 
-/// Returns the former members to watch after a recent recovery, except for those whose address a registered node now
-/// uses.
+/// Returns the former members that should be watched after a recent recovery. A former member is left out if a
+/// registered node uses its address.
 pub fn to_watch(view: &dyn MetadataView) -> Result<Vec<FormerMember>, ViewError> {
     let Some(stored) = resource::get::<Former>(view, SINGLETON)? else {
         return Ok(Vec::new());

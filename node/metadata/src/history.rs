@@ -1,8 +1,9 @@
 //! A running checksum of the applied commands. Two nodes with the same checksum at a log index have the same history.
 //!
-//! A leader that sends a snapshot no longer has the checksum at the follower's index. However, a history can only fork
-//! at an election, and an election leaves a gap between the indexes of two commands. The state therefore keeps the
-//! checksums on both sides of each gap.
+//! When a leader sends a snapshot, the follower cannot compare checksums directly, because the leader no longer has the
+//! checksum for the follower's log index. However, two histories can only fork at an election, and an election leaves a
+//! gap between the log indexes of two commands. The state therefore keeps the checksums on both sides of each gap, so
+//! that the follower can compare those instead.
 
 pub use proto::record::{HistoryChecksum as Checksum, HistoryGaps as Gaps};
 use proto::record::{HistoryGap, Resource};
@@ -23,8 +24,8 @@ crate::plain_kind! {
     StoredGaps(Gaps) = "history-gaps", const IS_BOOKKEEPING: bool = true;
 }
 
-/// Returns the checksums recorded around each gap between commands, such as an election. The list is empty below
-/// feature level 6.
+/// Returns the checksums that were recorded before and after each gap in the log indexes of commands. An election, for
+/// example, leaves such a gap. The list is empty below feature level 6.
 pub fn gaps(view: &dyn MetadataView) -> Result<Gaps, ViewError> {
     Ok(resource::get::<StoredGaps>(view, SINGLETON)?
         .map(|stored| stored.body)

@@ -96,7 +96,8 @@ pub fn members(view: &dyn MetadataView, set: &str) -> Result<Vec<Stored<SetMembe
     Ok(members)
 }
 
-/// Returns the local repository that an imported set serves under an original name such as `docker.io/library/nginx`.
+/// Returns the local repository that holds an imported set's images for an original name such as
+/// `docker.io/library/nginx`.
 pub fn origin(
     view: &dyn MetadataView,
     original: &str,
@@ -131,8 +132,8 @@ fn origin_of(member: &SetMember) -> SetOrigin {
     }
 }
 
-/// Returns true if version 0.4.0 wrote the member's origin record. Such a record has no digest, and applies to every
-/// tag of its repository.
+/// Returns true if the member's origin record was written by version 0.4.0. Such a record has no digest, and applies to
+/// every tag of its repository.
 fn has_old_origin(
     view: &dyn MetadataView,
     name: &str,
@@ -227,8 +228,9 @@ pub fn change_member(
     Ok(())
 }
 
-/// Returns the manifests of an image that are missing from the repository, possibly including `digest` itself. If
-/// `platforms` selects all, manifests that a platform filter deliberately left out do not count as missing.
+/// Returns the manifests of an image that are missing from the repository, possibly including `digest` itself. A
+/// platform filter may have deliberately left out some manifests when the index was stored. If `platforms` selects all
+/// platforms, those manifests do not count as missing.
 pub fn lacking(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -271,8 +273,8 @@ pub enum Standing {
     Outside,
 }
 
-/// Returns true if the image is optional and was not found. A registry's refusal of access also counts as not found.
-/// Such an image neither fails its set nor stops an export.
+/// Returns true if the image is optional and was not found. If the registry denied access to the image, the image also
+/// counts as not found. Such an image neither fails its set nor stops an export.
 pub fn is_skipped(member: &SetMember) -> bool {
     member.is_skipped && member.digest.is_empty() && !member.error.is_empty()
 }

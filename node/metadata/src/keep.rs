@@ -1,5 +1,5 @@
-//! Decides whether a tag or a manifest is protected from deletion, and from which kinds of deletion. `apply`, the jobs
-//! that delete images, their dry runs and the plans all use this module. See decision 64.
+//! Decides whether a tag or a manifest is protected from deletion, and from which kinds of deletion. This module is
+//! used by `apply`, by the jobs that delete images, by the dry runs of those jobs, and by plans. See decision 64.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ use crate::view::{MetadataView, ViewError};
 
 type Read<T> = Result<T, ViewError>;
 
-/// Who deletes a tag or a manifest.
+/// The person or job that deletes a tag or a manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deleter {
     /// A client or an operator who explicitly requests the delete.
@@ -27,7 +27,7 @@ pub enum Deleter {
     AdminRetention,
     /// An owner's retention rule.
     OwnerRetention,
-    /// Deletes content that its source no longer has. Sync rules, imports and the scanner delete in this way.
+    /// A sync rule, an import or the scanner, when it deletes content that its source no longer has.
     Pruning,
     /// The pull-through cache, when it evicts images.
     Eviction,
@@ -83,7 +83,8 @@ pub enum Reason {
     Index(Digest),
     /// The manifest is a signature or another attachment of this subject, which exists or can be restored.
     Subject(Digest),
-    /// An immutability rule covers the tag, or a tag that points to the manifest or to one of its parent indexes.
+    /// An immutability rule covers the tag. For a manifest, the rule covers a tag that points to the manifest or to one
+    /// of its parent indexes.
     Immutable {
         /// The name of the rule.
         rule: String,
@@ -98,11 +99,12 @@ pub enum Reason {
         name: String,
         /// True if the set belongs to a team.
         by_owner: bool,
-        /// True if the set does not list this manifest itself, but the image that it is attached to.
+        /// True if the manifest is an attachment, and the set lists the image that it is attached to rather than the
+        /// manifest itself.
         is_attached: bool,
     },
-    /// The manifest is the last whole image of this cached tag, which is served while the upstream is down. Apply does
-    /// not check this reason; the jobs that delete untagged images do.
+    /// The manifest is the newest complete image of this cached tag, so the cache serves it while the upstream is down.
+    /// `apply` does not check this reason; the jobs that delete untagged images do.
     EarlierImage(Tag),
     /// A retention rule covers the image and has decided to keep it. This reason comes from the `policy` crate, which
     /// knows the ages of images.
@@ -171,14 +173,16 @@ impl fmt::Display for Reason {
 
 /// Looks up why the tags and manifests of one repository must not be deleted.
 ///
-/// A *protection* is an immutability rule or an image set. A tag, an index or a subject also keeps a manifest, but can
-/// be deleted itself, so each deleter checks those as it works through its own deletes.
+/// A *protection* is an immutability rule or an image set. A tag, an index or a subject also keeps a manifest, but is
+/// not a protection, because it can be deleted too. Each deleter therefore checks tags, indexes and subjects itself
+/// while it deletes.
 pub struct Reasons<'a> {
     view: &'a dyn MetadataView,
     name: &'a RepositoryName,
     immutable: Vec<Stored<ImmutableRule>>,
     sets: Keepers<'a>,
-    /// The images that cached tags fall back to. They are computed at most once, because that reads every tag.
+    /// The images that cached tags fall back to. The map is computed at most once, because computing it reads every
+    /// tag.
     earlier_images: OnceCell<BTreeMap<Digest, Tag>>,
 }
 
@@ -316,8 +320,8 @@ impl<'a> Reasons<'a> {
         Ok(earlier.get(&digest).cloned().map(Reason::EarlierImage))
     }
 
-    /// Returns a reason to keep an attachment if its subject exists or can be restored. A restored image must still
-    /// have its signatures.
+    /// Returns a reason to keep an attachment if its subject exists or can be restored. The attachment is kept for a
+    /// deleted subject so that a restored image still has its signatures.
     pub fn subject(&self, subject: Digest) -> Read<Option<Reason>> {
         let found = query::references(self.view, self.name, &subject)?;
         Ok(found.map(|_| Reason::Subject(subject)))

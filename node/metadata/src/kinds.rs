@@ -1,9 +1,10 @@
-//! Every kind of resource: whether it is backed up, what a restore does to it, and who may read it.
+//! Lists every kind of resource, and says whether it is backed up, what a restore does to it, and who may read it.
 //!
-//! The list decides what backups hold. `tests/tidy` fails if it lacks a kind or differs from the manual, and the tests of `admin`
-//! compare it with a real backup, restore, `get` and `apply`.
+//! This list decides which kinds a backup contains. `tests/tidy` fails if the list lacks a kind or differs from the
+//! manual. The tests of the `admin` crate compare the list with the results of a real backup, restore, `get` and
+//! `apply`.
 
-/// The part of a backup that holds a kind.
+/// The part of a backup in which resources of a given kind are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backup {
     /// Accounts, permissions and secrets.
@@ -53,7 +54,8 @@ pub struct Declaration {
     pub name: &'static str,
     /// The part of a backup that holds the kind. It determines [`crate::resource::Kind::IN_BACKUPS`].
     pub backup: Backup,
-    /// The effect of a restore on the kind. This only describes the restore code, and must be kept consistent with it.
+    /// The effect of a restore on resources of this kind. This field only documents what the restore code does, and
+    /// must be kept consistent with that code.
     pub restore: Restore,
     /// Who may read the kind. This must be consistent with `clusterctl get` and with
     /// [`crate::resource::Kind::IS_BOOKKEEPING`].
@@ -69,7 +71,7 @@ impl Declaration {
         !matches!(self.backup, Backup::BucketOnly | Backup::No)
     }
 
-    /// True if writing the kind makes no event.
+    /// True if writing a resource of this kind creates no audit event.
     pub const fn is_bookkeeping(&self) -> bool {
         matches!(self.readers, Readers::Cluster)
     }

@@ -29,7 +29,7 @@ pub fn of(view: &dyn MetadataView) -> Result<Option<Lineage>, ViewError> {
 fn resolve(cluster_id: String, stored: Option<Lineage>) -> Lineage {
     match stored {
         Some(stored) if stored.cluster_id == cluster_id => stored,
-        // A recovery was interrupted before it changed the cluster ID.
+        // A recovery stored the new lineage, but was interrupted before it changed the cluster ID.
         Some(mut stored)
             if stored
                 .ancestors
@@ -42,7 +42,8 @@ fn resolve(cluster_id: String, stored: Option<Lineage>) -> Lineage {
                 ..stored
             }
         }
-        // This is the registry's first cluster, or an older version restored it without recording its parent.
+        // Either this is the registry's first cluster, or an older version of Argosy restored this cluster without
+        // recording its parent.
         _ => Lineage {
             registry_id: cluster_id.clone(),
             cluster_id,
@@ -72,7 +73,8 @@ pub fn successor(
     }
 }
 
-/// Rewrites the lineage of a state that is restored key by key, in ascending order.
+/// Replaces the lineage record while a state is being restored. The restore writes the state key by key, in ascending
+/// order.
 pub struct Rewriter {
     key: Vec<u8>,
     cluster_id: String,
@@ -84,7 +86,7 @@ pub struct Rewriter {
 
 impl Rewriter {
     /// Creates a rewriter for the new cluster `cluster_id`, whose state has the log index `applied`. `fork` holds the
-    /// last log index and the last event that it shares with its parent.
+    /// last log index and the last event that the new cluster shares with its parent.
     pub fn new(cluster_id: String, applied: LogIndex, fork: (LogIndex, Option<u64>)) -> Rewriter {
         Rewriter {
             key: key::resource(Lineages::NAME, SINGLETON),
@@ -101,8 +103,9 @@ impl Rewriter {
         &self.key
     }
 
-    /// Returns the new lineage record if it must be written before the record `next` to keep the keys in order. Pass
-    /// `None` for `next` after the last record. The lineage is returned only once.
+    /// Returns the new lineage record when its turn has come: to keep the keys in order, the caller must write it
+    /// before the record `next`. After the last record, pass `None` for `next`. The lineage record is returned only
+    /// once.
     pub fn due(
         &mut self,
         parent_id: &str,

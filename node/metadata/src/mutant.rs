@@ -6,10 +6,10 @@
 #[cfg(feature = "simulation")]
 use std::sync::OnceLock;
 
-/// A deliberate bug. Each one also disables the checks that would otherwise hide it.
+/// A deliberate bug. Switching a bug on also disables the checks that would otherwise hide its effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// A holder confirms a pushed copy that it has not stored.
+    /// A node confirms that it holds a copy of a pushed blob, although it has not stored the copy.
     UnstoredCopy,
     /// A push is acknowledged with one copy.
     SingleCopy,

@@ -127,8 +127,9 @@ pub(crate) fn quota_id_of(created: LogIndex, repositories: &str) -> String {
     format!("{created}:{repositories}")
 }
 
-/// Returns true if at least 90% of a quota is used, which is when its owners are warned. A limit of 0 is never nearly full,
-/// because it makes repositories read-only on purpose. `apply` uses this function, so changing it needs a new feature level.
+/// Returns true if at least 90% of a quota is used. At that point, the quota's owners get a warning. A quota with a
+/// limit of 0 never counts as nearly full, because such a limit is set on purpose to make repositories read-only.
+/// `apply` uses this function, so changing it needs a new feature level.
 pub fn is_nearly_full(used_bytes: u64, limit_bytes: u64) -> bool {
     limit_bytes > 0 && used_bytes >= limit_bytes - limit_bytes / 10
 }
@@ -149,9 +150,10 @@ pub fn patterns(rule: &str) -> (&str, &str) {
 
 /// Returns the rules of kind `K` whose patterns match a repository.
 ///
-/// A lookup takes a few seeks, however many rules there are. A space and `*` sort before every character of a
-/// repository name. So if the first rule under a prefix shares more characters with the name, no rule has a wildcard
-/// within those characters, and the search skips them.
+/// A lookup takes a few seeks, however many rules there are. Each step reads the first rule that starts with a prefix
+/// of the repository name. If that rule also matches the next characters of the name, the search skips those
+/// characters. No other rule can have a wildcard there, because it would have sorted first: a space and `*` sort before
+/// every character of a repository name.
 pub fn matching<K: Kind>(
     view: &dyn MetadataView,
     repository: &RepositoryName,
@@ -224,8 +226,8 @@ pub fn immutable_by<'r>(rules: &'r [Stored<ImmutableRule>], tag: &Tag) -> Option
 
 /// Returns the first rule of kind `K` that overlaps `pattern` and matches `is_wanted`.
 ///
-/// Two patterns can only overlap if the literal prefix of one starts with that of the other, so unrelated rules are not
-/// read.
+/// Two patterns can overlap only if one pattern's literal prefix starts with the other pattern's literal prefix. The
+/// search uses this fact to avoid reading unrelated rules.
 pub fn find_overlapping<K: Kind>(
     view: &dyn MetadataView,
     pattern: &str,

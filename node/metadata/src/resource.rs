@@ -32,8 +32,8 @@ pub const ABSENT: LogIndex = LogIndex(0);
 #[error("{0}")]
 pub struct Invalid(pub String);
 
-/// A type of resource. It is implemented by the resource's protobuf message, or by a wrapper of it. List it in
-/// [`kinds::KINDS`].
+/// A type of resource. This trait is implemented by the resource's protobuf message, or by a wrapper of that message.
+/// List every new kind in [`kinds::KINDS`].
 pub trait Kind {
     /// The stored message.
     type Body: Message + Default;

@@ -103,8 +103,9 @@ impl Layout<'_> {
             .collect()
     }
 
-    /// Returns the holders among `members` that count as absent because one of their links is cut, although another of
-    /// these members still reaches them and can relay blobs.
+    /// Returns the storage nodes among `members` that can receive blobs only through a relay. Such a node counts as
+    /// absent because its link to some node is cut, but another node in `members` still reaches it and can forward
+    /// blobs to it.
     fn relayed(&self, members: &[NodeId]) -> Vec<NodeId> {
         let (all, relays) = (self.members(), self.topology.present(members));
         let has_relay = |node: &NodeId| {
@@ -121,7 +122,7 @@ impl Layout<'_> {
         holders
     }
 
-    /// Returns true if the rule allows only one region, and no holder there is outside `domain`.
+    /// Returns true if the rule allows only one region, and all storage nodes of that region are inside `domain`.
     fn is_confined(&self, rule: RuleId, domain: Domain<'_>) -> bool {
         let Some(home) = self.home(rule) else {
             return false;
@@ -172,8 +173,8 @@ impl Layout<'_> {
     }
 }
 
-/// Returns a message for each placement rule that the registered nodes cannot satisfy, and one for the misplaced copies
-/// that no node can take.
+/// Returns a message for each placement rule that the registered nodes cannot satisfy. If there are misplaced copies
+/// that no node can take, it adds one message about those copies.
 pub fn unsatisfiable(topology: &Topology, groups: &[BlobGroup]) -> Vec<String> {
     let rules = topology.rules.rules.iter();
     let mut problems = Vec::from_iter(rules.filter_map(|rule| {

@@ -16,8 +16,8 @@ use crate::record::RepositoryStateRecord;
 use crate::resource::{Kind as _, SINGLETON};
 use crate::response::{CollectedManifest, Response};
 
-/// The maximum number of old events that one `Tick` entry removes. Any other log entry removes at most one event more
-/// than it adds.
+/// The maximum number of old events that one `Tick` entry removes. Any other log entry that adds N events removes at
+/// most N + 1 old events.
 const REMOVED_PER_TICK: usize = 1000;
 /// The maximum number of tags listed in a `manifest.delete` event. A page of 1,000 such events must fit in a gRPC
 /// message.
@@ -291,8 +291,8 @@ fn published(command: &Publish, names_manifests: bool) -> Vec<Event> {
         .collect()
 }
 
-/// Returns `manifest.push` events for the published manifests that cannot be found through a tag event: referrers, and
-/// untagged images that arrive together with the tags.
+/// Returns `manifest.push` events for the published manifests that no tag event leads to. These manifests are the
+/// referrers, and the untagged images that an import or a release publishes.
 fn pushed(command: &Publish) -> Vec<Event> {
     if command.manifests.is_empty() {
         return Vec::new();

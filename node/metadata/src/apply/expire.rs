@@ -65,8 +65,9 @@ fn deleter(scope: &Scope<'_, '_>, command: &ExpireTags) -> Deleter {
 }
 
 /// Deletes a manifest and its children. A manifest is skipped if another tag, an index, a subject or an image set still
-/// needs it, or if it was pushed after the command was planned. Referrers are deleted later, once their subject can no
-/// longer be restored.
+/// needs it, or if it was pushed after the command was planned.
+///
+/// Referrers are not deleted here. They are deleted later, once their subject can no longer be restored.
 fn delete_unneeded(
     scope: &mut Scope<'_, '_>,
     repository: RepositoryId,

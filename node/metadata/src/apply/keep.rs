@@ -72,8 +72,9 @@ pub(super) fn check_manifest(
     refuse(Reasons::of(scope.state, name)?.protecting_manifest(digest, deleter(scope.entry))?)
 }
 
-/// Returns true if an image set protects this untagged manifest. In that case it also restarts the manifest's waiting
-/// period, so that the manifest does not block the garbage collection queue.
+/// Returns true if an image set protects this untagged manifest. In that case the function also restarts the period
+/// that the manifest must wait before it is collected, so that the manifest does not block the garbage collection
+/// queue.
 pub(super) fn postpones(
     scope: &mut Scope<'_, '_>,
     repository: RepositoryId,

@@ -1,4 +1,4 @@
-//! `Publish`: many changes that become visible together.
+//! Applies the `Publish` command, which makes changes to many manifests and tags visible at the same time.
 
 use oci::Reference;
 

@@ -40,8 +40,8 @@ pub(super) fn check(
     check_in(scope.state, name, blobs)
 }
 
-/// Returns the rejection that any new blob would get because a quota of the repository is full, or `None` if there is
-/// room.
+/// If one of the repository's quotas is full, returns the rejection that a push of any new blob would get. Otherwise
+/// returns `None`.
 ///
 /// # Errors
 /// Fails if the state cannot be read.
@@ -120,8 +120,8 @@ pub(super) fn check_stored(
     )
 }
 
-/// Runs `change`, and rejects it if the bytes that it adds in total exceed a quota of these repositories. After a
-/// rejection, the caller must discard the writes of `change`.
+/// Runs `change`, and rejects the change if the total bytes that it adds would exceed a quota of one of the
+/// repositories in `names`. After a rejection, the caller must discard the writes of `change`.
 pub(super) fn check_total(
     scope: &mut Scope<'_, '_>,
     names: BTreeSet<&RepositoryName>,
@@ -171,8 +171,9 @@ pub(super) fn recount(
     Ok(())
 }
 
-/// Adds a warning event to the entry if the quota has become nearly full. The next warning comes only after the usage has
-/// fallen below 80%, so that pushes and deletes around the threshold do not repeat it.
+/// Adds a warning event to the log entry if the quota has become nearly full. The next warning comes only after the
+/// usage has fallen below 80%, so that the warning is not repeated while pushes and deletes keep crossing the
+/// threshold.
 fn warn_if_nearly_full(
     scope: &mut Scope<'_, '_>,
     quota: &Stored<Quota>,

@@ -1,4 +1,5 @@
-//! Applies changes to resources. Once authentication is on, it also rejects client writes that have no principal.
+//! Applies changes to resources. When authentication is on, this module also rejects client writes that have no
+//! principal.
 
 use prost::Message as _;
 use proto::record::Resource;

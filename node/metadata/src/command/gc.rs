@@ -48,8 +48,8 @@ pub struct DeleteBlobs {
 pub struct CondemnedBlob {
     /// The digest of the blob.
     pub digest: Digest,
-    /// The time at which the blob was condemned. It no longer matches if the blob has since been reused and condemned
-    /// again.
+    /// The time at which the blob was condemned. If the blob has since been reused and condemned again, this time
+    /// differs from the stored time, and `apply` skips the blob.
     pub condemned_since: LogTime,
 }
 
@@ -81,15 +81,15 @@ pub struct UnneededManifest {
     pub repository: RepositoryId,
     /// The digest of the manifest.
     pub digest: Digest,
-    /// The time at which the manifest became unneeded. It no longer matches if the manifest has been needed again
-    /// since.
+    /// The time at which the manifest became unneeded. If the manifest has been needed again since then, this time
+    /// differs from the stored time, and `apply` skips the manifest.
     pub unneeded_since: LogTime,
 }
 
 /// Restores a deleted manifest with its former tags, except for tags that have been created again.
 ///
 /// The manifest must not have been purged, and all of its blobs must be in the repository. Its child manifests must be
-/// there too, unless the manifest was stored as an index that may be incomplete.
+/// in the repository too, unless the manifest is an index that was allowed to be incomplete when it was stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreManifest {
     /// The repository from which the manifest was deleted.
@@ -108,7 +108,8 @@ pub struct RestoreTag {
     pub repository: RepositoryName,
     /// The tag to restore.
     pub tag: Tag,
-    /// The log index as of which the tag is restored. `None` selects the last manifest that the tag pointed to.
+    /// The tag is restored to the manifest that it pointed to at this log index. `None` selects the last manifest that
+    /// the tag pointed to.
     pub revision: Option<LogIndex>,
 }
 
@@ -122,7 +123,7 @@ pub struct RemoveLinks {
     pub links: Vec<UnreferencedLink>,
 }
 
-/// A repository's link to a blob that no manifest needed when the proposer read the state.
+/// A link from a repository to a blob. No manifest needed this link when the proposer read the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UnreferencedLink {
     /// The start of the link's grace period. Pushing, mounting or touching the blob restarts the period.

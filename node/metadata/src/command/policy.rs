@@ -24,8 +24,8 @@ pub struct ExpireTags {
     pub tags: Vec<Tag>,
     /// The log index of the state from which the proposer chose the tags.
     pub planned_at: LogIndex,
-    /// True if an administrator's rule deletes these tags, which overrides the immutability rules of repository owners.
-    /// Needs feature level 4.
+    /// True if an administrator's rule deletes these tags. Such a rule overrides the immutability rules of repository
+    /// owners. Needs feature level 4.
     pub overrides_owners: bool,
     /// Untagged images to delete as well, each with the time at which it became unneeded. The command is rejected if
     /// that time has changed. Needs feature level 4.

@@ -6,14 +6,16 @@ use super::{DeleteManifest, PutManifest, PutResource, RestoreManifest};
 use crate::feature_level::GUARDS_LEVEL;
 use crate::ids::{LogIndex, Timestamp};
 
-/// Atomically stores manifests, links their already stored blobs into their repositories, and changes tags.
+/// Atomically stores manifests, links the manifests' blobs into their repositories, and changes tags. The blobs must
+/// already be stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Publish {
     /// The manifests to store, without tags. A child manifest must come before the index that lists it.
     pub manifests: Vec<PutManifest>,
     /// The tag changes for each repository. They are applied after the manifests are stored.
     pub repositories: Vec<TagUpdates>,
-    /// The log index of the state that the proposer read. The command is rejected if any of its tags has changed since.
+    /// The log index of the state that the proposer read. If any tag in this command has changed since that index, the
+    /// command is rejected.
     pub planned_at: LogIndex,
     /// The record of the import or release, written atomically with the other changes. An import is rejected if any
     /// resource has changed since `planned_at`.

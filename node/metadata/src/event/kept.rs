@@ -19,8 +19,9 @@ crate::plain_kind! {
     pub(crate) Chain(EventChain) = "kept-chain", const IS_BOOKKEEPING: bool = true;
 }
 
-/// Returns true if the event should be kept after the table's count limit removes it. This excludes all events that a
-/// non-administrator can cause at will. `apply` uses this function, so changing it needs a new feature level.
+/// Returns true if the event should be kept after the event table's count limit has removed it. Returns false for every
+/// event that a non-administrator can cause at will. `apply` uses this function, so changing it needs a new feature
+/// level.
 pub(crate) fn is_administrative(event: &Event) -> bool {
     let is_by_user = event.principal.starts_with("user:");
     match event.action.split_once('.').unwrap_or_default() {
@@ -87,8 +88,8 @@ pub fn before(
     Ok(found.map(|found| found.map(|(event, _)| event)))
 }
 
-/// Recomputes the hash chain, and returns the first fault. A missing event is reported with the sequence number that
-/// follows the last intact event.
+/// Recomputes the hash chain of the kept events, and returns the first fault. If an event is missing, the fault
+/// contains the sequence number of the last intact event plus one.
 pub(super) fn verify(view: &dyn MetadataView) -> Result<Option<ChainFault>, ViewError> {
     let chain = chain(view)?;
     let (mut previous, mut sequence) = (chain.removed_hash, 0);

@@ -68,8 +68,8 @@ impl<'a> Keepers<'a> {
         self.is_empty
     }
 
-    /// Sets whether the image sets of repository owners count. They do not protect against an administrator's retention
-    /// rules.
+    /// Sets whether lookups include the image sets of repository owners. Those sets do not protect an image from an
+    /// administrator's retention rules.
     #[must_use]
     pub fn with_owners(self, with_owners: bool) -> Self {
         Keepers {
@@ -127,7 +127,7 @@ impl<'a> Keepers<'a> {
             .collect())
     }
 
-    /// Returns a set that lists the tag, whichever manifest the tag points to.
+    /// Returns the name of an image set that lists the tag, regardless of which manifest the tag points to.
     pub fn tag(&self, tag: &Tag) -> Found {
         Ok(self.naming(tag)?.into_iter().next().map(|keep| keep.set))
     }
@@ -137,8 +137,8 @@ impl<'a> Keepers<'a> {
         self.search(digest, true, |keep| Some(keep.set.clone()))
     }
 
-    /// Like `manifest`, but only finds sets that protect a digest. Use it when the manifest's tags may be about to be
-    /// deleted.
+    /// Like `manifest`, but finds only the sets that protect the manifest by digest, not through a tag. Use this method
+    /// when the manifest's tags may be about to be deleted.
     pub fn digest(&self, digest: Digest) -> Found {
         self.search(digest, false, |keep| Some(keep.set.clone()))
     }

@@ -7,13 +7,13 @@ use super::{
 use crate::ids::{NodeId, RuleId};
 use crate::mutant::Mutant;
 
-/// The lower bound on the copies that a push requires, when that number is reduced because a region is small, or
-/// because a region or zone is lost.
+/// A push requires fewer copies if its region has few nodes, or if a region or zone is lost. The requirement is never
+/// reduced below this number.
 const FLOOR: usize = 2;
 
 impl Topology {
-    /// Returns how many copies a push has, and how many the placement rule requires before it is acknowledged. Copies
-    /// do not count if their node is down or outside the rule's regions.
+    /// Returns how many copies a pushed blob has, and how many copies the placement rule requires before the push is
+    /// acknowledged. A copy does not count if its node is down or outside the rule's regions.
     pub fn acknowledged(&self, rule: RuleId, holders: &[NodeId]) -> Tally {
         self.tally(rule, holders, self.lost())
     }
@@ -38,8 +38,9 @@ impl Topology {
         copies
     }
 
-    /// Chooses the nodes from `order` that need a new copy to satisfy [`Topology::for_manifest`]. Returns `None` if
-    /// even all of them are not enough. Among equally useful nodes, it prefers one that repair would also choose.
+    /// Chooses the nodes from `order` that must receive a new copy to satisfy [`Topology::for_manifest`]. Returns
+    /// `None` if copies on all nodes in `order` would not be enough. If several nodes are equally useful, a node that
+    /// repair would also choose is preferred.
     pub fn choose_for_manifest(
         &self,
         rule: RuleId,
@@ -112,7 +113,8 @@ impl Topology {
                     - DomainKind::Region.count(live.iter().copied(), terms.regions.len()),
             ),
         };
-        // A copy in another region is also in another zone, so the two needs do not add up.
+        // A copy in another region is also in another zone, so take the larger of the two shortfalls rather than their
+        // sum.
         let missing =
             missing_regions.max(self.missing_domains(DomainKind::Zone, terms, &live, lost));
         let with_domains = if missing > 0 { live.len() + missing } else { 0 };
@@ -136,8 +138,9 @@ impl Topology {
             .filter(move |node| node.takes_copies() && !lost.contains(node))
     }
 
-    /// Returns the cap on required copies while some of the rule's nodes are in a lost domain: the number of nodes
-    /// still available, but at least `FLOOR`. There is no cap if none is lost or none is available.
+    /// Returns the maximum number of copies that a push can be required to have. If some of the rule's nodes are in a
+    /// lost region or zone, the maximum is the number of nodes that are still available, but at least `FLOOR`. If no
+    /// node is lost, or no node is available, there is no maximum.
     fn possible_copies(&self, terms: &PlacementTerms, lost: Lost<'_>) -> usize {
         let is_affected =
             !lost.is_empty() && self.holders_of(terms).any(|node| lost.contains(node));
@@ -147,11 +150,13 @@ impl Topology {
         }
     }
 
-    /// Returns how many more regions or zones need a copy before a push is acknowledged. A push needs copies in two of
-    /// them if two are available, and one of the copies must be in a domain that is not lost.
+    /// Returns how many more regions or zones (depending on `kind`) need a copy before a push is acknowledged. If two
+    /// such domains are available, a push needs copies in two domains. One of the copies must be in a domain that is
+    /// not lost.
     ///
-    /// Only the zones of regions that already have a copy count as available, so that zones never make a push wait for
-    /// another region. Returns 0 if the cluster does not span this kind of domain, or if pushes wait for only one copy.
+    /// A zone counts as available only if its region already has a copy, so that the zone requirement never makes a
+    /// push wait for another region. Returns 0 if the cluster does not span this kind of domain, or if pushes wait for
+    /// only one copy.
     fn missing_domains(
         &self,
         kind: DomainKind,
@@ -177,8 +182,8 @@ impl Topology {
         missing.max(wanted.min(1).saturating_sub(kind.count(readable, 1)))
     }
 
-    /// Returns the down nodes that a push under this rule needs, because copies on all running nodes would not be
-    /// enough. If only one copy is missing, any one of the returned nodes is sufficient.
+    /// If copies on all running nodes would not be enough for a push under this rule, returns the nodes that are down
+    /// and could provide a missing copy. If only one copy is missing, any one of the returned nodes is sufficient.
     pub fn needed_and_down(&self, rule: RuleId) -> Vec<NodeId> {
         let missing = |topology: &Topology| {
             let Tally { reached, wanted } = topology.acknowledged(rule, &topology.up());
@@ -207,8 +212,8 @@ impl Topology {
             .collect()
     }
 
-    /// Returns the number of copies that a push waits for, apart from any further requirements of its rule. For several
-    /// rules, it returns the highest number.
+    /// Returns the number of copies that a push waits for, ignoring any further requirements of its placement rule. If
+    /// `rules` has several rules, returns the highest of their numbers.
     pub fn least_copies(&self, rules: &[RuleId]) -> u32 {
         let terms = rules.iter().filter_map(|rule| self.terms(*rule));
         terms
@@ -218,7 +223,8 @@ impl Topology {
     }
 
     /// Returns `write_copies` for a rule, capped by the number of nodes in the rule's regions. The cluster-wide value
-    /// grows with the number of voters, and voters elsewhere must not make pushes to a small region impossible.
+    /// grows with the number of voters, so without the cap, adding voters in other regions could make pushes to a small
+    /// region impossible.
     fn write_copies_of(&self, terms: &PlacementTerms) -> u32 {
         let copies = self.write_copies.min(self.copies_of(terms));
         if self.caps_write_copies && !terms.regions.is_empty() {
@@ -228,17 +234,18 @@ impl Topology {
         }
     }
 
-    /// Returns the number of machines that can hold a copy under the rule. It excludes the old node IDs of wiped
-    /// machines, and draining nodes if the rule can do without them. Counting those would require a copy that no node
-    /// can store.
+    /// Returns the number of machines that can hold a copy under the rule. The old node ID of a wiped machine is not
+    /// counted. Draining nodes are not counted either, if the other nodes can satisfy the rule. Counting these nodes
+    /// would make a push require a copy that no node can store.
     fn machines_of(&self, terms: &PlacementTerms) -> usize {
         let may_shrink = self.drain_lowers_cap && self.fits_without_draining(terms);
         let counts =
             |node: &&Standing| node.serves(terms) && !(may_shrink && node.state.is_draining);
         let holder = |id: NodeId| self.nodes.get(&id).filter(counts);
         let is_one_machine = |pair: &&[NodeId; 2]| match pair.map(holder) {
-            // Two IDs with the same address are one machine only if one of them takes no copies. Two running nodes that
-            // swap addresses also share an address for a moment.
+            // Count two node IDs with the same address as one machine only if one of the two nodes accepts no copies.
+            // The address alone is not enough, because two running nodes share an address for a moment when they swap
+            // addresses.
             [Some(one), Some(other)] => !one.takes_copies() || !other.takes_copies(),
             _ => false,
         };

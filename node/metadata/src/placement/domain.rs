@@ -1,4 +1,4 @@
-//! Failure domains: nodes that are lost together.
+//! Defines failure domains, which are groups of nodes that can fail together.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,8 +7,8 @@ use super::{Acknowledgement, Goal, PlacementTerms, Standing, Topology};
 use crate::ids::{NodeId, RuleId};
 use crate::profile::{BlobDuty, NodeProfile};
 
-/// The minimum number of regions with which a quorum can survive the loss of any one region. The same number applies to
-/// zones.
+/// The minimum number of regions that a cluster needs to keep its quorum after losing any one region. The same number
+/// applies to zones.
 pub const REGIONS_FOR_QUORUM: usize = 3;
 
 /// The two kinds of failure domain that votes and copies are spread over.
@@ -60,8 +60,8 @@ impl DomainKind {
     }
 }
 
-/// Counts the distinct domains, but stops at `limit`. Every push counts several times, and for so few domains a list is
-/// cheaper than a set.
+/// Counts the distinct domains, but stops at `limit`. This function runs several times for every push, so it uses a
+/// list, which is cheaper than a set for so few domains.
 pub(super) fn count_distinct<'a>(
     domains: impl IntoIterator<Item = Domain<'a>>,
     limit: usize,
@@ -139,7 +139,7 @@ impl fmt::Display for Domain<'_> {
     }
 }
 
-/// The [labels](Domain::label) of the regions and zones that count as lost. The default has none.
+/// The [labels](Domain::label) of the regions and zones that count as lost. In the default value, both lists are empty.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Lost<'a> {
     regions: &'a [String],
@@ -162,8 +162,8 @@ impl Lost<'_> {
         }
     }
 
-    /// Returns true if the node's region is lost, or if the node is a holder in a lost zone. A zone is lost as soon as
-    /// its holders are unreachable, which says nothing about a witness or an edge there.
+    /// Returns true if the node's region is lost, or if the node stores blobs and its zone is lost. A zone counts as
+    /// lost as soon as its storage nodes are unreachable, so a witness or an edge in a lost zone may still be running.
     pub(super) fn contains(self, node: &Standing) -> bool {
         let is_in_lost = |kind: DomainKind| {
             kind.named(&node.profile)
@@ -188,8 +188,9 @@ impl Topology {
             .collect()
     }
 
-    /// Returns true if all copies of a blob with these holders are in `domain`. Copies on down nodes are ignored, and
-    /// copies in lost domains count only if the blob has no others. Returns false if no copy counts.
+    /// Returns true if all copies of a blob with these holders are in `domain`. Copies on nodes that are down are
+    /// ignored. Copies in lost domains are ignored too, unless the blob has no other copies. Returns false if every
+    /// copy is ignored.
     pub(crate) fn is_only_in(&self, holders: &[NodeId], domain: Domain<'_>) -> bool {
         let mut copies = [self.present(holders), self.live(holders)].into_iter();
         copies
@@ -197,8 +198,8 @@ impl Topology {
             .is_some_and(|copies| self.remaining(&copies, domain).is_empty())
     }
 
-    /// Returns true if one of these copies is in a lost domain but still counts as durable. Such a copy must not be the
-    /// reason to drop another one.
+    /// Returns true if one of these copies is in a lost domain but still counts as durable. Another copy of the blob
+    /// must not be dropped on the strength of such a copy.
     pub(super) fn relies_on_lost(&self, rules: &[RuleId], holders: &[NodeId]) -> bool {
         holders
             .iter()
@@ -218,7 +219,8 @@ impl Topology {
         regions.filter(|region| !region.is_empty()).collect()
     }
 
-    /// Returns the domains of this kind that the voters and spares name, whether the nodes are up or down.
+    /// Returns the distinct regions or zones (depending on `kind`) that the voters and spare nodes are labelled with,
+    /// whether the nodes are up or down.
     pub fn domains(&self, kind: DomainKind) -> BTreeSet<Domain<'_>> {
         let members = self.voters_and_spares();
         members
@@ -226,8 +228,9 @@ impl Topology {
             .collect()
     }
 
-    /// Returns true if the cluster aims to survive the loss of a domain of this kind, and has enough of them to keep a
-    /// quorum after such a loss. Votes and write copies are then spread over these domains.
+    /// Returns true if the cluster aims to survive the loss of a domain of this kind, and has enough such domains to
+    /// keep a quorum after losing one. The voters, and the copies that a push waits for, are then spread over these
+    /// domains.
     pub fn spans(&self, kind: DomainKind) -> bool {
         let is_wanted = match kind {
             DomainKind::Region => self.goal == Some(Goal::Region),
@@ -277,8 +280,8 @@ impl Topology {
         self.lost().has(domain)
     }
 
-    /// Returns the topology as the leader would record it after losing `lost`. Every region and zone whose holders are
-    /// all in that domain counts as lost.
+    /// Returns the topology as the leader would record it if the domain `lost` failed. A region or zone counts as lost
+    /// if all of its storage nodes are inside that domain.
     pub(crate) fn after_losing(&self, lost: Domain<'_>) -> Topology {
         let labels = |kind: DomainKind| {
             let mut domains = BTreeSet::new();

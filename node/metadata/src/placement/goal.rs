@@ -28,7 +28,7 @@ crate::plain_kind! {
     }
 }
 
-/// The failure domain whose loss the cluster is to survive.
+/// The survival goal: the kind of failure domain whose loss the cluster should survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
     /// Voters and blob copies are spread over zones.
@@ -84,7 +84,7 @@ pub fn lost_domains(view: &dyn MetadataView) -> Result<LostRegions, ViewError> {
     Ok(stored.map(|stored| stored.body).unwrap_or_default())
 }
 
-/// Returns the command that records these regions, and no zone, as lost.
+/// Returns the command that records these regions as lost, and clears the list of lost zones.
 pub fn set_lost_regions(regions: Vec<String>) -> Result<Command, Invalid> {
     set_lost_domains(LostRegions {
         regions,

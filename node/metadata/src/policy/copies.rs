@@ -1,5 +1,5 @@
-//! Finds all repositories that contain a manifest. No table lists them, so they are found through the references to one
-//! of the manifest's blobs or children.
+//! Finds all repositories that contain a manifest. No table maps a manifest to its repositories, so the search picks
+//! one of the manifest's blobs or children, and looks up the references to that blob or child.
 
 use oci::{Digest, RepositoryName};
 

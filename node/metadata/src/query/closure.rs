@@ -21,7 +21,7 @@ pub struct Closure {
     pub left_out: Vec<Digest>,
 }
 
-/// Which links a closure follows besides the children of indexes.
+/// Selects the attachments that a closure includes, in addition to the child manifests of indexes.
 #[derive(Clone, Copy)]
 pub enum Attachments<'a> {
     /// Follows no attachments.

@@ -14,8 +14,8 @@ use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
 crate::plain_kind! {
-    /// Records, for each repository, up to when the histories of deleted tags were removed. A rewind to an earlier time
-    /// cannot find all tags that existed then.
+    /// Records, for each repository, the time of the newest tag deletion whose history has been removed. A rewind to an
+    /// earlier time cannot find all the tags that existed at that time.
     pub Forgotten(ForgottenTags) = "forgotten-tags", const IS_BOOKKEEPING: bool = true;
 }
 

@@ -1,4 +1,4 @@
-//! Blobs that cannot be read from any node, and the images that they break.
+//! Finds the blobs that cannot be read from any node, and the images that need those blobs.
 
 use std::collections::BTreeSet;
 
@@ -59,13 +59,14 @@ pub struct Unfilled {
 }
 
 impl Unfilled {
-    /// The maximum number of [`fill::Absent`] marks that a status query reads. Blobs with marks beyond this limit are
-    /// counted as unfilled instead of lost.
+    /// The maximum number of [`fill::Absent`] marks that a status query reads. If there are more marks, the blobs whose
+    /// marks were not read are counted as unfilled instead of lost.
     pub const MARKS_COUNTED_MAX: usize = 10_000;
 }
 
 /// Counts the blobs that a pending restore still has to copy, or returns `None` if no restore is pending. Blobs that
-/// are marked as absent from the store do not count, but at most `marks_max` of those marks are read.
+/// are marked as absent from the backup store are subtracted from the count, but only the first `marks_max` marks are
+/// read.
 ///
 /// # Errors
 /// [`ViewError`].
@@ -82,7 +83,8 @@ pub fn unfilled(view: &dyn MetadataView, marks_max: usize) -> Result<Option<Unfi
     }
     let marks = resource::list::<fill::Absent>(view, "", None, marks_max)?;
     for digest in marks.iter().flat_map(|mark| Digest::parse(&mark.name)) {
-        // A push may have brought the blob since it was marked, or garbage collection may have taken it.
+        // Check the blob again. Since it was marked as absent, a client may have pushed it, or garbage collection may
+        // have condemned or deleted it.
         if let Some(blob) = super::blob(view, &digest)?
             && blob.holders.is_empty()
             && blob.condemned_since.is_none()

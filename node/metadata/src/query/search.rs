@@ -8,8 +8,8 @@ use crate::key::{self, Reader, Table};
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
 
-/// The maximum number of digests that one prefix yields. Twelve digits match several digests only if somebody has
-/// searched for such a collision on purpose.
+/// The maximum number of digests that a search for one prefix returns. A prefix of twelve digits matches several
+/// digests only if somebody has created such a collision on purpose.
 const MATCHES_MAX: usize = 16;
 
 /// Returns the live manifests of a repository whose digests start with `prefix`.
@@ -45,7 +45,7 @@ pub fn referenced_with_prefix(
             break;
         };
         found.extend(Some(digest).filter(|digest| prefix.matches(digest)));
-        // Skip the other references to this digest. A base layer may have one in every image.
+        // Skip the other references to this digest, because a base layer may be referenced by every image.
         after = Some(key::edges_of(&digest, RepositoryId(u64::MAX)));
     }
     Ok(found)

@@ -226,7 +226,7 @@ impl<T> Default for BlobLookups<T> {
 impl<T> BlobLookups<T> {
     /// The number of lookups in a full batch, which takes about 25 MiB of memory.
     const FULL: usize = 1 << 18;
-    /// A scan steps over about this many records in the time of one lookup.
+    /// Scanning past this many records takes about as long as one lookup.
     const STEPS_PER_LOOKUP: u64 = 16;
 
     /// Queues a lookup of the blob. `read` passes `note` to its callback together with the blob's record.

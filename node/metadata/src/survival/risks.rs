@@ -57,7 +57,8 @@ impl Layout<'_> {
     }
 
     /// Returns the reasons why the cluster would not survive the loss of some zone. A node without a zone label is a
-    /// zone of its own. If fewer than two zones are named, every risk counts as chosen.
+    /// zone of its own. If the nodes' labels name fewer than two zones, every risk is attributed to the operator's
+    /// settings (`is_chosen`).
     pub fn assess_zones(&self) -> Vec<Risk> {
         let topology = self.topology;
         let members = topology.voters_and_spares();
@@ -84,8 +85,9 @@ impl Layout<'_> {
         risks
     }
 
-    /// Returns the zone's region if the report on regions already describes the same loss, so that `health` prints it
-    /// only once. Otherwise, returns the zone.
+    /// Returns the domain under which the loss of `zone` is reported. If the report on regions already describes the
+    /// same loss, this is the zone's region, so that `health` prints the risk only once. Otherwise it is the zone
+    /// itself.
     fn widen<'a>(&'a self, zone: Domain<'a>) -> Domain<'a> {
         let topology = self.topology;
         let is_reported = |region: &Domain<'_>| {
@@ -156,7 +158,7 @@ impl Layout<'_> {
         })
     }
 
-    /// Describes what losing the domain would do, or that it is lost already.
+    /// Describes the consequences of losing the domain. If the domain is already lost, reports that fact instead.
     fn risks_of(&self, domain: Domain<'_>) -> Vec<Risk> {
         if self.topology.is_recorded_lost(domain) {
             return vec![Risk::unexpected(format!(
