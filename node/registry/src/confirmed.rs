@@ -1,5 +1,5 @@
-//! Tracks how stale this node's state may be. A *confirmation* is a moment at which the node is known to have had every
-//! write acknowledged until then.
+//! Tracks how stale this node's state may be. A *confirmation* is a point in time at which this node is known to have
+//! been up to date: it has applied every write that was acknowledged before that time.
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock, Weak};
@@ -41,8 +41,8 @@ impl Default for Confirmed {
 }
 
 impl Confirmed {
-    /// Records that this node has every write acknowledged before `moment`, the time at which a successful read barrier
-    /// started.
+    /// Records that this node has applied every write that was acknowledged before `moment`. `moment` is the time at
+    /// which a successful read barrier started.
     pub(crate) fn at(&self, moment: Instant) {
         let mut last = self.last.lock();
         *last = (*last).max(Some(moment));
@@ -132,7 +132,7 @@ impl Registry {
     async fn confirm_if_idle(&self, interval: Duration) {
         let last = self.confirmed.last();
         if last.is_none_or(|last| last.age() >= interval) {
-            // Ignore a failure. The state is then simply treated as older.
+            // Ignore a failure. It only means that the time of the last confirmation is not advanced.
             let _ = self.barrier(runtime::now() + CONFIRM_TIMEOUT).await;
         }
     }

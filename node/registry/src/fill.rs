@@ -21,15 +21,15 @@ use crate::Registry;
 use crate::gc::GcError;
 use crate::heal::{LossKind, LostBlob};
 
-/// The name of the job, and of its backlog.
+/// The name under which the restore job and its backlog are reported.
 pub const RESTORE_JOB: &str = "restore";
 /// The maximum number of [`Absent`] marks that one log entry writes or deletes.
 const MARKS_AT_ONCE: usize = 256;
 
-/// An error from a step of a fill.
+/// An error from one step of `clusterctl backup fill`.
 #[derive(Debug, thiserror::Error)]
 pub enum FillError {
-    /// The pattern is probably mistyped.
+    /// No repository matches this pattern, which is probably mistyped.
     #[error("no repository matches {0}")]
     NoRepository(String),
     /// A record cannot be stored.
@@ -50,7 +50,7 @@ pub struct PlannedBlob {
     pub digest: Digest,
     /// The blob's size.
     pub size_bytes: u64,
-    /// The reachable nodes that may store the blob. Those that repair would choose come first.
+    /// The reachable nodes that may store the blob. The list starts with the nodes that repair would choose.
     pub nodes: Vec<NodeId>,
     /// The number of copies that the blob will have on disks once repair has finished.
     pub copies: u32,
@@ -63,7 +63,7 @@ pub struct FillPage {
     pub blobs: Vec<PlannedBlob>,
     /// The cursor for the next page, or `None` if this is the last page.
     pub next: Option<Digest>,
-    /// All nodes, for their addresses.
+    /// The records of all nodes, which the caller needs for their addresses.
     pub nodes: Vec<NodeRecord>,
 }
 
@@ -87,8 +87,9 @@ impl Registry {
         Ok(free_bytes.saturating_sub(disk.min_free_bytes))
     }
 
-    /// Defers a restored backup's blobs to `clusterctl backup fill` if this node lacks room for those it may store.
-    /// Returns what is left to fill, or `None` if the caller should send the blobs to this node now.
+    /// Checks whether this node has room for all blobs of a restored backup that the placement rules allow it to store.
+    /// If not, the blobs are left for `clusterctl backup fill` to copy later. Returns the blobs that are left to copy,
+    /// or `None` if the caller should send the blobs to this node now.
     pub async fn defer_blobs(&self, backup_id: String) -> Result<Option<Unfilled>, FillError> {
         self.gc_barrier().await?;
         let me = self.log.node_id();
@@ -154,7 +155,8 @@ impl Registry {
         nodes.extend(others);
         nodes.retain(|node| topology.may_store(&rules, *node) && self.reaches(*node));
         if lost.kind == LossKind::Damaged {
-            // Only this node knows that its copy is corrupt, so any other node would refuse the blob as not needed.
+            // Only this node knows that its copy is corrupt. Any other node would refuse the blob as not needed, so
+            // offer no nodes.
             nodes.clear();
         }
         Ok(PlannedBlob {
@@ -178,8 +180,9 @@ impl Registry {
         Ok(objects.filter(|objects| belongs && objects.is_in_use()))
     }
 
-    /// Uploads a blob's file to the bucket if a restore is pending, the blob has no holder, and it belongs in the bucket. Returns true
-    /// if the bucket then holds the blob. If it returns false, the caller must record the file as this node's copy.
+    /// Uploads a blob's file to the bucket if a restore is pending, the blob has no holder, and the blob belongs in the
+    /// bucket. Returns true if the bucket then holds the blob. If the result is false, the caller must record the file
+    /// as this node's copy.
     ///
     /// If the file were recorded as this node's copy first, it would stay on the disk for `repair.trim_delay_ms` after its
     /// move to the bucket, and a large restore would fill the disks.
@@ -244,8 +247,9 @@ impl Registry {
         }
     }
 
-    /// On the leader, reports the backlog of a pending restore. It ends the restore when no blob is left to fill, for
-    /// example because the last ones were pushed or deleted. Later runs then delete the restore's [`Absent`] marks.
+    /// On the leader, reports the backlog of a pending restore, and ends the restore when no blob is left to copy. That
+    /// can also happen because the last missing blobs were pushed or deleted. Later runs then delete the restore's
+    /// [`Absent`] marks.
     async fn track_restore(&self, progress: &JobProgress) -> Result<(), FillError> {
         let mut left_bytes = 0;
         if self.log.is_leader() {

@@ -83,8 +83,8 @@ impl Registry {
             return Ok(());
         }
         let is_current = promise.level.falls_back() && self.barrier_unless_lost(caller).await?;
-        // Record here how stale the state is, so that the response can report it. A request for a token makes no later
-        // read that would record this.
+        // Record here how stale the state is, so that the response can report the staleness. A token request does not
+        // read the state again, so there would be no later chance to record it.
         let unmarked = SeenState::default();
         let marks = promise.level.falls_back() && freshness == Freshness::Blob;
         let seen = if marks { &caller.seen } else { &unmarked };
@@ -98,8 +98,8 @@ impl Registry {
     }
 
     /// Catches up with the leader before the caller concludes that a record does not exist. Call this after
-    /// [`Registry::refresh`]. It only has an effect at the read level `Tags`, which trusts a stale state for existing
-    /// records but not for missing ones.
+    /// [`Registry::refresh`]. It only has an effect at the read level `Tags`. At that level, a stale state is trusted
+    /// when it has a record, but not when it lacks the record.
     ///
     /// # Errors
     /// Returns `Unavailable` if the state cannot be brought up to date in time.
@@ -134,9 +134,9 @@ impl Registry {
         }
     }
 
-    /// Returns true if this node may serve stale data although it has a quorum. That is allowed while it catches up
-    /// after an outage, and for pulls also shortly after it has stalled. This applies only to read levels that can fall
-    /// back to the local state.
+    /// Returns true if this node may serve stale data although it has a quorum. That is allowed while the node catches
+    /// up after an outage. Pulls may also be served for a short time after the node has stalled. Both cases apply only
+    /// to read levels that can fall back to the local state.
     pub(crate) fn is_excused(&self, is_pull: bool) -> bool {
         match self.log.behind() {
             // A node that has never caught up must not serve its state. It is replaying old states, such as a state

@@ -11,10 +11,10 @@ use crate::blobs::BlobInfo;
 use crate::error::not_copied;
 use crate::{Registry, Result};
 
-/// How long a local read of at most 1 MiB may take before another holder is asked too.
+/// If a local read of at most 1 MiB takes longer than this, the data is also requested from another holder.
 const HEDGE_AFTER: Duration = Duration::from_secs(2);
-/// The delay before another holder is asked if the disk is known to hang. It is not zero, because a frozen file system
-/// still serves reads.
+/// If the local disk is known to hang, the data is requested from another holder after this shorter delay. The delay is
+/// not zero, because a frozen file system still serves reads.
 const STALLED_HEDGE_AFTER: Duration = Duration::from_millis(100);
 /// The minimum time that a read keeps waiting for the local disk after the other holders have failed.
 const LAST_CHANCE: Duration = Duration::from_secs(10);

@@ -22,13 +22,13 @@ use crate::Result;
 use crate::error::RegistryError;
 use crate::overload::Refusals;
 
-/// The maximum size of a body that is charged to the pools for small requests and responses.
+/// A body up to this size counts as small, and takes its memory from the pools for small requests and responses.
 pub const SMALL_BODY_BYTES: usize = 64 << 10;
 
-/// Parsing, proposing and applying a manifest take about this many times its size.
+/// The memory needed to parse, propose and apply a manifest is about this many times the manifest's size.
 const PROCESSING_FACTOR: usize = 4;
 
-/// A request that waits for memory counts as refused each time it has waited this long.
+/// While a request waits for memory, one refusal is recorded each time this interval passes.
 const LONG_WAIT: Duration = Duration::from_secs(3);
 
 /// A part of the memory budget. Each semaphore permit stands for one KiB.
@@ -36,7 +36,7 @@ const LONG_WAIT: Duration = Duration::from_secs(3);
 struct Pool {
     free: Arc<Semaphore>,
     total: u32,
-    /// The refusals of all pools.
+    /// Tracks the requests that were refused for lack of memory. All pools share this tracker.
     refusals: Refusals,
 }
 
@@ -86,8 +86,8 @@ impl Pool {
     }
 }
 
-/// A buffer that releases its memory reservation when its last clone is dropped. For a response, that happens once it
-/// has been sent.
+/// A buffer that releases its memory reservation when its last clone is dropped. For a response, that happens once the
+/// response has been sent.
 struct Held<G> {
     bytes: Bytes,
     _guard: G,
@@ -114,7 +114,8 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// Keeps the reservation for as long as `bytes` live.
+    /// Ties the reservation to `bytes`, so that the memory stays reserved until the returned buffer and its clones are
+    /// dropped.
     pub fn attach(self, bytes: Bytes) -> Bytes {
         held(bytes, self)
     }
@@ -153,7 +154,7 @@ impl MemoryBudget {
         }
     }
 
-    /// The share of `total_bytes` for the large read buffers of connections.
+    /// Returns the part of `total_bytes` that is set aside for the large read buffers of HTTP connections.
     pub fn read_buffer_bytes(total_bytes: usize) -> usize {
         total_bytes / 16 * 2
     }

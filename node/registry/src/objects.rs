@@ -31,7 +31,8 @@ impl Registry {
         if receiving.spread.is_some() {
             *upload = None;
         } else if let Some(upload) = &mut *upload {
-            // A bucket that hangs must not hold the client. The upload fails at its end if the outage goes on.
+            // If the bucket hangs, stop waiting for it, so that the client can keep sending. If the outage continues,
+            // the upload fails after its last byte.
             let outage = async {
                 while !self.is_bucket_failing() {
                     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
@@ -86,7 +87,8 @@ impl Registry {
         }
     }
 
-    /// Writes the blob to the bucket. It gives up during an outage, because the timeouts of a large write take minutes.
+    /// Writes the blob to the bucket. If the bucket keeps failing, this function gives up early, because a large write
+    /// would take minutes to time out.
     pub(crate) async fn copy_to_bucket(
         &self,
         session: &Session,

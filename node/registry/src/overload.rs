@@ -1,4 +1,5 @@
-//! Tracks the requests that a limit refuses, so that a node can tell a lasting overload from a single burst.
+//! Tracks the requests that are refused because of a resource limit, so that a node can distinguish a lasting overload
+//! from a single burst.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,17 +9,18 @@ use runtime::Age as _;
 
 use crate::Registry;
 
-/// Refusals must span this time to count as an overload.
+/// A series of refusals counts as an overload once it has lasted this long.
 const LASTING: Duration = Duration::from_secs(2);
-/// A series of refusals ends after this time without one.
+/// A series of refusals ends when no request has been refused for this long.
 const QUIET: Duration = Duration::from_secs(10);
 
-/// The latest series of refusals at one limit. Clones share the same series.
+/// The times of the first and the last refusal in the latest series of refusals for one limit. Clones share the same
+/// series.
 #[derive(Clone, Default)]
 pub struct Refusals(Arc<Mutex<Option<(Instant, Instant)>>>);
 
 impl Refusals {
-    /// Records that the limit has refused a request, or keeps one waiting.
+    /// Records that a request was refused, or is being kept waiting, because of the limit.
     pub fn note(&self) {
         let (mut series, now) = (self.0.lock(), runtime::now());
         let ongoing = series.filter(|(_, last)| last.age() < QUIET);

@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 
 use crate::{BodyError, Caller, Chunk, Registry, RegistryError, Result};
 
-/// The number of optimistic attempts to commit a write. After that, permissions are checked after a read barrier, so
-/// that frequent unrelated changes of settings cannot make the write fail.
+/// The number of optimistic attempts to commit a write. If all attempts fail, permissions are checked after a read
+/// barrier instead, so that frequent changes to unrelated settings cannot make the write fail.
 const ATTEMPTS: usize = 2;
 
 /// Checks a caller's permissions against the state that this node has applied.

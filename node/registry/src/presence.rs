@@ -48,8 +48,8 @@ impl Registry {
                 let blob = query::linked_blob(view, repository, &digest)?;
                 let holders = blob.map(|blob| blob.holders).unwrap_or_default();
                 let mut present = self.present_holders(view, &holders)?;
-                // Count only the holders that this node can reach. Without a quorum a pull tries every holder, but only
-                // these would respond.
+                // Count only the holders that this node can reach. Without a quorum, a pull tries every holder, but
+                // only the reachable holders would respond.
                 present.retain(|node| *node == NodeId::BUCKET || self.reaches(*node));
                 for node in holders {
                     let held = copies.holders.entry(node).or_default();

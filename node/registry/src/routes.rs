@@ -116,8 +116,8 @@ fn nodes_in<'t>(topology: &'t Topology, region: &'t str) -> impl Iterator<Item =
     nodes.map(|(id, _)| *id)
 }
 
-/// Returns a log index at which the repository is known to contain the blob. This is the index of a manifest that
-/// references the blob, or else the last applied index.
+/// Returns a log index at which the repository is known to contain the blob. If a manifest references the blob, this is
+/// the log index at which that manifest was pushed. Otherwise it is the last applied log index.
 fn linked_by(
     view: &dyn MetadataView,
     repository: &RepositoryName,
@@ -150,8 +150,8 @@ impl Registry {
 
     /// Tells the other nodes whether this node accepts redirected downloads, and at which URL.
     pub fn offer_downloads(&self, downloads: Downloads) {
-        // A node without a quorum may be ready for pulls, but can only serve the blobs that it already has. It must not
-        // receive redirects.
+        // A node without a quorum may be ready for pulls, but it can only serve the blobs that it already has. Other
+        // nodes must therefore not redirect downloads to it.
         let is_ready = downloads.is_ready && self.log.has_quorum();
         self.replication.offer_downloads(Downloads {
             is_ready,
@@ -174,8 +174,8 @@ impl Registry {
         Ok(nodes.into_iter().map(|known| known.node).collect())
     }
 
-    /// Keeps pinging the nodes that routes redirect to. An edge skips this, because it gets their status from the
-    /// leader.
+    /// Keeps pinging the nodes to which routes redirect downloads. An edge does not ping these nodes, because it gets
+    /// their status from the leader.
     pub(crate) fn watch_route_targets(&self) -> Result<()> {
         let own = self.look(|view| query::node(view, self.log.node_id()))?;
         if own

@@ -1,4 +1,4 @@
-//! Applies the rule for disk space, which `replication::cache` defines, to uploads.
+//! Applies the disk space limits of `replication::cache` to uploads.
 
 use async_trait::async_trait;
 use replication::cache::RefusedUploads;
@@ -12,7 +12,8 @@ use crate::{Registry, Result};
 /// `storage.min_free_bytes`, and the node then reports its disk as full.
 const CHECKED_MIN_BYTES: u64 = 1 << 20;
 
-/// Returns true if discarding the upload frees space, and no client is waiting for it.
+/// Returns true if the upload was refused and has data on disk. Discarding such an upload frees space, and no client is
+/// waiting for it.
 fn is_displaceable(session: &Session) -> bool {
     session.offset_bytes() > 0 && session.is_refused()
 }
@@ -31,7 +32,8 @@ impl RefusedUploads for Registry {
         let Some(session) = refused.max_by_key(|session| session.silence()) else {
             return false;
         };
-        // A request may have resumed the upload just now. It is then no longer refused, and the caller asks again.
+        // If the session is locked, a request may have just resumed the upload, so do not discard it. The upload then
+        // no longer counts as refused, and the caller calls this method again.
         if let Ok(mut writer) = session.lock() {
             tracing::info!(
                 repository = %session.repository,
@@ -45,7 +47,8 @@ impl RefusedUploads for Registry {
 }
 
 impl Registry {
-    /// Refuses a chunk of known length that cannot fit on this node's disk, before any of it is written.
+    /// Refuses an upload chunk of known length if the chunk cannot fit on this node's disk. This check runs before any
+    /// of the chunk is written.
     pub(crate) async fn require_room_for(&self, length_bytes: u64) -> Result<()> {
         let cache = self.replication.cache();
         if length_bytes < CHECKED_MIN_BYTES || cache.can_make_room(length_bytes).await {
@@ -55,18 +58,20 @@ impl Registry {
         }
     }
 
-    /// Returns the disk space that pushes can free: the trash, refused uploads, and evictable cached blobs.
+    /// Returns the number of bytes that can be freed to make room for pushes, by deleting the trash, refused uploads
+    /// and evictable cached blobs.
     pub async fn displaceable_bytes(&self) -> u64 {
         self.replication.cache().displaceable_bytes().await
     }
 
-    /// Returns true if the disk would be too full for pushes even after all displaceable data was deleted.
+    /// Returns true if the disk would be too full for pushes even after deleting all the data that
+    /// [`Registry::displaceable_bytes`] counts.
     pub async fn is_full(&self, health: BlobHealth) -> bool {
         if health != BlobHealth::Full {
             return false;
         }
-        // If the disk is full although it has enough free bytes, it has run out of inodes or the index's disk is full.
-        // Displacing data does not help in either case.
+        // If the disk is reported as full although it has enough free bytes, then either it has run out of inodes, or
+        // the disk that holds the index is full. Deleting data to make room does not help in either case.
         let lacking_bytes = self.replication.cache().lacking_bytes(0).await;
         lacking_bytes == 0 || lacking_bytes > self.displaceable_bytes().await
     }

@@ -15,9 +15,9 @@ use crate::{Registry, Result};
 const FAULT_PATIENCE_SECONDS: u32 = 10;
 
 impl Registry {
-    /// Returns the node that stores the bytes of a new upload. That is this node, unless it is outside the repository's
-    /// regions, its disk hangs, or it cannot use the bucket. A random node of the nearest allowed region then takes the
-    /// upload, so that a retry can avoid a node whose disk is full.
+    /// Returns the node that stores the bytes of a new upload. Normally this node stores them. If this node is outside
+    /// the repository's regions, has a disk that hangs, or cannot use the bucket, a node in the nearest allowed region
+    /// takes the upload instead. That node is chosen at random, so that a retry can avoid a node whose disk is full.
     pub(crate) fn owner_of_new(&self, repository: &RepositoryName) -> Result<NodeId> {
         let me = self.log.node_id();
         let topology = self.look(Topology::load)?.value;
@@ -36,7 +36,8 @@ impl Registry {
                 return Ok(me);
             }
         }
-        // Only a preference: during an election all lack a quorum. A node behind a detour does not report at all.
+        // Use these checks to rank the nodes, not to exclude any. During an election, every node lacks a quorum. A node
+        // that is only reachable through another node does not report its status at all.
         let doubt = |node: NodeId| {
             (
                 self.peers.lacks_quorum(node),
@@ -77,8 +78,8 @@ impl Registry {
         obstacles.any(|obstacle| obstacle.cause == Cause::BucketFailing)
     }
 
-    /// Returns whether another node reports that it can store an upload, or `None` if there is no report. The connection
-    /// limit and refilling do not matter, because they only concern the node's own clients.
+    /// Returns whether another node reports that it can store an upload, or `None` if there is no report. The causes
+    /// `ConnectionLimit` and `Refilling` are ignored, because they only affect that node's own clients.
     fn takes_uploads(&self, node: NodeId) -> Option<bool> {
         let causes = self.replication.obstacles_of(node)?.of_pushes;
         Some(

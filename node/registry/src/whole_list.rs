@@ -50,7 +50,8 @@ impl Registry {
                 let Some(after) = after else { return Ok(None) };
                 let allowance = transfer.next(SMALL_BODY_BYTES).await;
                 let mut names = registry.names_after(listed, &after)?;
-                // The grammars of tags and repositories allow nothing that JSON escapes.
+                // No escaping is needed, because tags and repository names cannot contain any character that JSON
+                // escapes.
                 let entries = names.iter().flat_map(|name| [",\"", name, "\""]);
                 let batch = match entries.collect::<String>() {
                     none if none.is_empty() => Bytes::from_static(END),

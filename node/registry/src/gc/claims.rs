@@ -19,8 +19,8 @@ use crate::sessions::Session;
 
 /// A push that has been idle for longer than this counts as abandoned.
 pub(super) const PUSH_TIME: Duration = Duration::from_secs(3600);
-/// After this node has reported its blobs in use to the garbage collector, it writes every HEAD request to the log for
-/// this long. This is far longer than the collector's proposals may take.
+/// After this node has told the garbage collector which blobs are in use, the node records every HEAD request in the
+/// Raft log for this long. This time is far longer than the collector's proposals may take.
 const TOUCH_TIME: Duration = Duration::from_secs(120);
 /// The maximum number of blobs tracked individually, which takes about 5 MiB of memory.
 const CLAIMS_MAX: usize = 100_000;
@@ -82,7 +82,7 @@ struct Claim {
 struct State {
     /// The most recent use of each blob, indexed by a randomly seeded hash of repository and digest.
     claims: HashMap<u64, Claim>,
-    /// The most recent use that did not fit into `claims`. To be safe, it is treated as a use of every blob.
+    /// The most recent use that did not fit into `claims`. To be safe, that use is treated as a use of every blob.
     overflow: Option<Claim>,
     pruned: Option<Instant>,
     reported: Option<Instant>,
@@ -126,8 +126,8 @@ impl Claims {
         self.0.lock()
     }
 
-    /// Records that a push relies on the blob. Returns true if a running garbage collection may have missed this, in
-    /// which case the caller must also record the use in the Raft log.
+    /// Records that a push relies on the blob. Returns true if a running garbage collection may have missed this use of
+    /// the blob. The caller must then also record the use in the Raft log.
     pub(crate) fn claim(&self, repository: &RepositoryName, digest: &Digest, at: LogIndex) -> bool {
         let mut state = self.lock();
         let claim = state.entry(repository, digest);

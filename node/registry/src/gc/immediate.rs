@@ -96,8 +96,8 @@ impl Registry {
         while let Some(page) = self.links_before(purged, &mut after)? {
             let mut unused = Vec::new();
             for (_, link) in page.into_iter().filter(|(_, link)| !spared.contains(link)) {
-                // Also remove links that became unreferenced during this round, when the referrers that used them were
-                // purged.
+                // Also remove the links that became unreferenced during this round because the referrers that used them
+                // were purged.
                 if link.since < started || self.gc_look(|view| query::was_named(view, &link))? {
                     unused.push(link);
                 }

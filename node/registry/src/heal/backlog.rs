@@ -56,8 +56,8 @@ impl Heal {
 }
 
 impl Registry {
-    /// Updates the backlog of repair. Only the leader reports it, because it covers the whole cluster: no node knows in
-    /// advance which of the missing copies it will make itself.
+    /// Updates the backlog of the repair job. The backlog covers the whole cluster, because no node knows in advance
+    /// which of the missing copies it will make itself. Only the leader therefore reports the backlog.
     pub(super) fn measure_repair(&self) -> Result<()> {
         let measured = self.look(|view| {
             if !self.log.is_leader() || query::stats(view)?.missing_copies == 0 {
@@ -72,8 +72,8 @@ impl Registry {
     }
 }
 
-/// Returns the size of the copies that repair can make. A blob without any available copy does not count, because repair
-/// would never finish it.
+/// Returns the total size of the group's missing copies that repair can make. Blobs without any available copy do not
+/// count, because repair has no source to copy them from.
 fn missing_bytes(topology: &Topology, group: &BlobGroup) -> u64 {
     let has_source =
         group.holders.contains(&NodeId::BUCKET) || !topology.present(&group.holders).is_empty();

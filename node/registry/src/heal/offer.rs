@@ -1,6 +1,6 @@
-//! After a node rejoins under a new ID, it *offers* the blobs still on its disk: it verifies them and registers them as
-//! copies, so that they need not be transferred again. The node's blob cleanup, repair and rebalancing wait until this
-//! is done.
+//! After a node rejoins under a new ID, it *offers* the blobs that are still on its disk. This means that it verifies
+//! the blobs and registers them as copies, so that they need not be transferred again. Until the node has finished, it
+//! does not clean up, repair or rebalance blobs.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,8 +17,8 @@ use crate::error::{no_answer, not_stored};
 use crate::{Registry, Result};
 
 const PAGE: usize = 256;
-/// The number of blobs registered concurrently, so that their log entries share one fsync and one round trip to the
-/// leader.
+/// The number of blobs that are registered concurrently. Concurrent registrations let their log entries share one fsync
+/// and one round trip to the leader.
 const AT_ONCE: usize = 16;
 const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(4));
 
@@ -56,7 +56,7 @@ pub(super) fn start(registry: &Arc<Registry>) {
 
 impl Registry {
     /// Returns true if this node has rejoined the cluster and has not yet verified and registered all the blobs on its
-    /// disk. Also returns true if the local record of that cannot be read.
+    /// disk. Also returns true if the local record that tracks this work cannot be read.
     pub async fn awaits_offer(&self) -> bool {
         if self.heal.has_offered.load(Ordering::Relaxed) {
             return false;
@@ -68,8 +68,8 @@ impl Registry {
         !has_offered
     }
 
-    /// Returns true if a rejoined node in this region is still registering the blobs on its disk. Repair waits for
-    /// that, instead of fetching the same blobs from another region.
+    /// Returns true if a rejoined node in this region is still registering the blobs on its disk. Repair waits for that
+    /// node to finish, instead of fetching the same blobs from another region.
     pub(super) fn neighbour_awaits_offer(&self, topology: &Topology) -> bool {
         let own = topology
             .nodes

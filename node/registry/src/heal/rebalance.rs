@@ -53,7 +53,7 @@ pub struct RebalanceStatus {
     pub surplus_copies: u64,
     /// The progress of the current or most recent pass.
     pub counts: RebalanceCounts,
-    /// What the running pass has yet to copy to this node.
+    /// The amount of data that the running pass has yet to copy to this node.
     pub backlog: Option<Backlog>,
 }
 
@@ -140,7 +140,8 @@ impl Registry {
                 break;
             }
             after = next;
-            // The node's share shrinks when blobs are collected during the pass.
+            // Compute the node's share again, because the share shrinks if garbage collection deletes blobs during the
+            // pass.
             let now = self.rebalance_status().await?;
             lacking = lacking.min(now.share_bytes.saturating_sub(now.held_bytes));
             self.heal.report_backlog(Work::Rebalance, lacking, None);
@@ -185,7 +186,7 @@ impl Registry {
                 tracing::info!(%digest, %error, "failed to copy a blob for rebalancing");
             }
         }
-        // The pass tries each blob once, so the blob leaves the backlog even if it was not copied.
+        // The pass tries each blob only once, so subtract the blob from the backlog even if it was not copied.
         let before = self.heal.backlog(Work::Rebalance);
         let left_bytes = before.map_or(0, |all| all.left_bytes.saturating_sub(blob.size_bytes));
         self.heal.report_backlog(Work::Rebalance, left_bytes, None);
@@ -193,7 +194,7 @@ impl Registry {
     }
 }
 
-/// Returns how many bytes of `groups` belong on `node`.
+/// Returns how many bytes of the blobs in `groups` should be stored on `node`.
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

@@ -56,8 +56,9 @@ fn lost(
         .collect()
 }
 
-/// Makes a holder whose blob disk is stalled count as unreachable, because it takes copies no better than a dead node.
-/// If no holder works at all, marking domains as lost would help no push, so the stalls are then ignored.
+/// Wraps `heard` so that a storage node with a stalled blob disk counts as unreachable, because such a node cannot
+/// accept copies. If every storage node is stalled or unreachable, the stalls are ignored, because marking domains as
+/// lost would not help any push.
 fn counting_stalls(
     topology: &Topology,
     heard: impl Fn(NodeId) -> Heard,
@@ -83,8 +84,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Updates the lost regions and zones once two consecutive checks agree. One check is not enough, because a leader
-    /// whose process was paused sees every node as unreachable at first.
+    /// Updates the list of lost regions and zones once two consecutive checks give the same result. One check is not
+    /// enough: if the leader's process was paused, the leader sees every node as unreachable when it resumes.
     async fn record_lost_regions(&self, last: Option<LostRegions>) -> Result<()> {
         let seen = self.look(|view| Ok((Topology::load(view)?, placement::lost_domains(view)?)));
         let (topology, before) = seen?.value;
@@ -113,8 +114,9 @@ impl Registry {
         Ok(())
     }
 
-    /// Returns how reachable `node` is, based on both pings and Raft messages. Pings also cover the time before this
-    /// node became the leader. Raft has its own connections, which suffer less from a saturated link.
+    /// Returns how reachable `node` is, based on both pings and Raft messages. Pings are used because they also cover
+    /// the time before this node became the leader. Raft messages are used because Raft has its own connections, which
+    /// suffer less from a saturated link.
     fn heard(&self, node: NodeId) -> Heard {
         let is_raft_silent = self
             .log

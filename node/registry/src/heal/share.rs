@@ -31,11 +31,11 @@ pub(super) fn fraction(topology: &Topology, rules: &[RuleId], node: NodeId) -> f
 struct Part {
     nodes: Vec<NodeId>,
     weight: f64,
-    /// The fewest copies of one blob that belong here.
+    /// The minimum number of copies of each blob that this region, zone or node should hold.
     least: f64,
-    /// The most copies of one blob that belong here.
+    /// The maximum number of copies of each blob that this region, zone or node should hold.
     most: f64,
-    /// The zones of a region, or the nodes of a zone. A node has none.
+    /// The zones of a region, or the nodes of a zone. For a node, the list is empty.
     inner: Vec<Part>,
 }
 
@@ -48,7 +48,8 @@ struct Division<'a> {
 }
 
 impl Division<'_> {
-    /// Groups `nodes` by the first of `kinds`, and each group by the following kinds.
+    /// Groups `nodes` into domains of the first kind in `kinds`, and then subdivides each group recursively by the
+    /// remaining kinds.
     fn parts(&self, nodes: &[NodeId], kinds: &[DomainKind]) -> Vec<Part> {
         let Some((kind, inner_kinds)) = kinds.split_first() else {
             let part = |node: &NodeId| Part {
@@ -65,7 +66,7 @@ impl Division<'_> {
             let inner = self.parts(&nodes, inner_kinds);
             let sum = |of: fn(&Part) -> f64| inner.iter().map(of).sum::<f64>();
             let (mut least, mut most) = (sum(|part| part.least), sum(|part| part.most));
-            // A domain gets a second copy only when every other domain has its first.
+            // A domain gets a second copy of a blob only if every other domain has at least one copy.
             if domain.is_some() && self.copies >= domains {
                 least = least.max(1.0);
             } else if domain.is_some() {
@@ -97,13 +98,14 @@ impl Division<'_> {
     }
 }
 
-/// Divides `copies` among `parts`, and returns the amount that reaches `node`.
+/// Divides `copies` recursively among `parts`, and returns the share that `node` receives.
 fn share_of(node: NodeId, copies: f64, parts: &[Part]) -> f64 {
     let Some(own) = parts.iter().find(|part| part.nodes.contains(&node)) else {
         return 0.0;
     };
     let amount = |part: &Part, rate: f64| (rate * part.weight).max(part.least).min(part.most);
-    // Search for the number of copies per unit of weight at which the parts take all copies.
+    // Use bisection to find the rate, in copies per unit of weight, at which the shares of all parts add up to
+    // `copies`.
     let saturated = parts.iter().map(|part| part.most / part.weight);
     let (mut low, mut high) = (0.0, saturated.fold(0.0, f64::max));
     for _ in 0..STEPS {

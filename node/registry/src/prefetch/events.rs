@@ -1,5 +1,5 @@
-//! Prefetches content that becomes available without a tag being set: a signature or platform that is pushed later, or
-//! an image that a placement rule no longer excludes.
+//! Prefetches content that becomes available although no tag is set. Examples are a signature or a platform that is
+//! pushed after its image, and an image that a changed placement rule allows on this edge.
 
 use std::sync::Arc;
 
@@ -57,8 +57,8 @@ impl Registry {
         Ok(is_any)
     }
 
-    /// Returns the image to prefetch for an untagged manifest: the manifest itself if it is a referrer, or else an
-    /// index that lists it.
+    /// Returns the image to prefetch when an untagged manifest is pushed. If the manifest is a referrer, this is the
+    /// manifest itself. Otherwise it is an index that lists the manifest.
     fn extension(&self, event: &Event) -> Result<Option<EdgeImage>> {
         let name =
             event::repository(event).filter(|name| event.tags.is_empty() && self.is_chosen(name));

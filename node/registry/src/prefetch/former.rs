@@ -1,6 +1,6 @@
-//! When a tag in an image set moves, an edge keeps the tag's previous image until it has all blobs of the new one. It
-//! can serve the previous image if it is disconnected in the meantime. A disconnected edge does the same for a tag of
-//! the pull-through cache, if it still has an earlier image.
+//! When a tag in an image set moves, an edge keeps the tag's previous image until it has all blobs of the new image. If
+//! the edge is disconnected in the meantime, it can serve the previous image. For a tag of the pull-through cache, a
+//! disconnected edge also serves an earlier image if it still has one.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -62,8 +62,8 @@ pub(super) fn former(
     Ok(None)
 }
 
-/// Like [`former`]. Without `platforms`, the tag belongs to the pull-through cache, and the platforms that count are
-/// those which were pulled through this node.
+/// Like [`former`], but also handles tags of the pull-through cache, for which `platforms` is `None`. For such a tag,
+/// an image needs only the platforms that were pulled through this node.
 fn search(
     view: &dyn MetadataView,
     has_all: &mut dyn FnMut(Vec<Digest>) -> bool,
@@ -89,7 +89,8 @@ impl Registry {
         held.get(&(name.clone(), tag.clone())).cloned()
     }
 
-    /// Returns true if this node is an edge, and the cluster has stored `digest` as the whole image of a cached tag.
+    /// Returns true if this node is an edge, the tag belongs to the pull-through cache, and `digest` is the tag's
+    /// newest image for which the cluster has stored all pulled platforms.
     fn is_cached_for_edge(&self, name: &RepositoryName, tag: &Tag, digest: Digest) -> Result<bool> {
         let seen = self.look(|view| {
             let own = query::node(view, self.log.node_id())?;

@@ -28,8 +28,8 @@ type Read<T> = std::result::Result<T, ViewError>;
 type Version = (String, Vec<(String, String)>);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The minimum interval between two checks of the image sets for new signatures and lost files. For large sets the
-/// interval grows, so that reading them takes at most `1 / DUTY` of the time.
+/// The minimum interval at which the image sets are checked for new signatures and lost files. For large sets the
+/// interval grows, so that the edge spends at most `1 / DUTY` of its time reading the sets.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const DUTY: u32 = 100;
 const IMAGES_AT_ONCE: usize = 4;
@@ -248,8 +248,8 @@ impl Registry {
         Ok(keeper?.value)
     }
 
-    /// Returns false if `node` has not responded to recent pings. Returns true for a node that this node does not ping;
-    /// [`metadata::edges::silent`] covers those.
+    /// Returns false if `node` has not responded to recent pings. If this node does not ping `node`, returns true; use
+    /// [`metadata::edges::silent`] to check such nodes.
     pub fn has_contact(&self, node: NodeId) -> bool {
         // If this node has only just begun to ping `node`, no ping response has arrived yet. In that case, measure the
         // silence from the first ping.
@@ -281,7 +281,7 @@ impl Registry {
     }
 
     /// Protects the blobs of the image sets from eviction, oldest set first. If a set does not fit in the remaining
-    /// space, its cached blobs stay protected but no more are fetched.
+    /// space, the blobs that are already cached stay protected, but the set's other blobs are not fetched.
     async fn hold_sets<'r>(
         self: &Arc<Self>,
         cache: &'r Cache,
@@ -354,7 +354,8 @@ impl Registry {
         let bring = async |image: EdgeImage| {
             let mut state = self.survey(&image).await?.progress.state;
             if state == WarmState::Fetching {
-                // Report the fetch first, because the previous report may still say that the set is ready.
+                // Report the state `Fetching` before the fetch begins, because the previous report may still say that
+                // the set is ready.
                 drop(self.report_set(set, State::Fetching, String::new()).await);
                 self.fetch_image(&image, Rank::Used).await?;
                 state = self.survey(&image).await?.progress.state;

@@ -26,7 +26,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const PULLS_MAX: usize = 1024;
 /// The maximum number of manifests examined for one image.
 const MANIFESTS_MAX: usize = 256;
-/// A blob that this many manifests reference is assumed to be needed, without checking them all.
+/// If this many manifests reference a blob, the blob is assumed to be needed, and the remaining manifests are not
+/// checked.
 const USERS_MAX: usize = 16;
 
 /// The images whose manifests were pulled since the last round.

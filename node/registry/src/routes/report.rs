@@ -22,7 +22,8 @@ use crate::{Registry, Result};
 /// more.
 const PROXY_REMEMBERED: Duration = Duration::from_secs(86_400);
 
-/// The last time that a request or the configuration showed that clients connect through a TLS-terminating proxy.
+/// The last time that this node saw evidence of a TLS-terminating proxy in front of it, either in a request or in the
+/// configuration.
 #[derive(Default)]
 pub(crate) struct Proxied(Mutex<Option<Instant>>);
 
@@ -31,7 +32,8 @@ type Target = (NodeId, String, Verdict);
 /// Returns warnings about problems with the routes to `region` that an operator must fix. `routes` is the phrase that
 /// names those routes in the warnings.
 ///
-/// These texts become warnings of plans, which are hashed into the plan's ID, so their wording must not change.
+/// These texts also appear as warnings in plans. A plan's ID is a hash that covers its warnings, so the wording must
+/// not change.
 fn warnings(routes: &str, region: &str, targets: &[Target]) -> Vec<String> {
     if targets.is_empty() {
         return vec![format!(

@@ -16,7 +16,8 @@ const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(120);
 
 /// The reason why downloads are not redirected to a node.
 ///
-/// These texts become warnings of plans, which are hashed into the plan's ID, so their wording must not change.
+/// The error texts also appear as warnings in plans. A plan's ID is a hash that covers its warnings, so the wording
+/// must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Obstacle {
     #[error("it is unreachable")]
@@ -79,8 +80,8 @@ impl Obstacle {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Takes,
-    /// The client may not trust the node's certificate, but is redirected anyway, as version 0.4.0 did. This applies if
-    /// the node runs that version, or if that version created the route.
+    /// The client may not trust the node's certificate, but is redirected anyway for compatibility with version 0.4.0.
+    /// This verdict applies if the node runs version 0.4.0, or if the route was created by that version.
     Doubtful(Obstacle),
     Blocked(Obstacle),
 }
