@@ -1,5 +1,5 @@
-//! Blocks, which refuse every pull of a digest. Unlike scan and signature rules, a block has no exceptions. See design
-//! decision 79.
+//! Implements blocks. A block is a rule that refuses every pull of one digest. Unlike scan and signature rules, a block
+//! has no exceptions. See design decision 79.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use crate::{Policies, Pull};
 type Read<T> = std::result::Result<T, ViewError>;
 
 const REASON_MAX_CHARS: usize = 200;
-/// The maximum number of manifests below a blocked index. Every node keeps all blocked digests in memory.
+/// The maximum number of manifests below a blocked index. The number is limited because every node keeps all blocked
+/// digests in memory.
 pub const PLATFORMS_MAX: usize = 128;
 
 metadata::plain_kind! {
@@ -64,7 +65,8 @@ pub(crate) fn covers(view: &dyn MetadataView, name: &RepositoryName) -> Read<boo
 
 struct Entry {
     repositories: String,
-    /// The digest that was blocked. It differs from the entry's key for the platforms of an index.
+    /// The digest that the block names. If the block names an index, the same entry is also stored under the digest of
+    /// each platform of that index.
     root: Digest,
     reason: String,
     by_owner: bool,
@@ -130,11 +132,12 @@ impl Blocked {
         Some(format!("{who} has blocked {what}: {}", entry.reason))
     }
 
-    /// Returns the reason why the blocks that cover the repository `covered` refuse a manifest, or `None` if they do not.
-    /// The manifest and those below it are read from the repository `stored_in`.
+    /// Checks a manifest against the blocks that apply to the repository `covered`. Returns the reason for refusing the
+    /// manifest, or `None` if no block refuses it. The manifest and all manifests below it are read from the
+    /// repository `stored_in`.
     ///
-    /// An index is refused if any manifest below it is, because a client that has cached the platform requests only the
-    /// index.
+    /// If any manifest below an index is blocked, the index is refused too. A client that has cached the blocked
+    /// platform requests only the index, and could otherwise still run that platform.
     pub fn refusal(
         &self,
         view: &dyn MetadataView,

@@ -1,5 +1,5 @@
-//! Classifies a manifest by its content, to decide which rules apply to it. Media types are chosen by the client that
-//! pushes, so they alone never exempt a manifest from a rule.
+//! Classifies a manifest by its content, to decide which rules apply to it. The client that pushes a manifest chooses
+//! its media types, so media types alone never exempt a manifest from a rule.
 
 mod sniff;
 #[cfg(test)]
@@ -88,8 +88,9 @@ impl Class {
         let Some(layers) = attached else {
             return Ok(unattached);
         };
-        // A runtime looks up already unpacked layers by the config's diff IDs, ignoring the manifest's layers. A config
-        // that names other layers could therefore run an image that the rules block.
+        // A runtime finds the layers that it has already unpacked by the diff IDs in the config, and ignores the
+        // manifest's list of layers. If the config lists other layers than the manifest, a runtime could therefore
+        // start an image that the rules block.
         let names_only_its_layers = match config {
             Config::Other => true,
             Config::Image(diff_ids) => diff_ids.as_ref() == Some(&layers),
@@ -124,16 +125,18 @@ fn is_typed_as_image(manifest: &Manifest) -> bool {
         || config.starts_with("application/vnd.docker.")
 }
 
-/// Returns true if the media types are those of a machine-learning model. The result only affects the text of a refusal,
-/// and does not exempt the manifest from any rule. A runtime that pulls lazily reads a layer's file index from the end of
-/// the layer, so the layer's first bytes cannot prove that it is harmless.
+/// Returns true if the media types are those of a machine-learning model. The result only affects the text of a
+/// refusal.
+///
+/// A model is not exempt from any rule, because the first bytes of a layer cannot prove that the layer is harmless. A
+/// runtime that pulls lazily reads the layer's file index from the end of the layer.
 pub(crate) fn claims_to_be_model(manifest: &Manifest) -> bool {
     let mut types = manifest.blobs().map(|blob| blob.media_type.as_str());
     types.any(|name| name.contains(".model") || name.starts_with("application/vnd.docker.ai."))
 }
 
-/// Returns the layer digests of a manifest that declares itself an attachment, such as a signature. Returns `None` for
-/// other manifests, and if the layers cannot be inspected.
+/// Returns the layer digests of a manifest that declares itself an attachment, such as a signature. Returns `None` if
+/// the manifest makes no such claim, or if its layers cannot be inspected.
 fn attached_layers(manifest: &Manifest) -> Option<Vec<Digest>> {
     let layers = manifest.layers();
     let types = || layers.iter().map(|layer| layer.media_type.as_str());

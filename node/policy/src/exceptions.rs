@@ -1,4 +1,5 @@
-//! The exceptions to pull rules. Clients that sign, push or delete an image read it first, and a rule must not stop them.
+//! The exceptions to pull rules. A client reads an image's manifest before it signs, pushes or deletes the image, and
+//! pull rules must not block those operations.
 
 use mirror::MirrorError;
 use oci::Reference;

@@ -54,8 +54,8 @@ impl Policies {
         }
     }
 
-    /// Returns the image that holds the scanner's database if the simulated change deletes it. `before` is the service
-    /// for the state before the change.
+    /// If the simulated change deletes the image that holds the scanner's database, returns that image. `before` is the
+    /// service for the state before the change.
     pub fn loses_scan_database(&self, before: &Policies) -> Option<&(RepositoryName, Reference)> {
         let database @ (name, reference) = self.scan_database()?;
         let has = |state: &Policies| {
@@ -94,8 +94,8 @@ impl Policies {
         Ok(refusal.map_or(Forecast::Allowed, Forecast::Refused))
     }
 
-    /// Returns the name of each rule that requires a signature, with the digest of a signature that satisfies it, if
-    /// any. Signatures of a parent index do not count.
+    /// For each rule that requires a signature, returns the rule's name and the digest of a signature that satisfies
+    /// the rule, if there is such a signature. Signatures of a parent index do not count.
     pub async fn own_signatures(
         &self,
         repository: &RepositoryName,

@@ -1,4 +1,4 @@
-//! Decides which pulls the blocks and the scan and signature rules refuse.
+//! Decides whether a pull is refused by a block, a scan rule or a signature rule.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -109,8 +109,8 @@ impl Rules {
         view: &dyn MetadataView,
         name: &RepositoryName,
     ) -> std::result::Result<Rules, ViewError> {
-        /// The next placeholder revision for an unsaved rule. Verified signatures are cached by rule revision, so this
-        /// counts down from `u64::MAX` to avoid all real revisions.
+        /// The next placeholder revision for an unsaved rule. Verified signatures are cached by rule revision, so a
+        /// placeholder must differ from every real revision. The counter therefore counts down from `u64::MAX`.
         static UNSAVED: AtomicU64 = AtomicU64::new(u64::MAX);
         let mut signatures = policy::matching::<Signatures>(view, name)?;
         for rule in signatures

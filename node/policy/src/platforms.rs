@@ -1,5 +1,5 @@
-//! Finds the platform images that a pull gives access to. A client that has cached them requests only the index, so
-//! they must be checked when the index is pulled.
+//! Finds the platform images that a pull gives access to. A client that has cached a platform image requests only the
+//! index, so the platform images must be checked when the index is pulled.
 
 use std::collections::BTreeSet;
 
@@ -27,8 +27,8 @@ impl Policies {
     pub(crate) async fn platforms(&self, pull: &Pull<'_>) -> Result<Option<Vec<Platform>>> {
         let (mut pending, mut seen, mut found) =
             (vec![(pull.digest, true)], BTreeSet::new(), Vec::new());
-        // `is_delivered` is true if this pull alone gives the client the manifest, so that there is no later request to
-        // check.
+        // `is_delivered` is true if the client can get the manifest without another request to this registry. The rules
+        // then have no later chance to check that manifest.
         while let Some((digest, is_delivered)) = pending.pop() {
             let one = Pull { digest, ..*pull };
             let record = self

@@ -23,7 +23,8 @@ use tokio::sync::Notify;
 
 use crate::Policies;
 
-/// The number of images with buffered pulls at which the node writes the pulls without waiting for the next interval.
+/// Once this many images have buffered pulls, the node writes the pulls to the log without waiting for the next
+/// interval.
 const EARLY: usize = 10_000;
 /// The maximum number of images with buffered pulls. Pulls of further images are dropped, which should happen only
 /// while the log is unavailable.
@@ -37,8 +38,8 @@ const ATTEMPTS: usize = 10;
 type Image = (RepositoryName, Digest);
 
 metadata::plain_kind! {
-    /// The time since which this cluster has recorded pulls. It is not backed up, because a restored cluster does not
-    /// know of the pulls after the backup.
+    /// The time at which this cluster began to record pulls. This resource is not backed up, because a restored cluster
+    /// has no record of the pulls that happened after the backup.
     PullsSince(LastPull) = "pulls-since", const IS_BOOKKEEPING: bool = true;
 }
 
@@ -102,8 +103,8 @@ impl State {
         self.pending.lock()
     }
 
-    /// Buffers one pull. For a HEAD request, `is_counted` is false: it updates the time of the last pull but not the
-    /// count, because clients send a HEAD before each GET.
+    /// Buffers one pull. For a HEAD request, `is_counted` is false. Such a request updates the time of the last pull
+    /// but not the count, because clients send a HEAD before each GET.
     pub(crate) fn note(
         &self,
         repository: &RepositoryName,

@@ -36,8 +36,8 @@ const PLANS_MAX: usize = 3;
 const COMMANDS_AT_ONCE: usize = 4;
 
 metadata::plain_kind! {
-    /// Marks scheduled retention as paused until an operator resumes it. It is set after a restore, because restored
-    /// tags look old and unused.
+    /// Marks scheduled retention as paused until an operator resumes it. This resource is created after a restore,
+    /// because restored tags look old and unused.
     pub Paused(proto::resource::RetentionPause) = "retention-pause"
 }
 

@@ -29,8 +29,8 @@ const MAGIC_NUMBERS: [(usize, &[u8]); 9] = [
 /// The kind of content in a manifest's config blob.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Config {
-    /// The config may describe a runnable image. Holds the diff IDs, or `None` if they are missing, malformed or too
-    /// long, or if JSON parsers could disagree on them.
+    /// The config may describe a runnable image. The value is the config's list of diff IDs. It is `None` if that list
+    /// is missing, malformed or too long, or if different JSON parsers could read different lists.
     Image(Option<Vec<Digest>>),
     Other,
 }
@@ -58,8 +58,8 @@ fn diff_ids(config: &[u8]) -> Option<Vec<Digest>> {
     serde_json::from_slice(Some(list).filter(|list| list.len() <= DIFF_IDS_MAX_BYTES)?).ok()
 }
 
-/// Returns the first two values in a JSON object whose key is in `keys`. Like Go's parser, it ignores case and accepts
-/// duplicate keys.
+/// Returns the values of the first two members of a JSON object whose keys are in `keys`. Like Go's parser, this
+/// function ignores the case of keys and accepts duplicate keys.
 fn values<'j>(json: &'j [u8], keys: &[&str]) -> Option<Vec<&'j RawValue>> {
     struct Finder<'k>(&'k [&'k str]);
 

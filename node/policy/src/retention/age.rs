@@ -10,14 +10,14 @@ use metadata::query::{self, TagChange, TagRecord};
 use metadata::view::{MetadataView, ViewError};
 use oci::{RepositoryName, Tag};
 
-/// The largest difference between source timestamps at which two imported tags count as equally new. If the source's
-/// files were copied without their timestamps, such small differences only reflect the order of the file names.
+/// Two imported tags count as equally new if their source timestamps differ by at most this much. If the source's files
+/// were copied without their timestamps, such small differences only reflect the order of the file names.
 const SAME_TIME_MS: u64 = 2000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
-    /// The tag was pushed, released or imported without a source timestamp, so its age counts from when it was set in
-    /// this cluster.
+    /// The tag was pushed, was released, or was imported without a source timestamp. Its age counts from the time when
+    /// it was set in this cluster.
     Here,
     /// The tag was imported, and had been set in the source registry at this time, in Unix milliseconds.
     Dated(u64),
@@ -64,8 +64,9 @@ impl Aged {
         }
     }
 
-    /// Returns a lower bound on the tag's age. For an imported tag, this includes the age that it had on arrival. The
-    /// result is capped in case the clock was ahead at the time of the import.
+    /// Returns a lower bound on the tag's age. For an imported tag, this includes the age that the tag already had when
+    /// it was imported. The result is capped at the tag's age by the current wall clock, in case the clock was ahead at
+    /// the time of the import.
     pub(super) fn age_ms(&self, now: Now) -> u64 {
         now.age_ms(self.first_set)
             .saturating_add(self.first_set.unix_ms - self.pushed_ms())
@@ -88,11 +89,11 @@ fn stamp(change: &TagChange) -> Stamp {
     }
 }
 
-/// If `last` is a rewind, returns the time of the earlier change whose digest it restored. Otherwise returns the time of
-/// `last`.
+/// If `last` is a rewind, which points the tag back to an earlier digest, returns the time of the earlier change that
+/// set that digest. Otherwise returns the time of `last`.
 ///
-/// A rewind records only the wall-clock time of the earlier change, and that clock may have been wrong. The earlier
-/// change also has a log time, which gives a reliable age.
+/// A rewind records only the wall-clock time of the earlier change, and that clock may have been wrong. This function
+/// looks up the earlier change itself, because its record also has a log time, which gives a reliable age.
 fn first_set(last: &TagChange, history: &[TagChange]) -> Stamp {
     let is_repeated = |earlier: &&TagChange| {
         earlier.digest == last.digest
@@ -144,8 +145,8 @@ pub(super) fn newest_first(
     Ok(others)
 }
 
-/// Assigns ranks to tags, which must be passed in newest first. A tag's rank is one plus the number of tags that are
-/// known to be newer.
+/// Assigns ranks to tags. The caller must pass the tags in order from newest to oldest. A tag's rank is one plus the
+/// number of tags that are known to be newer.
 #[derive(Clone, Default)]
 pub(super) struct Ranking {
     newer: u64,

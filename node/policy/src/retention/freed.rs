@@ -11,8 +11,8 @@ use super::plan::Plan;
 
 #[derive(Default)]
 pub(super) struct Freed {
-    /// The manifests to be deleted: the expired untagged images, and the manifests that only deleted tags and deleted
-    /// indexes reference.
+    /// The manifests to be deleted. These are the expired untagged images, and the manifests that nothing references
+    /// once the plan's tags and indexes are deleted.
     pub(super) manifests: Vec<Digest>,
     /// Pairs of a deleted index and one of its platform manifests that is kept.
     pub(super) unlisted: Vec<(Digest, Digest)>,
@@ -42,8 +42,8 @@ pub(super) fn freed(
     let reasons = Reasons::of(view, name)?;
     let staying = plan.decisions.iter().filter(|one| !one.is_deleted);
     let tagged = HashSet::<Digest>::from_iter(staying.map(|one| one.digest));
-    // The number of remaining indexes that list each manifest. It is queried once and then decremented, because very
-    // many indexes may list the same manifest.
+    // For each manifest, the number of remaining indexes that list it. Each number is queried once and then
+    // decremented, because the query is slow if very many indexes list the same manifest.
     let mut indexes_left = HashMap::<Digest, usize>::new();
     let count_indexes =
         |digest: &Digest| query::referencing(view, name, digest, usize::MAX).map(|all| all.len());

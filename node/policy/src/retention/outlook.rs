@@ -34,7 +34,8 @@ pub fn outlook(
     digest: Digest,
     now_ms: u64,
 ) -> Read<Outlook> {
-    // Whether the image is deleted depends only on its own tags, and on the indexes that reference it and their tags.
+    // Only the image and the indexes above it need to be planned, because the image's deletion depends only on those
+    // manifests and their tags.
     let (mut pending, mut above) = (vec![digest], HashSet::from([digest]));
     while let Some(child) = pending.pop() {
         let indexes = query::referencing(view, name, &child, usize::MAX)?;
@@ -136,8 +137,8 @@ fn threat<'r>(
     Ok(deciding.next().filter(|_| !is_safe))
 }
 
-/// Returns a rule that may eventually delete the manifest, either along with the last tag that references it or later
-/// as an untagged image.
+/// Returns a rule that may eventually delete the manifest. The rule could delete the manifest together with its last
+/// tag, or could delete it later as an untagged image.
 fn threat_to_manifest<'r>(
     view: &dyn MetadataView,
     name: &RepositoryName,

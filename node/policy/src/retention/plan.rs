@@ -20,7 +20,7 @@ use super::freed::{Freed, freed};
 
 type Read<T> = Result<T, ViewError>;
 
-/// The placeholder that a rule for untagged images has instead of a tag pattern. It matches no tag.
+/// A rule for untagged images has this placeholder instead of a tag pattern. The placeholder matches no tag.
 pub const UNTAGGED: &str = "(untagged)";
 
 metadata::plain_kind! {
@@ -193,8 +193,9 @@ pub(super) fn covers(rule: &Stored<RetentionRule>, tag: &Tag) -> bool {
     glob_matches(policy::patterns(&rule.name).1, tag.as_str())
 }
 
-/// Returns whose rules apply to a tag: the administrators' or the owners'. If an administrator's rule covers the tag,
-/// owners' rules are ignored. Owners could otherwise weaken that rule by keeping or deleting more tags.
+/// Returns whether the administrators' rules or the owners' rules apply to a tag. If an administrator's rule covers the
+/// tag, owners' rules are ignored. Owners could otherwise undermine the administrator's rule by keeping or deleting
+/// more tags.
 pub(super) fn deleter_of(rules: &[Stored<RetentionRule>], tag: &Tag) -> Deleter {
     Deleter::retention(
         rules
@@ -208,7 +209,8 @@ pub(super) fn is_deciding(rule: &Stored<RetentionRule>, tag: &Tag, deleter: Dele
     Deleter::retention(!rule.body.by_owner) == deleter && covers(rule, tag)
 }
 
-/// Decides whether to keep or delete each tag of one repository. The tags must be passed in newest first.
+/// Decides whether to keep or delete each tag of one repository. The caller must pass the tags in order from newest to
+/// oldest.
 struct Judge<'a> {
     view: &'a dyn MetadataView,
     name: &'a RepositoryName,
@@ -216,8 +218,9 @@ struct Judge<'a> {
     reasons: &'a Reasons<'a>,
     times: Times,
     ranks: Vec<Ranking>,
-    /// A cache of the image sets that protect each manifest: one against owners' rules, and one against administrators'
-    /// rules. The lookup is slow if many indexes list the manifest, and many tags may point to the same manifest.
+    /// For each manifest, caches an image set that protects it from owners' rules, and an image set that protects it
+    /// from administrators' rules. The lookup is slow if many indexes list the manifest, and many tags may point to the
+    /// same manifest.
     sets: HashMap<Digest, [Option<Reason>; 2]>,
 }
 
@@ -309,7 +312,8 @@ impl Judge<'_> {
         })
     }
 
-    /// Keeps the images that an image set lists by digest out of the plan's deletions. Their tags may still be deleted.
+    /// If an image set lists an image by digest, removes that image from the plan's deletions. The image's tags may
+    /// still be deleted.
     fn leave_kept_images(&mut self, plan: &mut Plan) -> Read<()> {
         if !self.reasons.has_sets() {
             return Ok(());
@@ -377,8 +381,8 @@ pub(super) fn decide_among(
     Ok(Plan { rules, ..plan })
 }
 
-/// Returns the rule that applies to untagged images. Administrators' rules take precedence over owners' rules, and
-/// among equals the longest period wins.
+/// Returns the rule that applies to untagged images. Administrators' rules take precedence over owners' rules. If
+/// several rules have the same precedence, the rule with the longest period wins.
 pub(super) fn untagged_rule(rules: &[Stored<RetentionRule>]) -> Option<&Stored<RetentionRule>> {
     let all = rules.iter().filter(|rule| rule.body.untagged_ms > 0);
     all.max_by_key(|rule| (!rule.body.by_owner, rule.body.untagged_ms))

@@ -18,15 +18,15 @@ use super::results::own_result;
 use crate::class::Class;
 use crate::{Policies, Pull};
 
-/// The interval between passes. If a rule has a shorter interval, that one is used.
+/// The interval between passes. If a scan rule has a shorter interval, the rule's interval is used instead.
 const PASS_INTERVAL_MS: u64 = 300_000;
-/// While unscanned images are queued, the time between the starts of two passes is at least this many times the duration
-/// of the last pass.
+/// While unscanned images are queued, passes are spaced further apart. The time between the starts of two passes is
+/// then at least the duration of the last pass multiplied by this factor.
 const PASS_REST: u32 = 10;
 /// The number of manifests that one step of a pass examines.
 const STEP: usize = 64;
-/// How long a pass may run before it pauses for a batch of scans. Most passes end within this time. A shorter time would
-/// make a long pass wait for many batches, during which the backlog is unknown.
+/// How long a pass may run before it pauses to let a batch of scans run. Most passes end within this time. With a
+/// shorter time, a long pass would pause for many batches, and the size of the backlog is unknown until the pass ends.
 const PASS_SLICE: Duration = Duration::from_secs(20);
 /// The maximum number of due images in each queue. A full queue takes about 15 MiB of memory. If more images are
 /// due, the next pass begins as soon as the queue is empty. Each pass reads every due image again, so a small limit

@@ -1,5 +1,5 @@
-//! Vulnerability scans. Rules use only the results that the scanner wrote to the replicated state. The reports that it
-//! attaches to images are for other tools.
+//! Runs vulnerability scans. Scan rules use only the results that the scanner has written to the replicated state. The
+//! scanner also attaches reports to images, but those reports are only for other tools.
 
 mod due;
 mod overview;
@@ -40,8 +40,8 @@ type Read<T> = std::result::Result<T, ViewError>;
 /// The name of each [`Severity`], indexed by its numeric value.
 pub const SEVERITIES: [&str; 5] = ["unknown", "low", "medium", "high", "critical"];
 const AFFECTED_PAGE: usize = 500;
-/// The age at which a vulnerability database counts as outdated. It allows for air-gapped sites that import the
-/// database once a week.
+/// The age at which a vulnerability database counts as outdated. This age is long enough for air-gapped sites that
+/// import the database once a week.
 const STALE_DATABASE_MS: u64 = 14 * DAY_MS;
 const DAY_MS: u64 = 86_400_000;
 
@@ -270,9 +270,9 @@ pub fn affected(
     affected_at(view, id, after, u64::MAX, is_visible)
 }
 
-/// Returns a page of the stored images with a finding whose vulnerability ID, package or source package is `id`. Images whose list
-/// of findings was truncated are included too, because they may be affected. Only repositories that pass `is_visible`
-/// are searched.
+/// Returns a page of the stored images that have a finding for `id`, which may be a vulnerability ID, a package or a
+/// source package. If an image's list of findings was truncated, the image is included too, because it may be affected.
+/// Only repositories that pass `is_visible` are searched.
 pub fn affected_at(
     view: &dyn MetadataView,
     id: &str,

@@ -12,7 +12,8 @@ use super::results::{lender, own_result};
 use super::{DAY_MS, Requests, result, show};
 use crate::Policies;
 
-/// The time after which a failed scan is tried again. It doubles with each failure that the image itself caused.
+/// The delay before a failed scan is retried. The delay doubles with each failure that was caused by the image rather
+/// than by the scanner.
 const RETRY_MS: u64 = 300_000;
 /// The longest time between retries under a rule that has no interval.
 const RETRY_MAX_MS: u64 = DAY_MS;
@@ -87,8 +88,8 @@ impl Policies {
 
     /// Returns true if a scan of this image, or of a platform of this index, is queued, running or due.
     ///
-    /// Call this before checking the image against the rules. In the opposite order, a scan that ends between the two
-    /// calls would make an outdated result look final.
+    /// Call this method before checking the image against the rules. If the rules were checked first, a scan could end
+    /// between the two calls, and the outdated result would then look final.
     pub async fn awaits_scan(&self, repository: &RepositoryName, digest: Digest) -> Result<bool> {
         for image in self.images(repository, digest).await? {
             if self.pending(repository, &image)?.is_some() {
@@ -134,8 +135,8 @@ impl Policies {
         verdict: &mut ImageVerdict,
     ) -> Result<()> {
         let names = Vec::from_iter(queued.iter().map(Digest::to_string));
-        // The response lists only the first platforms of a large index. Make sure that it includes a queued one, so
-        // that the client keeps waiting.
+        // The response lists only the first platforms of a large index. Make sure that the response includes a platform
+        // whose scan is queued, so that the client keeps waiting.
         if let Some(hidden) = queued.first()
             && !verdict.scans.iter().any(|one| names.contains(&one.digest))
         {

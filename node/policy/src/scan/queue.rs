@@ -1,4 +1,4 @@
-//! Decides which image to scan next: first those that somebody waits for, then new ones, and then the most overdue
+//! Decides which image to scan next. Requested scans come first, then newly pushed images, and then the most overdue
 //! rescans. Rescans also get a fixed share of the scans, so that requests and pushes cannot starve them.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -23,7 +23,7 @@ pub(super) const BATCH: usize = 64;
 pub(super) struct Queue {
     /// The cursor of the last event that was handled. If `None`, only future events are handled.
     events: Option<u64>,
-    /// The images that the handled events have added, oldest first.
+    /// The newly pushed images that were found in the events so far, oldest first.
     pushed: VecDeque<Image>,
     pub(super) due: DueImages,
     /// The number of scans since rescans last had their turn.
@@ -84,8 +84,9 @@ impl Policies {
         self.next_rescan(&mut queue.due).await
     }
 
-    /// Returns the image of the oldest request. It reads all requests, because they are stored by digest and a limit
-    /// would let new requests with lower digests starve an old one. That costs far less than the scan that follows.
+    /// Returns the image of the oldest scan request. This method reads all requests, because they are sorted by digest.
+    /// If it read only the first few, new requests with lower digests could starve an old request. Reading all requests
+    /// costs far less than the scan that follows.
     async fn next_requested(&self, taken: &BTreeSet<Image>) -> Result<Option<Image>> {
         let taken = taken.clone();
         let oldest = move |view: &dyn MetadataView| {

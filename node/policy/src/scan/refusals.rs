@@ -1,4 +1,5 @@
-//! Writes an event when a scan or an expired allowance makes a rule refuse tags that could be pulled until then.
+//! Writes an event when a scan rule starts to refuse pulls of tags, either because of a new scan result or because the
+//! allowance for a vulnerability has expired.
 //!
 //! Each event is written before the scan result or the job's progress is stored. A leader change can therefore duplicate
 //! an event, but cannot lose it.
@@ -30,8 +31,9 @@ use crate::{Policies, Rules};
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of tags that one event names.
 const TAGS_MAX: usize = 20;
-/// The maximum number of images in one repository that get an event when allowances expire. One more event counts the rest,
-/// so that an allowance cannot push all other events out of the audit log.
+/// When the allowance for a vulnerability expires, at most this many images in one repository get their own event. One
+/// further event gives the total number of images. This limit keeps an expired allowance from pushing all other events
+/// out of the audit log.
 const IMAGES_MAX: usize = 100;
 const PAGE: usize = 1000;
 
@@ -39,7 +41,8 @@ metadata::plain_kind! {
     Expiry(ScanExpiry) = "scan-expiry", const IS_BOOKKEEPING: bool = true;
 }
 
-/// What the job that looks for expired allowances remembers from its last run, so that most runs need not read the rules.
+/// The state that the job which looks for expired allowances keeps between runs. With this state, most runs need not
+/// read the rules.
 #[derive(Clone, Copy)]
 pub(super) struct LastCheck {
     rules_revision: LogIndex,
@@ -58,9 +61,9 @@ fn reason(rules: &Rules, result: &ScanResult, now_ms: u64) -> Option<String> {
     })
 }
 
-/// Returns true if the image's result has expired since the last scan attempt, because its rescans keep failing, and the
-/// rules have no other reason to refuse the image. Nothing runs at the moment when a result expires, so the next failed
-/// attempt writes the event.
+/// Checks why the rules refuse an image. Returns true if the only reason is that its scan result has expired since the
+/// last scan attempt, which happens when rescans keep failing. No job runs at the moment when a result expires, so the
+/// next failed attempt writes the event.
 fn has_lapsed(rules: &Rules, old: &ScanResult, now_ms: u64) -> bool {
     let without_failure = || ScanResult {
         error: String::new(),
@@ -81,7 +84,7 @@ fn ordinary_tags(
     Ok(tags)
 }
 
-/// Returns the image and the indexes that contain it, each with its tags. Untagged ones are left out.
+/// Returns the image and the indexes that contain it, each with its tags. Manifests without tags are left out.
 fn tagged_above(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -126,8 +129,9 @@ impl Policies {
         local.propose(Command::RecordEvent(event)).await.map(drop)
     }
 
-    /// Writes an event for each tagged image that can no longer be pulled because of the result `new`. Call it before
-    /// that result is stored. If the scan succeeded, this includes the other repositories that borrow the result.
+    /// Writes an event for each tagged image that can no longer be pulled because of the scan result `new`. Call this
+    /// method before storing that result. If the scan succeeded, events are also written for the other repositories
+    /// that use the same result.
     pub(super) async fn announce_result(
         &self,
         scanned_in: &RepositoryName,
@@ -160,8 +164,9 @@ impl Policies {
                 continue;
             }
             for (digest, tags) in self.local.look(|view| tagged_above(view, name, image))? {
-                // Another platform, a block or a signature rule may refuse the tags already. If that cannot be
-                // determined, a needless event does less harm than a missing one.
+                // Skip the event if the tags are already refused because of another platform, a block or a signature
+                // rule. If that check fails, write the event anyway, because a needless event does less harm than a
+                // missing event.
                 let refusal = self
                     .refusal_of(name, &Reference::Digest(digest), digest)
                     .await;
@@ -188,7 +193,8 @@ impl Policies {
         }
     }
 
-    /// Writes the events for the allowances that have expired since the last run, on this leader or an earlier one.
+    /// Writes the events for the allowances that have expired since this job last ran, whether it ran on this leader or
+    /// on an earlier leader.
     pub(super) async fn announce_expiries(&self, last: &mut Option<LastCheck>) -> Result<()> {
         let (revision, now_ms) = (self.local.look(resource::revision)?, self.clock.unix_ms());
         if let Some(last) = last
@@ -203,7 +209,7 @@ impl Policies {
         let handled = self
             .local
             .look(|view| resource::get::<Expiry>(view, SINGLETON))?;
-        // A stored time in the future comes from a wrong clock.
+        // Ignore a stored time that is in the future, because it comes from a wrong clock.
         let handled_ms = handled
             .map(|stored| stored.body.handled_unix_ms)
             .filter(|ms| *ms <= now_ms);

@@ -208,8 +208,8 @@ fn findings(report: &[u8]) -> Result<ScanResult, String> {
             result.omitted.get_or_insert(finding.severity);
         }
     }
-    // Source packages and descriptions use only the space that the findings leave, because dropping a finding for lack of
-    // space can block pulls of the image.
+    // Add source packages and descriptions only if there is space left after all findings are stored. Findings come
+    // first, because pulls of the image can be blocked if a finding is dropped for lack of space.
     for finding in result
         .findings
         .iter_mut()

@@ -94,7 +94,8 @@ pub(super) fn own_result(
     own.map(|own| Ok(with_status(view, own)?.body)).transpose()
 }
 
-/// Returns true if the findings of `result` are stored already, and the cluster can store its status separately.
+/// Returns true if only the scan's status needs to be written. That is the case if the same findings are already
+/// stored, and the active feature level allows storing the status in a separate record.
 pub(super) fn is_unchanged(view: &dyn MetadataView, key: &str, result: &ScanResult) -> Read<bool> {
     let stored = resource::get::<ScanResults>(view, key)?.map(|stored| stored.body);
     let is_same = stored.is_some_and(|stored| {
@@ -158,8 +159,8 @@ pub(super) fn result(
     Ok(stored.map(|stored| stored.body).unwrap_or_default())
 }
 
-/// Returns the finding counts from the image's own scan result. If there is none, uses the newest successful scan of
-/// the same digest among the first `LENDERS_MAX` results from other repositories.
+/// Returns the finding counts from the image's own scan result. If the image has no result in this repository, it looks
+/// at the first `LENDERS_MAX` results for the same digest in other repositories, and uses the newest successful scan.
 pub fn counts_of(
     view: &dyn MetadataView,
     name: &RepositoryName,

@@ -15,8 +15,8 @@ use super::results::own_result;
 use super::{DAY_MS, Database, Read, Requests, result};
 use crate::Policies;
 
-/// If a scan ended less than this long ago, a release uses its outcome, even a failure, and does not request another
-/// scan. Otherwise the release would repeat a failing scan forever.
+/// If a scan ended less than this long ago, a release uses the scan's outcome, even if the scan failed, and does not
+/// request another scan. Otherwise the release would repeat a failing scan forever.
 const RECENT_MS: u64 = 60_000;
 
 /// The progress of the scans that a release needs.
@@ -55,8 +55,9 @@ impl Policies {
         )
     }
 
-    /// Returns true if the result that `repository` uses for one platform is overdue under its rules, or is borrowed from
-    /// a scan with an older database. Returns `None` if there is no result.
+    /// Returns true if the scan result that `repository` uses for one platform image is stale. A result is stale if a
+    /// rescan is overdue under the repository's rules, or if the result is borrowed from another repository and was
+    /// made with an older database. Returns `None` if there is no result.
     fn is_stale(&self, repository: &RepositoryName, image: &Digest) -> Result<Option<bool>> {
         let interval_ms = shortest_interval_ms(&self.rules(repository)?.scans);
         self.local.look(|view| {
@@ -89,8 +90,8 @@ impl Policies {
         Ok(false)
     }
 
-    /// Returns the platforms of the released images whose result is stale or missing, by the repository in which to scan
-    /// them.
+    /// Returns the platform images of a release whose scan result is stale or missing. Each image is keyed by its
+    /// digest and by the repository in which it should be scanned.
     async fn wanted_scans(
         &self,
         released: &[(&RepositoryName, Digest, &RepositoryName)],
@@ -114,7 +115,8 @@ impl Policies {
                         },
                     ))
                 })?;
-                // A scan stores its result before it deletes its request, and counts as pending until then.
+                // A scan stores its result before it deletes its request. Treat the scan as pending until the request
+                // is deleted.
                 if !is_current || one.is_requested {
                     wanted.insert((holder, image), one);
                 }
@@ -123,15 +125,16 @@ impl Policies {
         Ok(wanted)
     }
 
-    /// Requests a scan of each released platform image if the result that its target would use is stale or missing. Each
-    /// item of `released` is a source repository, a digest and a target repository. Call it again until no scan is pending.
+    /// Requests a scan of each platform image of a release, if the scan result that the target repository would use is
+    /// stale or missing. Each item of `released` is a source repository, a digest and a target repository. Call this
+    /// method repeatedly until no scan is pending.
     pub async fn refresh_scans(
         &self,
         released: &[(&RepositoryName, Digest, &RepositoryName)],
     ) -> Result<Refresh> {
         let (wanted, mut refresh) = (self.wanted_scans(released).await?, Refresh::default());
-        // While the release's scans are under way, a failure is not retried however long ago it was. Two slow failures
-        // would otherwise take turns forever.
+        // While any scan for the release is under way, do not retry a failed scan, however long ago it failed.
+        // Otherwise two scans that both fail slowly would be retried in turn forever.
         let is_under_way = wanted.values().any(|one| {
             one.is_requested || one.last.as_ref().is_some_and(|last| self.is_recent(last))
         });
@@ -161,7 +164,8 @@ impl Policies {
         Ok(refresh)
     }
 
-    /// Returns true if the last attempt was a moment ago. The nodes' clocks may differ in either direction.
+    /// Returns true if the last scan attempt was within `RECENT_MS` of the current time. The attempt may appear to be
+    /// in the future, because the nodes' clocks may differ.
     fn is_recent(&self, result: &ScanResult) -> bool {
         self.clock.unix_ms().abs_diff(result.attempted_unix_ms) < RECENT_MS
     }

@@ -116,8 +116,8 @@ impl Trivy {
         }
     }
 
-    /// Returns true if Trivy can scan an empty image. This distinguishes a bad image from a broken scanner or database,
-    /// which Trivy's exit code does not.
+    /// Returns true if Trivy can scan an empty image. After a failed scan, this test shows whether the image is at
+    /// fault, or whether the scanner or its database is broken. Trivy's exit code does not show that difference.
     async fn works(&self) -> bool {
         let probe = async {
             let work = self.work_directory().await?;

@@ -108,8 +108,8 @@ impl Policies {
         Ok(taken)
     }
 
-    /// Returns an error if the last scan of an image that a rule covers has failed, unless the image itself was the cause.
-    /// Such images stay in `failed` until a new scan succeeds or is no longer needed.
+    /// Returns an error if the scanner has failed on an image that a scan rule covers. Failures that the image itself
+    /// caused are ignored. An image stays in `failed` until a new scan succeeds or the image no longer needs a scan.
     fn check_failures(
         &self,
         failed: &mut BTreeSet<Image>,

@@ -44,8 +44,8 @@ fn rank(artifact_type: Option<&MediaType>, annotations: &BTreeMap<String, String
     }
 }
 
-/// Returns the stored referrers that may be signatures, most likely first. Among equals the oldest comes first, so that
-/// later pushes cannot crowd out an existing signature.
+/// Returns the stored referrers that may be signatures, most likely first. Among equally likely referrers, the oldest
+/// comes first, so that later pushes cannot crowd out an existing signature.
 fn stored_referrers(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -92,8 +92,9 @@ impl Policies {
         })
     }
 
-    /// Returns a hash of the signature tags and referrers of the `signable` manifests, to detect when they change.
-    /// Returns `None` if they are at an upstream registry, or are too many to list.
+    /// Returns a hash of the signature tags and referrers of the `signable` manifests, so that the caller can detect a
+    /// change to them. Returns `None` if the tags and referrers are at an upstream registry, or if there are too many
+    /// to list.
     pub(super) fn attachments(
         &self,
         pull: &Pull<'_>,

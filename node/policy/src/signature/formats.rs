@@ -97,7 +97,8 @@ fn jws(_: &Descriptor, envelope: &[u8], digest: &Digest, keys: &TrustedKeys) -> 
     let header = json(&part("protected")?).filter(|header| {
         header["cty"] == NOTARY_PAYLOAD && header[NOTARY_SCHEME] == "notary.x509"
     })?;
-    // Reject any other critical header, because it would require a Notation verification plug-in.
+    // Reject the signature if it has a critical header other than the expiry and the signing scheme. Such a header
+    // would require a Notation verification plug-in.
     let is_understood = header["crit"]
         .as_array()?
         .iter()

@@ -19,8 +19,8 @@ pub use formats::check_any;
 const READS_MAX: usize = 1000;
 const UPSTREAM_READS_MAX: usize = 128;
 const ENVELOPE_MAX_BYTES: usize = 256 << 10;
-/// How long an image is cached as unsigned. The entry must expire even if no signature is added, because a
-/// certificate's validity period may begin.
+/// How long an image is cached as unsigned. The cache entry must expire even if no signature is added, because an
+/// existing signature becomes valid when its certificate's validity period begins.
 const UNSIGNED_MS: u64 = 60_000;
 
 metadata::plain_kind! {
