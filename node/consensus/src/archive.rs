@@ -27,8 +27,8 @@ use crate::restore::FROM_BUCKET;
 use crate::snapshot::{self, Exported};
 use crate::state_machine::apply_commands;
 
-/// The number of log indexes that a restore skips. The old cluster may have handed out indexes that never reached the
-/// archive, as ticket IDs or revisions, and these must not be reused.
+/// The number of log indexes that a restore skips. The old cluster may have used log indexes as ticket IDs or revisions
+/// although their entries never reached the archive. The restored cluster must not reuse those indexes.
 const SKIPPED_INDEXES: u64 = 1 << 24;
 
 /// Returns true if `command` is a client's change to manifests or tags. Only these commands wait for the archive, so
@@ -113,8 +113,8 @@ impl RaftNode {
         Ok(outcome)
     }
 
-    /// Returns a batch of limited size of the applied entries after `index`, or `None` if they have been purged. Blank
-    /// and membership entries are returned as empty bytes.
+    /// Returns the next batch of applied entries after `index`, or `None` if those entries have been purged. The size
+    /// of a batch is limited. Blank and membership entries are returned as empty bytes.
     pub async fn entries_after(&self, index: LogIndex) -> io::Result<Option<Vec<Bytes>>> {
         let (log, range) = (self.log.clone(), index.0 + 1..self.applied().0 + 1);
         if range.is_empty() {

@@ -16,7 +16,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout of the linearizable read that tests whether the node has caught up. After a timeout, the node retries
 /// with a newer read index.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long after an outage a node may catch up before it is reported as lagging. This is enough for most outages.
+/// After an outage, a node has this long to catch up before it is reported as lagging. This time is enough after most
+/// outages.
 const CATCH_UP_GRACE: Duration = Duration::from_secs(1);
 /// A node counts as stalled when it lags by this much time. This is longer than a large entry takes to apply, and well
 /// below Docker's 15-second timeout for token requests.
@@ -25,8 +26,8 @@ pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(5);
 /// node would look as if it were still catching up.
 pub(crate) const STUCK_AFTER: Duration = Duration::from_secs(60);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
-/// The maximum number of read indexes kept for measuring lag, which covers at least five minutes. A node that is
-/// further behind drops the newer samples, and so underestimates its lag later.
+/// The maximum number of read indexes that are kept as samples for measuring lag. This many samples cover at least five
+/// minutes. A node that is further behind drops the newer samples, and so underestimates its lag later.
 const SAMPLES_MAX: usize = 1200;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,8 +48,8 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Creates the tracker. An edge starts as if it had just had an outage, because it may have been restarted during a
-    /// long catch-up, and it must serve requests before it is up to date.
+    /// Creates the tracker. An edge starts in the stage `AfterOutage`, so that it can serve requests before it is up to
+    /// date. The edge needs this because it may have been restarted in the middle of a long catch-up.
     pub(crate) fn new(profile: &NodeProfile) -> Mutex<Progress> {
         let is_edge = profile.blobs == BlobDuty::Cache;
         Mutex::new(Progress {
@@ -72,8 +73,8 @@ impl Progress {
         }
     }
 
-    /// Forgets the last outage if the state machine has hung since. `until` is the time when the hang ended. A node may
-    /// serve stale reads while it catches up after an outage, but not after a hang.
+    /// Leaves the stage `AfterOutage` if the state machine has hung since the outage. `until` is the time when the hang
+    /// ended. A node may serve stale reads while it catches up after an outage, but not after a hang.
     fn note_stuck(&mut self, until: Option<Instant>) {
         if matches!(self.stage, Stage::AfterOutage(since) if Some(since) <= until) {
             self.stage = Stage::Starting;

@@ -4,9 +4,10 @@
 //! are reverted to disk snapshots, they elect a leader that lacks committed entries, and openraft would assume that the
 //! third node's applied entries match the leader's.
 //!
-//! Before Raft sees an append request, this module compares its log IDs, any resent entries and its checksum with what
-//! this node has applied. The checks take constant time unless entries are resent. For a snapshot, it compares the log
-//! ID and the gaps recorded in the snapshot's history.
+//! Before Raft sees an append request, this module compares the request's log IDs, its checksum and any resent entries
+//! with the entries that this node has applied. The checks take constant time unless entries are resent. For a
+//! snapshot, the module compares the snapshot's log ID, and the checksums that its history records around gaps such as
+//! elections.
 
 use std::collections::VecDeque;
 use std::io;
@@ -39,14 +40,16 @@ struct Known {
     applied: Option<LogId>,
     /// The checksums of the most recently applied commands, in log order.
     checksums: VecDeque<Checksum>,
-    /// A checksum received from the leader, to be compared once this node has applied its index.
+    /// A checksum that was received from the leader. It is compared with this node's checksum once this node has
+    /// applied the same log index.
     expected: Option<Checksum>,
     is_forgotten: bool,
 }
 
 impl Known {
-    /// Returns whether this node has the same checksum at that index, or `None` if it has not applied the index yet. A
-    /// checksum that is too old to compare counts as equal, since a later checksum will reveal any difference.
+    /// Returns whether this node's checksum at the log index of `theirs` equals `theirs`, or `None` if this node has
+    /// not applied that index yet. A checksum that is too old to compare counts as equal, since a later checksum will
+    /// reveal any difference.
     fn has(&self, theirs: Checksum) -> Option<bool> {
         self.applied
             .filter(|applied| applied.index >= theirs.index)?;
@@ -93,8 +96,8 @@ impl History {
 
     fn compare_with(&self, known: &mut Known, theirs: Checksum) {
         match known.has(theirs) {
-            // Keep the oldest pending checksum. If each new checksum replaced it, a node that always lags would never
-            // compare any.
+            // Keep the oldest checksum that is waiting to be compared. If each new checksum replaced the waiting
+            // checksum, a node that always lags would never get to compare one.
             None => known.expected = known.expected.or(Some(theirs)),
             Some(true) => {}
             Some(false) => self.diverge(theirs.index),
@@ -153,9 +156,9 @@ impl RaftNode {
         let applied = self.history.known().applied;
         if let Some(applied) = applied
             && let Some(index) = self.first_conflict(applied, request)?
-            // Ignore conflicts with a deposed leader, whose entries a newer leader may have replaced. The saved vote
-            // shows whether there is a newer leader, because the vote is saved before that leader's entries are
-            // applied.
+            // Ignore conflicts with a deposed leader, because a newer leader may have replaced its entries. The saved
+            // vote shows whether there is a newer leader, because a leader's vote is saved before any of its entries
+            // are applied.
             && self.log.saved_vote()?.is_none_or(|vote| vote.leader_id <= request.vote.leader_id)
         {
             self.history.diverge(index);

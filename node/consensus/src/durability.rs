@@ -1,8 +1,8 @@
 //! Maintains the cluster's target number of copies per blob (R), and the number of copies required to acknowledge a
 //! push (W).
 //!
-//! The leader raises both to match its own configuration, but lowers them only as far as every voter's configuration
-//! allows. Otherwise electing one misconfigured node would delete copies throughout the cluster.
+//! The leader raises both numbers to match its own configuration, but lowers them only as far as every voter's
+//! configuration allows. Otherwise electing one misconfigured node would delete copies throughout the cluster.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -36,8 +36,8 @@ fn least_copies(topology: &Topology) -> u32 {
         u32::try_from(topology.nodes.values().filter(is_counted).count()).unwrap_or(u32::MAX)
     };
     if topology.spans_regions() || topology.spans(DomainKind::Zone) {
-        // Spreading the voters over regions or zones may reduce their number, or replace a voter that stores blobs with
-        // a witness. That must not lower the number of copies.
+        // Spreading the voters over regions or zones may reduce the number of voters, or may replace a voter that
+        // stores blobs with a witness. Neither change may lower the number of copies.
         let justified = count(|node| node.profile.blobs != BlobDuty::Cache).div_ceil(2);
         count(|node| node.holds()).min(topology.copies.min(justified).max(3))
     } else {
@@ -53,9 +53,9 @@ impl Voters {
 
     /// Returns `(copies, write_copies)` for `settings`.
     ///
-    /// Unless weak durability is allowed, both are raised to one more than the number of voter failures that Raft
-    /// tolerates (protocols.md section 0). That minimum is capped at the number of voters that store blobs, which
-    /// excludes witnesses.
+    /// Unless weak durability is allowed, both numbers are at least F + 1, where F is the number of voter failures that
+    /// Raft tolerates (protocols.md section 0). That minimum is capped at the number of voters that store blobs.
+    /// Witnesses store no blobs.
     fn wanted(self, settings: ReplicationSettings) -> (u32, u32) {
         let write_copies = match settings.write_copies {
             configured @ 1.. if settings.allow_weak_durability => configured,
@@ -70,8 +70,9 @@ impl Voters {
 
     /// Returns the `(copies, write_copies)` that the leader should set, given the other voters' settings.
     ///
-    /// If any voter's settings are unknown, `copies` is not lowered, since that would delete copies. A majority can
-    /// still lower `write_copies`, because operators need to do that precisely when a voter is down.
+    /// If any voter's settings are unknown, `copies` is not lowered, since that would delete copies. `write_copies` can
+    /// still be lowered if the settings of a majority are known, because operators need to lower it precisely when a
+    /// voter is down.
     fn agreed(
         self,
         current: (u32, u32),

@@ -1,10 +1,11 @@
-//! Withholds the vote of a node that started from a copy of its data directory that may be out of date.
+//! Keeps a node from voting if it was started from a copy of its data directory, because the copy may be out of date.
 //!
-//! Such a node may have forgotten entries that it acknowledged. A majority of old copies could elect a leader that lacks
-//! those entries, although another voter still has them. So the node neither votes nor campaigns until a leader has
-//! brought it up to date, or until every voter has said where its log ends. In the second case it votes only for a
-//! candidate that has the newest log. A sole voter does not wait, so `argosy recover` ends the wait by making the node
-//! the only voter.
+//! Such a node may have forgotten entries that it acknowledged. If a majority of the voters started from old copies,
+//! they could elect a leader that lacks those entries, although another voter still has them.
+//!
+//! The node therefore neither votes nor campaigns until a leader has brought it up to date, or until every voter has
+//! reported the end of its log. In the second case, the node votes only for a candidate that has the newest log. A sole
+//! voter does not wait, so `argosy recover` ends the wait by making the node the only voter.
 
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ pub(crate) enum Ballot {
     Any,
     /// The node votes for nobody, because these voters have not said where their logs end.
     Withheld(Vec<NodeId>),
-    /// The node votes only for a candidate whose log reaches this entry. It is the newest entry in any voter's log.
+    /// The node votes only for a candidate whose log reaches this entry, which is the newest entry in any voter's log.
     Reaching(Option<LogId>),
 }
 

@@ -23,8 +23,8 @@ pub(crate) struct QuorumContact {
     last: Mutex<Option<Instant>>,
     /// The last time that a peer reported being in contact with a quorum.
     reported: Mutex<Option<Instant>>,
-    /// The times of the first and the latest of consecutive failed read index requests. A failure only counts if the
-    /// leader's messages were still arriving.
+    /// The start and the end of the current series of failed read index requests. A failure only counts if the leader's
+    /// messages were still arriving at the time.
     failed_reads: Mutex<Option<(Instant, Instant)>>,
     /// Raft's metrics. They are set later, because Raft's network layer needs this struct before Raft can be created.
     metrics: OnceLock<WatchReceiverOf<TypeConfig, Metrics>>,

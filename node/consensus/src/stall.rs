@@ -16,8 +16,8 @@ use crate::network::peers::Lane;
 use crate::node::RaftNode;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long another voter must be ahead before a stalled leader transfers leadership. A large entry delays every node,
-/// and they finish it at slightly different times.
+/// A stalled leader transfers leadership once another voter has been ahead of it for this long. The delay is needed
+/// because a large entry slows down every node, and the nodes finish applying it at slightly different times.
 const OVERTAKEN_FOR: Duration = Duration::from_secs(4);
 
 /// Tracks the batch of entries that is being applied. All clones share the same data.
@@ -27,7 +27,7 @@ pub(crate) struct Applying(Arc<Mutex<Batches>>);
 #[derive(Default)]
 struct Batches {
     current: Option<Work>,
-    /// The time at which the most recent batch that took at least [`STUCK_AFTER`] finished.
+    /// The time at which the last hang ended. A hang is a batch that took at least [`STUCK_AFTER`] to apply.
     stuck_until: Option<Instant>,
 }
 

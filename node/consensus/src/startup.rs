@@ -16,8 +16,8 @@ use crate::options::RaftOptions;
 use crate::state_machine::StateMachine;
 use crate::types::Raft;
 
-/// Creates the peer table with the disk IDs and the cluster ID from the stored state. They are needed now, because RPCs
-/// begin before this node has joined the cluster.
+/// Creates the peer table with the disk IDs and the cluster ID from the stored state. These IDs are needed at startup,
+/// because RPCs begin before this node has joined the cluster.
 pub(crate) fn known_peers(
     options: &RaftOptions,
     state: &dyn StateStore,

@@ -1,5 +1,5 @@
-//! Tracks nodes that contact this node as if they were members, but are not. Either this cluster has lost their
-//! registration, or they belong to another cluster.
+//! Tracks nodes that are not members of this cluster, but contact this node as if they were. Either this cluster has
+//! lost their registration, or they belong to another cluster.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -101,8 +101,8 @@ impl RaftNode {
                     && !facts::is_removed(&*self.state, node)?,
             )
         };
-        // Skip the check while this node is still waiting to be added, because it knows no members yet. Its read
-        // barrier would only delay the response to a caller that may be far away.
+        // Skip the check while this node is still waiting to be added to the cluster, because it knows no members yet.
+        // The check's read barrier would only delay the response to a caller that may be far away.
         let is_forgotten = caller.is_registered
             && self.has_joined()
             && self.has_record(self.options.node)

@@ -1,5 +1,5 @@
 //! Batches concurrent callers into rounds that share one read index request. A caller cannot use a request that was
-//! sent before it arrived, so on a high-latency link several rounds run at once.
+//! sent before the caller arrived, so on a high-latency link several rounds run at once.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{CALLERS, ROUNDS_AT_ONCE};
 
-/// The minimum time between the starts of two overlapping rounds. If the round-trip time is shorter, it is cheaper to
-/// wait and batch more callers.
+/// The minimum time between the starts of two overlapping rounds. If the round-trip time is shorter than this, it is
+/// cheaper to wait for the running round and batch more callers into the next round.
 const GAP_MIN: Duration = Duration::from_millis(10);
 
 /// Answers the `waiting` callers in batches, with one call of `ask` per batch. Each call borrows an element of `idle`,

@@ -14,16 +14,16 @@ use super::peers::Lane;
 use super::pipeline::Call;
 use crate::types::TypeConfig;
 
-/// The longest interval between heartbeats to an edge. It is a quarter of the time after which an edge with the default
-/// timeouts considers the quorum lost (protocols.md, rule 10.9).
+/// The longest interval between heartbeats to an edge. With the default timeouts, an edge considers the quorum lost
+/// after four times this interval (protocols.md, rule 10.9).
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_millis(450);
 const HEARTBEATS_PER_INTERVAL: u32 = 3;
 
-/// The maximum number of recently started snapshot transfers to edges. These transfers compete with pushes for the
-/// leader's CPU and bandwidth.
+/// The maximum number of concurrent snapshot transfers to edges, counting only transfers that began less than `TURN`
+/// ago. These transfers compete with pushes for the leader's CPU and bandwidth.
 const FAST_SNAPSHOTS: usize = 4;
 /// After this time, a transfer no longer counts against `FAST_SNAPSHOTS`. Such a slow transfer is limited by the edge's
-/// own link, so another may start.
+/// own link rather than by the leader, so another transfer may start.
 const TURN: Duration = Duration::from_secs(30);
 /// The maximum number of concurrent snapshot transfers to edges. Each transfer uses a thread and a few MiB of buffers.
 const SNAPSHOTS_MAX: usize = 32;
@@ -32,8 +32,8 @@ const SNAPSHOTS_MAX: usize = 32;
 #[derive(Default)]
 pub(super) struct Heartbeats {
     sent_at: Option<Instant>,
-    /// True if the last heartbeat succeeded, so that the next may use the stream. Otherwise a unary call is used,
-    /// because every version supports it and only a unary call can fence a node.
+    /// True if the last heartbeat succeeded, in which case the next heartbeat may use the stream. Otherwise the next
+    /// heartbeat is a unary call, because every version supports unary calls, and only a unary call can fence a node.
     has_responded: bool,
     stream: Option<Call>,
 }

@@ -22,8 +22,8 @@ use crate::types::TypeConfig;
 
 const COMMIT_DELAY: Duration = Duration::from_millis(20);
 const LEARNER_INTERVAL: Duration = Duration::from_millis(50);
-/// For this long after a peer's request, appends to that peer are not delayed, so that it learns of the resulting
-/// commit at once.
+/// After a peer has sent a read or a proposal, appends to that peer are not delayed for this long, so that the peer
+/// learns of the resulting commit at once.
 const WAITING_FOR: Duration = Duration::from_millis(100);
 /// A batch of this size means that the learner is lagging, so the next batch is sent without delay.
 const BACKLOG_ENTRIES: usize = 32;
@@ -73,8 +73,8 @@ struct Pace<S, F> {
     waiting: Arc<Waiting>,
     node: NodeId,
     is_voter: F,
-    /// The earliest time for the next append. It is `None` before the first append, which finds the end of the peer's
-    /// log and is never delayed.
+    /// The earliest time for the next append. It is `None` before the first append. The first append is never delayed,
+    /// because it finds the end of the peer's log.
     next_at: Option<Instant>,
 }
 

@@ -199,7 +199,8 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
         };
         let InFlight { sent, at, .. } = self.in_flight.pop_front()?;
         let shortest = self.shortest_round_trip.unwrap_or(Duration::MAX);
-        // Keep the estimate at no less than 1/32 of the latest sample, so that it rises when the link's latency does.
+        // Keep the estimate of the round-trip time at no less than 1/32 of the latest sample, so that the estimate
+        // rises if the link becomes slower.
         self.shortest_round_trip = Some(shortest.min(at.age()).max(at.age() / 32));
         Some(self.connection.conclude(&sent, response))
     }

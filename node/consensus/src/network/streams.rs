@@ -23,9 +23,9 @@ impl Service {
         call: Request<Streaming<wire::AppendRequest>>,
     ) -> Responses<wire::AppendResponse> {
         let (service, bearer) = (self.clone(), Service::bearer(&call));
-        // For each request passed to Raft, this channel carries how long ago a quorum acknowledged the sender. If a
-        // request is refused, the error is the last item. The channel can be unbounded because Raft limits the number
-        // of pending requests.
+        // This channel carries one item for each request that is passed to Raft: the time since a quorum last
+        // acknowledged the request's sender. If a request is refused, its error is the last item. The channel can be
+        // unbounded because Raft limits the number of pending requests.
         let (notes, mut noted) = mpsc::unbounded_channel();
         let accepted = self.requests(call).scan((), move |(), request| {
             let accepted = request.and_then(|request| service.accept_append(request, bearer));
