@@ -44,8 +44,8 @@ pub fn directory_of(url: &str) -> Option<&str> {
     }
 }
 
-/// Refuses an object store URL that contains credentials or query parameters, so that they are neither stored nor
-/// repeated in an error of `object_store`.
+/// Refuses an object store URL that contains credentials or query parameters, so that secrets are neither stored nor
+/// repeated in an error message from `object_store`.
 pub fn require_no_login(url: &str) -> Result<(), LoginInUrl> {
     let (_, path) = url.split_once("://").unwrap_or_default();
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));

@@ -18,8 +18,8 @@ pub fn duration(text: &str) -> Result<Duration, DurationError> {
     humantime::parse_duration(&text.trim().to_lowercase()).map_err(|_| DurationError::Malformed)
 }
 
-/// Parses a [`duration`] after which something is deleted or expires. The unit `M` is refused, because other tools read
-/// it as months.
+/// Like [`duration`], but for a period after which something is deleted or expires. The unit `M` is refused, because
+/// other tools read it as months.
 pub fn period(text: &str) -> Result<Duration, DurationError> {
     let parsed = duration(text)?;
     if has_capital_m(text) {
@@ -33,8 +33,8 @@ fn has_capital_m(text: &str) -> bool {
         .any(|unit| unit == "M")
 }
 
-/// Returns a note that says how [`duration`] reads `text`, if the text uses the unit `M`. Other tools read that unit as
-/// months.
+/// If `text` uses the unit `M`, returns a note which explains that [`duration`] reads this unit as minutes. Other tools
+/// read `M` as months.
 pub fn duration_note(text: &str) -> Option<String> {
     let ms = u64::try_from(duration(text).ok()?.as_millis()).ok()?;
     has_capital_m(text).then(|| {

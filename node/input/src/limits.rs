@@ -2,8 +2,8 @@
 
 use serde::de::DeserializeOwned;
 
-/// The limits for one document. Limiting its length is not enough, because a parser allocates memory for every value,
-/// however short.
+/// The limits for one document. Limiting the document's length is not enough, because a parser allocates memory for
+/// every value, however short the value is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The maximum length of the document. It also limits the total length of its strings after YAML aliases are
@@ -15,7 +15,7 @@ pub struct Limits {
     pub key_bytes: usize,
     /// The maximum total number of scalars, lists and tables.
     pub values: usize,
-    /// The maximum number of tables. They have their own limit because each allocates about a kilobyte.
+    /// The maximum number of tables. Tables have their own limit because each table takes about a kilobyte of memory.
     pub tables: usize,
 }
 

@@ -2,8 +2,9 @@
 
 use std::time::UNIX_EPOCH;
 
-/// Parses a point in time into Unix milliseconds. Accepts RFC 3339, a date with an optional time in UTC, a duration
-/// before `now_ms` such as `2h ago`, or `today` or `yesterday` for the start of that day in UTC.
+/// Parses a point in time into Unix milliseconds. The text can be an RFC 3339 timestamp, a date with an optional time
+/// in UTC, or a duration before `now_ms` such as `2h ago`. It can also be `today` or `yesterday`, which mean the start
+/// of that day in UTC.
 pub fn moment(text: &str, now_ms: u64) -> Option<u64> {
     const DAY_MS: u64 = 86_400_000;
     let text = text.trim();

@@ -1,4 +1,4 @@
-//! Makes text safe to show.
+//! Escapes and redacts text, so that it is safe to print.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;

@@ -14,7 +14,7 @@ fn word_end(text: &str) -> usize {
 }
 
 /// Redacts the credentials and query of every URL in `text`. The path is redacted too unless `shows_path` returns true.
-/// That callback receives the text before `://` and the path.
+/// That callback receives two arguments: the text before `://`, and the URL's path.
 fn rewrite_urls(text: &str, shows_path: impl Fn(&str, &str) -> bool) -> String {
     let (mut done, mut rest) = (String::with_capacity(text.len()), text);
     while let Some((before, after)) = rest.split_once("://") {

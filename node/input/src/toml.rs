@@ -1,5 +1,6 @@
-//! Checks TOML against the limits by scanning its tokens. The TOML parser limits nested brackets and dotted keys only
-//! separately, so a document that combines both can overflow the stack.
+//! Checks TOML against the limits by scanning its tokens. The TOML parser has one depth limit for nested brackets and
+//! another for dotted keys, but no limit for their combination. A document that combines both can therefore overflow
+//! the stack.
 
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
@@ -13,8 +14,8 @@ impl Limits {
         // `open` holds the nesting depth at each open bracket. `depth` is the depth of the current value, and `header`
         // is the depth of the last table header.
         let (mut open, mut depth, mut header) = (Vec::new(), 0, 0);
-        // The number of dots and the length of the longest token since the last separator. These tokens form a key, a
-        // table header or a number.
+        // `dots` counts the dots since the last separator, and `longest` is the length of the longest token since that
+        // separator. These tokens form a key, a table header or a number.
         let (mut dots, mut longest) = (0, 0);
         let (mut values, mut tables, mut is_header, mut starts_line) = (0, 0, false, true);
         for token in Source::new(text).lex() {
