@@ -28,7 +28,7 @@ const REPAIR_PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show whether a bucket holds the blobs, and how many are still to move there.
+    /// Show whether blobs are stored in a bucket, and how many blobs still have to be moved there.
     Status,
     /// Move every blob back to the nodes' disks, and wait until the bucket is no longer needed.
     Leave {

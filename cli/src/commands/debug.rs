@@ -17,8 +17,8 @@ use crate::output::{Format, printable};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Collect status, health, jobs, metrics, settings and recent warnings of every node that responds. It needs no
-    /// quorum, and contains no secret.
+    /// Collect status, health, jobs, metrics, settings and recent warnings of every node that responds. The command
+    /// needs no quorum, and the bundle contains no secrets.
     Bundle {
         /// The .tar.gz file to create.
         #[arg(long, value_name = "FILE")]

@@ -38,8 +38,8 @@ pub(crate) enum Command {
         /// The image set to show. Defaults to all sets.
         name: Option<String>,
     },
-    /// Remove an image set, so that it no longer protects its images from deletion. If --prune spared an image only
-    /// because of this set, that image is then deleted.
+    /// Remove an image set, so that it no longer protects its images from deletion. If only this set kept an import or
+    /// a sync rule from pruning an image, that image is then deleted.
     Remove {
         /// Set name.
         name: String,
@@ -139,7 +139,8 @@ fn read_images(endpoints: &Endpoints, input: &Input) -> Result<Images, CommandEr
         ))
     } else if endpoints.review().strict && !images.warnings.is_empty() {
         Err(CommandError::Refused(
-            "nothing was changed, because there are warnings and --strict treats them as errors".to_owned(),
+            "nothing was changed, because there are warnings and --strict treats them as errors"
+                .to_owned(),
         ))
     } else {
         Ok(images)

@@ -130,7 +130,9 @@ fn explain_docker(listed: &Mirrors) {
             let command = format!("clusterctl grant add anonymous pull '{pattern}'");
             remark(
                 "note",
-                &format!("Docker does not log in to a mirror, so allow anonymous pulls with `{command}`"),
+                &format!(
+                    "Docker does not log in to a mirror, so allow anonymous pulls with `{command}`"
+                ),
             );
         }
     }

@@ -13,7 +13,7 @@ pub(crate) struct Arguments {
     /// Only requests for these repositories, such as shop/api or 'shop/*'.
     #[arg(long, value_name = "PATTERN")]
     repository: Option<String>,
-    /// Only requests by this principal, such as ann or 'robot:*'. It also finds their failed logins.
+    /// Only requests by this principal, such as ann or 'robot:*'. The principal's failed logins are included.
     #[arg(long, value_name = "PATTERN")]
     principal: Option<String>,
     /// Only the request with this ID, from the header X-Request-Id or from an error.

@@ -15,7 +15,8 @@ const KIND: &str = "route";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Redirect a network's blob downloads to the nodes of a region. The narrowest network wins.
+    /// Redirect a network's blob downloads to the nodes of a region. If several routes match a client, the route with
+    /// the narrowest network applies.
     Add {
         /// The clients' network, such as 10.4.0.0/16.
         network: String,

@@ -33,7 +33,7 @@ pub(crate) enum Command {
     },
     /// Compare source and destination, with all manifests, referrers and blobs. Exits with 1 if they differ.
     ///
-    /// It copies nothing. Tags that only the destination has do not count, unless the rule would prune them.
+    /// Nothing is copied. Tags that exist only at the destination are ignored, unless the rule would prune them.
     Verify {
         /// Rule name.
         name: String,
@@ -81,7 +81,7 @@ pub(crate) struct Add {
     /// Add this prefix to the repository names at the destination.
     #[arg(long, value_name = "PATH")]
     prefix: Option<String>,
-    /// Run now, and again this long after each run.
+    /// Run the rule now, and repeat it after this interval, counted from the previous run.
     #[arg(long, value_name = "DURATION", value_parser = values::duration_ms)]
     every: Option<u64>,
     /// With --to: push only on `sync run` or with --every, not after each change.
@@ -90,8 +90,8 @@ pub(crate) struct Add {
     /// With --from: pull the existing images, and then each change. The source must be an Argosy registry.
     #[arg(long, conflicts_with = "to")]
     follow: bool,
-    /// With --from: delete the tags and images that this rule copied once the source has deleted them. They stay
-    /// restorable.
+    /// With --from: when the source deletes a tag or image that this rule copied, delete the copy too. It can be
+    /// restored for a limited time.
     #[arg(long, conflicts_with = "to")]
     prune: bool,
     /// Limit the rule's total blob transfer rate, in bytes per second, such as 5MB.

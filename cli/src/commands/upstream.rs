@@ -28,7 +28,7 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct Add {
-    /// Upstream name, and the first part of its repositories' names.
+    /// The upstream's name, which is also the prefix of its repositories' names.
     name: String,
     /// The registry, such as docker.io or https://ghcr.io.
     url: String,
@@ -40,7 +40,7 @@ pub(crate) struct Add {
     /// host.
     #[arg(long, value_name = "HOST")]
     namespace: Option<String>,
-    /// How long a tag is served before it is checked again; 0 checks on every pull.
+    /// How long a cached tag is served before it is checked against the upstream again; 0 checks on every pull.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = values::duration_or_zero_ms)]
     ttl: u64,
     /// Evict the least recently pulled images when the cache exceeds this size.

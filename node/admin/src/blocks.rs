@@ -32,7 +32,8 @@ fn expand(view: &dyn MetadataView, authority: &Authority, prefix: &DigestPrefix)
     for name in repositories(view, &scopes(authority))? {
         found.extend(search::manifests_with_prefix(view, &name, prefix)?);
     }
-    let problem = "this shortened digest does not identify exactly one manifest; give the whole digest";
+    let problem =
+        "this shortened digest does not identify exactly one manifest; give the whole digest";
     let only = found.first().copied().filter(|_| found.len() == 1);
     Ok(only.ok_or_else(|| Invalid(problem.to_owned()))?)
 }

@@ -23,7 +23,9 @@ enum Problem {
     Missing(Digest),
     #[error("{0} does not match its digest")]
     Damaged(Digest),
-    #[error("{0} is an empty file; zot may keep this blob in another repository, so import zot's whole root directory")]
+    #[error(
+        "{0} is an empty file; zot may keep this blob in another repository, so import zot's whole root directory"
+    )]
     Empty(Digest),
     #[error("{0} cannot be read: {1}")]
     Unreadable(Digest, String),

@@ -40,9 +40,9 @@ pub(crate) enum Command {
         #[arg(long, value_name = "COUNT")]
         min_length: u32,
     },
-    /// Replace the key that signs bearer tokens. This also happens daily.
+    /// Replace the key that signs bearer tokens. The key is also replaced automatically every day.
     RotateKey {
-        /// Invalidate all bearer tokens now. Clients get new ones with their passwords.
+        /// Invalidate all bearer tokens now. Clients get new tokens by logging in with their passwords.
         #[arg(long)]
         revoke: bool,
     },

@@ -18,20 +18,20 @@ const HTPASSWD_MAX_BYTES: u64 = 3 << 20;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Add a user, who has no rights until `grant add`.
+    /// Add a user. The user has no permissions until you run `grant add`.
     Add(WithPassword),
     /// Change a user's password. This needs an operator's credentials.
     ///
     /// To change your own password, open the page /ui/account of the registry.
     Passwd(WithPassword),
-    /// Remove a user of any login source with their grants, memberships, tokens and sessions.
+    /// Remove a user, whatever their login source, together with their grants, memberships, tokens and sessions.
     ///
     /// With htpasswd, LDAP or client certificates, the name stays locked out until `user unlock`.
     Remove {
         /// User name.
         name: String,
     },
-    /// Let a removed name log in by htpasswd, LDAP or certificate again. `get user-lock` lists the locked names.
+    /// Allow a removed user to log in by htpasswd, LDAP or certificate again. `get user-lock` lists the locked names.
     Unlock {
         /// User name.
         name: String,

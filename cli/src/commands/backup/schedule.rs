@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Set the schedule, and wait for its first backup. Exits with 1 if that fails.
+    /// Set the schedule, and wait for its first backup. Exits with 1 if that backup fails.
     Set(SetArguments),
     /// Show the schedule, its last backup, its last error, and the backlog of a running backup or verification.
     Status,

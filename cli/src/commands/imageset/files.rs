@@ -15,13 +15,14 @@ const LINES_SHOWN: usize = 10;
 
 #[derive(Debug, Args)]
 pub(super) struct Input {
-    /// A file with one image on each line, Kubernetes or Compose YAML, or both; - for standard input. Repeatable.
+    /// A file that lists images, or - for standard input. It may have one image on each line, Kubernetes or Compose
+    /// YAML, or both. Repeatable.
     #[arg(short, long, value_name = "FILE", required = true)]
     file: Vec<PathBuf>,
     /// Also include strings that look like image names in container arguments, environment variables and ConfigMaps.
     #[arg(long)]
     include_likely: bool,
-    /// Leave out the images that match, with * for any characters. Repeatable.
+    /// Leave out the images that match this pattern, in which * matches any characters. Repeatable.
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<String>,
 }

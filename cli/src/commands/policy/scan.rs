@@ -49,7 +49,8 @@ pub(crate) enum Command {
         /// REPOSITORY:TAG or REPOSITORY@DIGEST.
         image: String,
     },
-    /// Wait until a pushed image is scanned, and show its findings. Exits with 1 if its pulls are refused. Needs only the role push.
+    /// Wait until a pushed image is scanned, and show its findings. Exits with 1 if pulls of the image are refused.
+    /// Needs only the `push` role.
     Wait {
         /// REPOSITORY:TAG or REPOSITORY@DIGEST.
         image: String,

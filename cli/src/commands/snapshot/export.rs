@@ -62,7 +62,7 @@ pub(crate) struct Arguments {
     /// Encrypt for this age public key, or for the keys in this file. Repeatable.
     #[arg(long, value_name = "KEY|FILE")]
     recipient: Vec<String>,
-    /// Also export repositories that a placement rule confines to regions. The audit log records it.
+    /// Also export repositories that a placement rule confines to regions. The audit log records this override.
     #[arg(long)]
     ignore_residency: bool,
     /// Print the contents and the size, and write nothing.

@@ -26,7 +26,7 @@ pub(crate) struct Arguments {
     receipt: Option<PathBuf>,
     #[command(flatten)]
     options: report::Options,
-    /// Delete the tags, images and referrers that the source deleted. They stay restorable.
+    /// Delete the tags, images and referrers that the source deleted. They can be restored for a limited time.
     #[arg(long)]
     prune: bool,
     /// Allow a snapshot that was already imported, or is older than an imported one. This rolls tags back to their

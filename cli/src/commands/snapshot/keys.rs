@@ -37,12 +37,12 @@ pub(crate) enum Trust {
         /// Repositories that snapshots signed by this key may write to, such as 'prod/*'. Default: all.
         #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
         repos: Vec<String>,
-        /// Replace the key or the patterns of an existing name.
+        /// If a trusted key already has this name, replace that key and its repository patterns.
         #[arg(long)]
         replace: bool,
     },
-    /// Stop accepting a key. Imported images stay, but an image that --prune spared only because of this key can then
-    /// be deleted.
+    /// Stop accepting a key. Imported images stay. However, if only this key's snapshots kept an image from being
+    /// pruned, that image can then be deleted.
     Remove {
         /// The key's name.
         name: String,

@@ -90,7 +90,9 @@ impl Reader<'_> {
         // `known` lacks the local users if the caller is an owner, because owners cannot list users. So also look up
         // the user directly.
         if known.contains(&user.to_string()) || user.created(self.view)?.is_some() {
-            let note = format!("{text} is read as {user}; if you mean the robot or group of that name, write {other}");
+            let note = format!(
+                "{text} is read as {user}; if you mean the robot or group of that name, write {other}"
+            );
             return Ok(reading(user, Some(note)));
         }
         Ok(reading(other, Some(format!("{text} is read as {other}"))))
@@ -113,7 +115,9 @@ impl Reader<'_> {
                 "{subject} has no local members, and the logs record only accounts; filter by a user or robot instead"
             ),
             all if all > MEMBERS_MAX => {
-                format!("{subject} has {all} members, but the filter uses only the first {MEMBERS_MAX}")
+                format!(
+                    "{subject} has {all} members, but the filter uses only the first {MEMBERS_MAX}"
+                )
             }
             all => format!(
                 "{subject} is read as its {}",

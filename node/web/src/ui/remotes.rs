@@ -115,7 +115,9 @@ async fn change_upstream(call: Extension<Call>, Form(fields): Form<Fields>) -> R
         };
         described(
             remotes.add_upstream(&call.who, request).await,
-            format!("Added {name}. To pull through this upstream, an account needs a grant on {name}/*."),
+            format!(
+                "Added {name}. To pull through this upstream, an account needs a grant on {name}/*."
+            ),
         )
     };
     redirect(&call, "/ui/upstreams", outcome)
