@@ -1,6 +1,6 @@
 //! Read-only access to the storage of Docker's registry (Distribution), in a directory or a bucket.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -12,6 +12,7 @@ use oci::distribution::{DATABASE_MARKER, DATABASE_REFUSAL, Link, ROOT, blob_path
 use oci::{Digest, Reference, RepositoryName, Tag};
 
 use crate::error::optional;
+use crate::listing::{Lister, Listing};
 use crate::store::{ByteStream, Document, Source};
 use crate::unreadable::UnreadableFiles;
 use crate::{MirrorError, Result};
@@ -21,6 +22,7 @@ const LINKS_AT_ONCE: usize = 16;
 
 pub(crate) struct Storage {
     store: Arc<dyn ObjectStore>,
+    lister: Lister,
     pub(crate) unreadable: Arc<UnreadableFiles>,
 }
 
@@ -54,53 +56,60 @@ impl From<object_store::Error> for MirrorError {
 }
 
 impl Storage {
-    pub(crate) fn new(store: Arc<dyn ObjectStore>) -> Storage {
+    pub(crate) fn new(store: Arc<dyn ObjectStore>, lister: Lister) -> Storage {
         Storage {
             unreadable: Arc::new(UnreadableFiles::new(store.clone())),
             store,
+            lister,
         }
     }
 
     /// Returns the subdirectories and the files in `directory`. If only this directory cannot be listed, it is recorded
     /// in `unreadable`, and counts as empty for the rest of the attempt.
-    async fn list(&self, directory: &Path) -> Result<(Vec<Path>, Vec<ObjectMeta>)> {
+    async fn list(&self, directory: &Path) -> Result<Listing> {
         if self.unreadable.is_unlisted(directory) {
-            return Ok(Default::default());
+            return Ok(Listing::default());
         }
-        let error = match self.store.list_with_delimiter(Some(directory)).await {
-            Ok(listed) => return Ok((listed.common_prefixes, listed.objects)),
+        let error = match self.lister.list(directory).await {
+            Ok(listing) => return Ok(listing),
             Err(error) => error,
         };
         // If the top directory fails too, the whole store has an outage.
-        self.store
-            .list_with_delimiter(Some(&path("repositories")))
+        self.lister
+            .list(&path("repositories"))
             .await
             .map_err(MirrorError::unavailable)?;
         self.unreadable.note_unlisted(directory, &error);
-        Ok(Default::default())
+        Ok(Listing::default())
     }
 
     async fn directories(&self, below_root: &str) -> Result<Vec<String>> {
-        let (directories, _) = self.list(&path(below_root)).await?;
-        Ok(directories
+        let listing = self.list(&path(below_root)).await?;
+        Ok(listing
+            .directories
             .iter()
             .filter_map(|prefix| Some(prefix.filename()?.to_owned()))
             .collect())
     }
 
+    /// Returns the directories that keep failing to be listed, each with the reason. Fails if the cause may be an outage.
+    pub(crate) async fn unlisted_directories(&self) -> Result<BTreeMap<Path, String>> {
+        self.unreadable.confirm_unlisted(&self.lister).await
+    }
+
     /// Returns the files at any depth below `top`.
     async fn files(&self, top: Path) -> Result<Vec<ObjectMeta>> {
         if !self.unreadable.has_unlisted_within(&top)
-            && let Ok(files) = self.store.list(Some(&top)).try_collect().await
+            && let Some(files) = self.lister.list_at_once(&top).await
         {
             return Ok(files);
         }
         // Listing each directory takes more requests, but one unreadable directory then cannot hide the others.
         let (mut pending, mut found) = (vec![top], Vec::new());
         while let Some(directory) = pending.pop() {
-            let (directories, files) = self.list(&directory).await?;
-            pending.extend(directories);
-            found.extend(files);
+            let listing = self.list(&directory).await?;
+            pending.extend(listing.directories);
+            found.extend(listing.files);
         }
         Ok(found)
     }
@@ -129,7 +138,7 @@ impl Storage {
         }
     }
 
-    /// An unreadable file counts as existing, so that its image is reported as skipped.
+    /// Returns true if the file exists. An unreadable file counts as existing, so its image is reported as skipped.
     async fn exists(&self, path: &Path) -> Result<bool> {
         if self.unreadable.check(path).is_err() {
             return Ok(true);

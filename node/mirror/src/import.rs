@@ -21,6 +21,7 @@ use tokio::sync::watch;
 
 use crate::copy::{Copier, Pair};
 use crate::distribution::Storage;
+use crate::listing::Lister;
 use crate::local::Local;
 use crate::store::Source as _;
 use crate::{MirrorError, Result};
@@ -82,13 +83,23 @@ impl Import {
         store: Arc<dyn ObjectStore>,
         location: String,
     ) -> Import {
+        let storage = Storage::new(store.clone(), Lister::Bucket(store));
+        Import::of_storage(log, registry, storage, location)
+    }
+
+    fn of_storage(
+        log: Arc<dyn MetadataLog>,
+        registry: Arc<Registry>,
+        storage: Storage,
+        location: String,
+    ) -> Import {
         Import {
             local: Local {
                 log,
                 registry,
                 subject: crate::age::IMPORT_SUBJECT.to_owned(),
             },
-            storage: Storage::new(store),
+            storage,
             location,
         }
     }
@@ -107,10 +118,10 @@ impl Import {
             return Ok(None);
         }
         let store = Arc::new(LocalFileSystem::new_with_prefix(root)?);
-        Ok(Some(Import::new(
+        Ok(Some(Import::of_storage(
             log,
             registry,
-            store,
+            Storage::new(store, Lister::Disk(root.into())),
             root.trim_end_matches('/').to_owned(),
         )))
     }
@@ -177,8 +188,8 @@ impl Import {
                 "importing the previous registry's storage: {done} of {count} repositories"
             )));
         }
-        for (directory, reason) in self.storage.unreadable.confirm_unlisted().await? {
-            tracing::error!(%directory, error = reason, "failed to list a directory; its images are skipped");
+        for (directory, reason) in self.storage.unlisted_directories().await? {
+            tracing::error!(%directory, error = reason, "failed to list a directory; its content is skipped");
             note_skipped(&mut total, directory.as_ref(), &reason);
         }
         tracing::info!(
@@ -217,7 +228,7 @@ impl Import {
             return Ok(());
         }
         // The total size includes unused blobs. If it fits, so does the import. If it is too large, or unknown because
-        // of an unreadable directory, count only the blobs in use.
+        // the listing failed, count only the blobs in use.
         if let Ok(total_bytes) = self.storage.total_bytes().await
             && registry.space_lacking(total_bytes).await == 0
         {

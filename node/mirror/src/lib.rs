@@ -14,6 +14,7 @@ mod distribution;
 mod error;
 pub mod headers;
 pub mod import;
+mod listing;
 mod local;
 mod remote;
 mod rule_scope;

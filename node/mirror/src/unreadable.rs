@@ -10,6 +10,7 @@ use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _};
 use parking_lot::Mutex;
 
+use crate::listing::Lister;
 use crate::{MirrorError, Result};
 
 /// A file counts as unreadable after this many failed reads at the same offset.
@@ -50,7 +51,7 @@ impl UnreadableFiles {
         self.unlisted.lock().clear();
     }
 
-    pub(crate) fn note_unlisted(&self, directory: &Path, error: &object_store::Error) {
+    pub(crate) fn note_unlisted(&self, directory: &Path, error: &std::io::Error) {
         let reason = format!("the directory cannot be read: {error}");
         self.unlisted.lock().insert(directory.clone(), reason);
     }
@@ -64,9 +65,10 @@ impl UnreadableFiles {
         unlisted.keys().any(|path| path.prefix_matches(directory))
     }
 
-    /// Returns the directories that could not be listed, each with the reason. Call this at the end of an attempt, when
-    /// some file has been read. Returns a retryable error unless all of them keep failing while the store works.
-    pub(crate) async fn confirm_unlisted(&self) -> Result<BTreeMap<Path, String>> {
+    /// Returns the directories that could not be listed, each with the reason. Fails with a retryable error if one can
+    /// be listed again, or if no previously read file can be read to prove that the store works. Call this at the end
+    /// of an attempt.
+    pub(crate) async fn confirm_unlisted(&self, lister: &Lister) -> Result<BTreeMap<Path, String>> {
         let unlisted = self.unlisted.lock().clone();
         if unlisted.is_empty() {
             return Ok(unlisted);
@@ -74,8 +76,7 @@ impl UnreadableFiles {
         for _ in 0..FAILURES_MIN {
             tokio::time::sleep(PAUSE).await;
             for (directory, reason) in &unlisted {
-                let listing = self.store.list_with_delimiter(Some(directory)).await;
-                if listing.is_ok() || !self.store_works().await {
+                if lister.list(directory).await.is_ok() || !self.store_works().await {
                     return Err(MirrorError::Unavailable(format!("{directory}: {reason}")));
                 }
             }
@@ -177,16 +178,19 @@ mod tests {
     async fn a_directory_that_can_be_listed_again_is_retried_and_not_skipped() {
         let (store, other) = (Arc::new(InMemory::new()), Path::from("other"));
         store.put(&other, "content".into()).await.unwrap();
-        let files = UnreadableFiles::new(store);
+        let (files, lister) = (UnreadableFiles::new(store.clone()), Lister::Bucket(store));
         files.note_readable(&other);
-        let cause = object_store::Error::Generic {
-            store: "test",
-            source: "Input/output error".into(),
-        };
+        let cause = std::io::Error::other("Input/output error");
         files.note_unlisted(&Path::from("team/app"), &cause);
         assert!(files.has_unlisted_within(&Path::from("team")));
-        assert!(files.confirm_unlisted().await.unwrap_err().is_retryable());
+        assert!(
+            files
+                .confirm_unlisted(&lister)
+                .await
+                .unwrap_err()
+                .is_retryable()
+        );
         files.clear();
-        assert!(files.confirm_unlisted().await.unwrap().is_empty());
+        assert!(files.confirm_unlisted(&lister).await.unwrap().is_empty());
     }
 }

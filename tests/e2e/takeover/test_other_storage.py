@@ -99,17 +99,20 @@ def test_an_unreadable_directory_is_skipped_unless_it_is_not_selected(origin, tm
 
 def test_the_first_start_skips_only_what_is_in_unreadable_directories(origin, tmp_path):
     old, root = client(origin), tmp_path / "storage/docker/registry/v2"
-    for name, tag in (("app", "good"), ("app", "hidden"), ("team/bad", "v1")):
+    for name, tag in (("app", "good"), ("app", "hidden"), ("team/bad", "v1"), ("closed/app", "v1")):
         old.image(name, tag)
     lost = old.image("app", "lost").digest
     directories = ["repositories/team", "repositories/app/_manifests/tags/hidden"]
     for directory in (*directories, f"blobs/sha256/{lost[7:9]}/{lost[7:]}"):
         (root / directory).chmod(0)
+    # This directory can be listed, but its entries cannot be examined.
+    (root / "repositories/closed").chmod(0o444)
+    (root / "repositories/linked").symlink_to(tmp_path / "unmounted")
     with one_node(tmp_path / "storage", UNPRIVILEGED) as node:
         assert (catalog(node), node.registry().tag_names("app")) == ({"app"}, ["good"])
         (source,) = admin(node, "skipped", "list")
         skipped = {image["name"].removeprefix("docker/registry/v2/") for image in source["images"]}
-        assert skipped == {*directories, "app:lost"}
+        assert skipped == {*directories, "repositories/closed/app", "repositories/linked", "app:lost"}
         assert attempt(node, "health").returncode == 1
 
 
