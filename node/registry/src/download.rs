@@ -108,7 +108,7 @@ impl Client<'_> {
     }
 
     /// Returns true if `url` has an IPv6 address as its host and the client connected over IPv4, or the reverse. The
-    /// client may then have no route to that host. A client on the loopback interface shares this node's routes.
+    /// client may then have no route to that host. Returns false for a loopback client, which has this node's routes.
     pub(crate) fn has_other_ip_version(&self, url: &str) -> bool {
         let (Some(own), Ok(target)) = (self.address, host_of(url).parse::<IpAddr>()) else {
             return false;

@@ -1,7 +1,7 @@
 //! Describes where the routes would redirect this node's typical clients, for `route explain`, `route add` and
 //! `health`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -201,6 +201,7 @@ impl Registry {
                     &route.region,
                     route.clients_trust_ca,
                     network.addr().is_ipv6(),
+                    network.addr().is_loopback(),
                 ))
                 .or_default()
                 .push(entry);
@@ -225,7 +226,8 @@ impl Registry {
                 &self.route_targets(&topology, Some(*network), route),
             ));
         }
-        all.dedup();
+        let mut seen = BTreeSet::new();
+        all.retain(|warning| seen.insert(warning.clone()));
         Ok(all)
     }
 }
