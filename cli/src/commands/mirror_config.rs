@@ -86,7 +86,8 @@ fn warn_of_omitted_upstreams(listed: &Mirrors) {
             "warning",
             &format!(
                 "the upstream {name} is left out, because clients select a mirror by host name and \
-                 the upstream has none; add the upstream again with --replace --namespace HOST"
+                 the upstream has none; repeat its `upstream add` command with all of its options, \
+                 plus --replace --namespace HOST"
             ),
         );
     }

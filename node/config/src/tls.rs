@@ -166,8 +166,8 @@ fn is_name(name: &str) -> bool {
         })
 }
 
-/// Validates the configured host names. Adds this node's own address and the loopback address, so that clients can also
-/// connect without the load balancer.
+/// Validates the configured host names. Adds this node's own address, `localhost` and `127.0.0.1`, so that clients
+/// can also connect without the load balancer. Adds `::1` too if the node advertises an IPv6 address.
 fn hosts(given: &[String], advertised: &str) -> Result<Vec<String>, ConfigError> {
     let is_host = |host: &String| is_name(host) || host.parse::<std::net::IpAddr>().is_ok();
     let mut hosts = Vec::from_iter(given.iter().map(|host| normalized(host)));

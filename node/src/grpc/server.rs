@@ -72,8 +72,8 @@ pub(crate) struct GrpcSockets {
 }
 
 impl GrpcSockets {
-    /// Wraps the `configured` listener. If that listener is bound to a specific non-loopback address, or accepts only
-    /// IPv6 because of the sysctl `net.ipv6.bindv6only`, this function also listens on a free loopback port.
+    /// Wraps the `configured` listener. Also listens on a free port of 127.0.0.1 if that listener is bound to a
+    /// specific non-loopback address, or is bound to `[::]` and accepts only IPv6 (sysctl `net.ipv6.bindv6only`).
     pub(crate) async fn around(configured: TcpListener) -> GrpcSockets {
         let accepts_ipv4 = rustix::net::sockopt::ipv6_v6only(&configured) != Ok(true);
         let is_on_loopback =

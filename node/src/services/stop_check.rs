@@ -84,8 +84,8 @@ pub(crate) fn check(
     check
 }
 
-/// Keeps the check open while pods of the StatefulSet have yet to join, for example after a recovery. Those pods may
-/// bring the missing voters and room for the missing copies.
+/// Marks a permanent failure as temporary if the StatefulSet has at least three pods and some have not joined yet,
+/// for example after a recovery. Those pods may provide the missing voters, and room for the missing copies.
 pub(crate) fn await_pods(check: &mut StopCheck, pods: usize, topology: &Topology) {
     let absent = pods.saturating_sub(topology.nodes.len());
     if check.is_permanent && pods >= VOTERS_MIN && absent > 0 {

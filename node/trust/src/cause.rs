@@ -11,7 +11,7 @@ pub enum Cause {
     /// No trusted CA has issued the server's certificate.
     #[error("the server's certificate is from a CA that is not trusted (UnknownIssuer)")]
     UnknownIssuer,
-    /// The server presents a self-signed CA certificate as its own certificate.
+    /// The server presents a CA certificate as its own certificate. Such a certificate is usually self-signed.
     #[error("the server's certificate is self-signed, and is not trusted")]
     SelfSigned,
     /// The server's certificate is for a different name. The string is the rustls message, which lists the valid names.
@@ -112,7 +112,7 @@ impl Cause {
         }
     }
 
-    /// Returns true if adding a trusted CA certificate would fix this failure.
+    /// Returns true if the server's certificate is from an unknown CA, or is itself a CA certificate.
     pub fn is_untrusted(&self) -> bool {
         matches!(self, Cause::UnknownIssuer | Cause::SelfSigned)
     }
