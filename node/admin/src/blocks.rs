@@ -174,9 +174,9 @@ pub(crate) fn complete(
     let absent = is_stored.iter().filter(|(_, is_stored)| !**is_stored);
     let notes = absent.map(|(digest, _)| {
         format!(
-            "no repository that the block covers has a manifest {digest}. If it is an index, block \
-             it again once it is stored, so that its platforms are refused too. A layer cannot be \
-             blocked"
+            "the manifest {digest} is not stored in any repository that the block covers. If this \
+             digest belongs to an index, repeat the block once the index is stored, so that the \
+             index's platforms are refused too. A layer cannot be blocked"
         )
     });
     Ok(notes.collect())

@@ -125,8 +125,8 @@ impl<'p> Manager<'p> {
             .authorize()
             .map_err(|refusal| match (refusal, self.own) {
                 (AdminError::Denied(_), Some(own)) => AdminError::Forbidden(format!(
-                    "{own} may not create a token for {owner}. The argument names the token's \
-                 owner, so for a token of your own, give {own}"
+                    "{own} may not create a token that belongs to {owner}. To create a token for \
+                     yourself, give {own} as the token's owner"
                 )),
                 (refusal, _) => refusal,
             })

@@ -25,7 +25,7 @@ pub(super) fn warnings(view: &dyn MetadataView, now_ms: u64) -> Result<Vec<Strin
             "old versions of the object argosy/owner pile up, because the bucket has versioning \
              enabled and the cluster rewrites that object at every heartbeat. Turn versioning \
              off, or add a lifecycle rule that expires noncurrent versions. This warning ends \
-             once a version has expired",
+             once an old version of that object has expired",
         ),
         went_back.then_some(
             "the bucket went back in time to an older state within the last 24 hours, perhaps \

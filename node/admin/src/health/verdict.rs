@@ -164,7 +164,7 @@ fn unseen_quorum(own: &StatusReply, all: &[&StatusReply]) -> Option<String> {
     let is_silent = |id: &&u64| all.iter().all(|status| status.node_id != **id);
     (voters.iter().filter(is_silent).count() > voters.len() / 2).then(|| {
         format!(
-            "node {} may only be cut off by a network partition, and the other voters may still \
+            "node {} may just be cut off by a network partition, and the other voters may still \
              have a quorum. Before you recover the cluster, run `clusterctl health` against \
              another voter",
             own.node_id

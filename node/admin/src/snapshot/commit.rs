@@ -117,7 +117,7 @@ impl Snapshots {
             .log
             .wait_applied(revision, runtime::now() + PUBLISH_TIMEOUT)
             .await?;
-        // Compute the manifests to prune again, because a newly imported index may reference an old manifest.
+        // Recompute which manifests to prune, because a newly imported index may reference an old manifest.
         let (service, job) = (self.clone(), job.clone());
         let (doomed, planned_at, mut verdict) = blocking(move || {
             service

@@ -126,9 +126,9 @@ pub(super) fn resolved(
                  destination. Apply the set again to export the current digests"
             ),
             Remark::Renamed => format!(
-                "the destination will serve some pushed images only under their local names, \
-                 because the same names under docker.io/ refer to different images in this \
-                 cluster. This affects {some}"
+                "some images were pushed to this cluster as NAME, but this cluster also has a \
+                 different image as docker.io/NAME. The destination will therefore serve each \
+                 pushed image only as NAME, without the docker.io/ prefix. This affects {some}"
             ),
         });
     }

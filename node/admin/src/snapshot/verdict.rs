@@ -142,8 +142,8 @@ impl Job {
             history.partition(|record| record.maps == maps);
         self.place(view, &history, &otherwise, &mut verdict)?;
         let has_new_set = self.set.as_ref().is_some_and(|set| set.is_new);
-        // The latest snapshot may be imported again with other options, to apply the deletions or overwrite the
-        // conflicting tags that the first import skipped.
+        // The latest snapshot may be imported again with other options. The first import may have skipped deletions
+        // and conflicting tags. The second import can then apply those deletions or overwrite those tags.
         let is_completed = verdict.standing == Standing::AlreadyImported
             && verdict.previous.as_ref() == Some(&self.inventory.id)
             && (self.prune || self.on_conflict == OnConflict::Overwrite || has_new_set);

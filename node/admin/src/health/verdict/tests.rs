@@ -183,7 +183,7 @@ fn a_node_that_misses_a_majority_says_that_it_may_be_cut_off() {
         node.voter_sets[0].nodes = vec![1, 2, 3];
         node
     };
-    assert!(verdict(&node(1), &[]).warnings[0].starts_with("node 1 may only be cut off"));
+    assert!(verdict(&node(1), &[]).warnings[0].starts_with("node 1 may just be cut off"));
     assert!(verdict(&node(1), &[node(2)]).warnings.is_empty());
 }
 
