@@ -46,7 +46,7 @@ fn validate(name: &str, block: &Block) -> std::result::Result<(), Invalid> {
     {
         format!("reason: expected one line of 1 to {REASON_MAX_CHARS} characters")
     } else if !block.by_owner && repositories != "*" {
-        "repositories: an administrator's block covers every repository, so this must be *"
+        "repositories: an administrator's block covers every repository, so this field must be *"
             .to_owned()
     } else if block.platforms.len() > PLATFORMS_MAX {
         format!("the index has more than {PLATFORMS_MAX} child manifests; block them one by one")

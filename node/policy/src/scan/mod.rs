@@ -73,7 +73,7 @@ pub fn stale_database(view: &dyn MetadataView, now_ms: u64) -> Read<Option<Strin
     let database = resource::get::<Database>(view, resource::SINGLETON)?;
     Ok(database.filter(|one| has_rules && one.body.is_stale).map(|one| {
         let days = now_ms.saturating_sub(one.body.built_unix_ms) / DAY_MS;
-        format!("the latest scan used a vulnerability database that is {days} days old; update it, and scan again")
+        format!("the latest scan used a vulnerability database that is {days} days old; update the database, and scan again")
     }))
 }
 
