@@ -40,7 +40,7 @@ const TABS: [Tab; 7] = [
     Tab {
         name: "retention",
         title: "Retention",
-        about: "Tags that match a rule are deleted unless that rule or another one keeps them. \
+        about: "A tag that matches a rule is deleted, unless at least one rule keeps the tag. \
              Deleted tags can be restored for a limited time. Leave Tags empty to match every tag.",
         fields: &[
             ("tags", "Tags", "pr-*"),
