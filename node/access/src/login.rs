@@ -37,8 +37,8 @@ pub(crate) struct Login {
     pub(crate) expires_ms: u64,
     /// The session ID, if this login is a browser session.
     pub(crate) session_id: Option<String>,
-    /// The revision at which the user name was last removed or bound to a single sign-on account, as known at the time
-    /// of this login. A removal or binding at a later revision revokes the login.
+    /// A user name can be removed, or bound to a single sign-on account. This field is the revision of the latest such
+    /// change that was known when the user logged in. If the name is removed or bound later, the login is revoked.
     pub(crate) removal: LogIndex,
 }
 
