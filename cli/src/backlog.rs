@@ -8,7 +8,7 @@ use crate::output;
 /// Returns the name and the summary of a backlog.
 pub(crate) fn line(backlog: &Backlog) -> String {
     let late = if backlog.is_late {
-        "; this work will not end before its next run is due"
+        "; this work will not end before the next run of the job is due"
     } else {
         ""
     };

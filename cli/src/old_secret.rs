@@ -132,8 +132,8 @@ async fn replace_authority(endpoints: &Endpoints) -> Result<(), CommandError> {
             .authority(request)
             .await?;
         eprintln!(
-            "clusterctl: a new CA is used until the old CA is recovered; print the new CA with \
-             `{}`",
+            "clusterctl: until the old CA is recovered, the nodes serve clients with TLS certificates from a \
+             new CA; print the new CA with `{}`",
             endpoints.command("certs ca")
         );
     }

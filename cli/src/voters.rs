@@ -8,7 +8,7 @@ use crate::client::Endpoints;
 pub(crate) fn advice(endpoints: &Endpoints, voters: &[u64], members: &[Member]) -> Option<String> {
     let surplus = surplus_voter(voters, members)?;
     match voters.len() {
-        2 => Some("2 voters do not survive the loss of one: add one more voter".to_owned()),
+        2 => Some("2 voters do not survive the loss of one voter: add one more voter".to_owned()),
         count if count.is_multiple_of(2) => Some(format!(
             "{count} voters survive the loss of {}, which is no better than {} voters: add one \
              more, or make one a learner with `{}`",

@@ -167,8 +167,8 @@ impl Server {
             return Status::unknown(format!("{}: {cause}; the outcome is unknown", self.origin));
         }
         let for_trust = if self.has_ca {
-            "the --ca-file of this login does not hold the server's CA; check whether a load \
-             balancer presents a different certificate"
+            "the file that was passed to `login --ca-file` does not hold the server's CA; check whether a \
+             load balancer presents a different certificate"
         } else {
             "pass the server's CA certificate to `login --ca-file`, or set SSL_CERT_FILE"
         };

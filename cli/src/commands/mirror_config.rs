@@ -101,10 +101,10 @@ fn explain_docker(listed: &Mirrors) {
     );
     remark(
         "note",
-        "only Docker 28 or later with the containerd image store reads hosts.toml for pulls. Any \
-         other Docker pulls directly from every registry except docker.io, even from \
-         registry-1.docker.io. To pull through the cluster with such a Docker, put the cluster's \
-         name in front of the image's name",
+        "only Docker 28 or later with the containerd image store reads hosts.toml for pulls. Other Docker \
+         installations use the cluster only for docker.io, and pull directly from every other registry, \
+         including registry-1.docker.io. To make those installations pull through the cluster, put the \
+         cluster's name in front of the image's name",
     );
     let Some(hub) = listed
         .mirrors

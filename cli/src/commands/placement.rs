@@ -414,7 +414,8 @@ fn describe_repository(name: &str, placed: &RepositoryPlacement) -> Vec<String> 
         return lines;
     }
     lines.push(format!(
-        "{} outside these regions; for {} of them, no other repository's rule allows that location",
+        "{} outside these regions; for {} of them, the location is not allowed by the rule of any other \
+         repository either",
         plural(placed.outside_copies, "copy is", "copies are"),
         placed.misplaced_copies
     ));

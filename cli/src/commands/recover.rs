@@ -45,7 +45,7 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
         return Ok(());
     }
     let (node, silent) = (plan.node, listed(&plan.silent));
-    println!("unreachable voters: {silent}. Restart them if you can: that loses no data.");
+    println!("unreachable voters: {silent}. Restart them if you can, because a restart loses no data.");
     println!(
         "Otherwise recover from node {node}. This loses writes acknowledged after log index {}.",
         plan.last_log_index
@@ -61,7 +61,7 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
     }
     if let Some(blobs) = plan.blobs_on_no_survivor {
         println!(
-            "{} no copy on any reachable node; they may still be in an edge's cache, on a \
+            "{} no copy on any reachable node; the missing data may still be in an edge's cache, on a \
              readable disk or in a backup.",
             plural(blobs, "blob has", "blobs have")
         );

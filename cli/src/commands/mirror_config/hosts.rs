@@ -436,9 +436,10 @@ pub(super) fn generate(
     }
     if !machine.is_docker && machine.root.join(DEFAULT_DIRECTORY).exists() {
         generated.notes.push(format!(
-            "the generated files repeat the settings in {DEFAULT_DIRECTORY}. containerd before 1.7 \
-             ignores that directory. With these files, those versions will start to apply any mirror \
-             or block from that directory to the mirrored registries"
+            "the generated files repeat the settings in {DEFAULT_DIRECTORY}. containerd before 1.7 ignores \
+             that directory, but reads the generated files. If that directory configures a mirror or blocks \
+             access, older containerd versions will therefore start to apply that setting to the mirrored \
+             registries"
         ));
     }
     if !machine.root.exists()

@@ -188,8 +188,8 @@ fn show(done: &RetainReply, dry_run: bool) {
     }
     if done.shared_bytes > 0 {
         println!(
-            "{} of the deleted images' layers stay, because other images use them. `clusterctl \
-             usage` shows the space held by untagged images, such as old build caches",
+            "{} of layer data is not freed, because the deleted images share those layers with other images. \
+             `clusterctl usage` shows the space held by untagged images, such as old build caches",
             output::size(done.shared_bytes)
         );
     }

@@ -60,7 +60,8 @@ pub(super) async fn run(
     let removed = super::inspect::removed_manifests(inventory);
     if removed > 0 && !arguments.prune && reply.status() == ImportStatus::Imported {
         eprintln!(
-            "clusterctl: the source deleted {}; repeat this import with --prune to delete them here",
+            "clusterctl: the source deleted {}; to apply the deletions in this cluster too, repeat this \
+             import with --prune",
             counted(removed, "manifest")
         );
     }
