@@ -223,7 +223,8 @@ impl Bucket {
             tracing::error!(
                 found = found.beat,
                 expected,
-                "the bucket has gone back in time; checking its objects and writing the metadata again"
+                "the bucket has gone back in time to an earlier state; checking its objects and writing the \
+                 metadata again"
             );
             history.rolled_back_unix_ms = self.clock.unix_ms();
             self.journal.note_break();

@@ -42,9 +42,8 @@ fn note_skew(findings: &mut Findings, node: NodeId, skew_ms: i64) {
 fn note_stranger(findings: &mut Findings, stranger: &Stranger, keeps_calling: bool) {
     let line = match stranger {
         Stranger::Forgotten { node, address } => format!(
-            "the machine at {address} claims to be node {node}, and this cluster does not know it \
-             as a member. That machine fences itself (stops serving), and can rejoin with an \
-             empty data directory"
+            "the machine at {address} claims to be node {node}, but this cluster does not know it as a \
+             member. That machine fences itself (stops serving), and can rejoin with an empty data directory"
         ),
         Stranger::Rival { node, cluster_id } => format!(
             "node {node} of another cluster, {cluster_id}, is running and sends requests to this \

@@ -325,7 +325,7 @@ fn log_changes(logged: &mut Vec<Cause>, obstacles: &[Obstacle]) {
     {
         tracing::info!(
             cause = cause.name(),
-            "an obstacle to this node's work has ended"
+            "a problem that kept this node from taking pushes or serving pulls has ended"
         );
     }
     *logged = current.iter().map(|one| one.cause).collect();

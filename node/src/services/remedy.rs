@@ -149,7 +149,8 @@ pub(crate) fn is_only_voter(directory: &OfflineDir) -> bool {
 /// copy is not suggested, because it may lack writes that the node has acknowledged.
 fn replace_copy(config: &Config, command_line: &[String]) -> Vec<String> {
     let advice = [
-        "# If you have just moved this directory, and the original has not run since, see deploy/docs/membership.md.",
+        "# If you have just moved this directory, and no node has run on the original directory since then, \
+         see deploy/docs/membership.md.",
         "# If a majority of the voters have lost their data, see deploy/docs/recovery.md.",
     ];
     let when = "only if the other voters have a quorum";
@@ -176,7 +177,7 @@ fn accept_copy(data: &Path, is_copy: bool) -> Vec<String> {
     let (flag, hint) = if is_copy {
         (
             "",
-            "; add --moved if the original has not run since the copy was made",
+            "; add --moved if no node has run on the original directory since it was copied",
         )
     } else {
         (" --moved", "")

@@ -357,7 +357,8 @@ fn accept_copy(directory: &Path, is_move: bool) -> ExitCode {
     match accept(directory) {
         Ok(node_id) => {
             println!(
-                "{} is the data directory of node {node_id} now; never start the original again",
+                "{} is the data directory of node {node_id} now; never start a node on the original \
+                 directory again",
                 directory.display()
             );
             if !is_move {

@@ -27,9 +27,9 @@ pub(crate) async fn recover(config: &Config, without: Vec<u64>) -> ExitCode {
     let elsewhere = recovered.elsewhere;
     if elsewhere.blobs > 0 {
         println!(
-            "{} with {} bytes have no recorded copy on this node. Run the following command for \
-             this data directory first, and then for every other one that survived, including \
-             those of edges:",
+            "{} ({} bytes in total) have no recorded copy on this node. Run the following command for this \
+             data directory first. Then run it for every other data directory that survived, including the \
+             directories of edge nodes:",
             counted(elsewhere.blobs, "blob"),
             elsewhere.bytes
         );

@@ -236,14 +236,14 @@ fn report_init(machine: &Machine, identity: &Identity, founded: &Founded) -> Str
     let mut report = first_steps(machine, config, token);
     if is_balanced {
         report += &format!(
-            "\nPoint {registry} at the load balancer. Have it forward TCP from port 443 to port {port} of each node, with the PROXY protocol.\n\
+            "\nPoint {registry} at the load balancer. Configure the load balancer to forward TCP from port 443 to port {port} of each node, with the PROXY protocol.\n\
              For HAProxy, put the nodes' addresses in haproxy-tcp.cfg, which the package has in share/doc/argosy.\n"
         );
     }
     if let Some(file) = ca_file {
         report += &format!(
             "\nCopy the CA certificate to each client, for docker, podman and skopeo:\n\n    install -D -m 644 {} /etc/docker/certs.d/{registry}/ca.crt\n\n\
-             Other clients, such as `docker buildx imagetools`, helm and cosign, take that file in SSL_CERT_FILE.\n",
+             Other clients, such as `docker buildx imagetools`, helm and cosign, need SSL_CERT_FILE set to the path of that certificate.\n",
             quoted(file)
         );
     }

@@ -111,8 +111,8 @@ fn check_secret(node: &Node, source: &Source, checked: &Checked) -> Result<(), S
         .as_ref()
         .map_or("", |_| ", choose another backup with --backup");
     Err(failed(format!(
-        "nothing was restored, because {cause}. These would be lost: {}. Pass the cluster secret \
-         that was in use when the data was saved (`certs rotate` keeps earlier secrets as \
+        "nothing was restored, because {cause}. The following secrets would be lost: {}. Pass the cluster \
+         secret that was in use when the data was saved (`certs rotate` keeps earlier secrets as \
          FILE.old-*){other}, or accept the loss with --new-ca",
         lost.join(", ")
     )))
