@@ -175,8 +175,9 @@ pub fn incomplete_tags(
     Ok(found)
 }
 
-/// Returns the earlier images that the repository's cached tags fall back to while the upstream is down. Each digest
-/// maps to one tag that needs the image. Rules that delete untagged images must not delete these images.
+/// Returns the repository's fallback images. While the upstream is down, a cached tag may be served from an image that
+/// the tag pointed to earlier. The result maps the digest of each such image to one tag that needs the image. Rules
+/// that delete untagged images must not delete these images.
 pub fn earlier_images(
     view: &dyn MetadataView,
     name: &RepositoryName,

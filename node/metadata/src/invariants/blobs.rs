@@ -165,16 +165,16 @@ fn blob_indexes(checker: &mut Checker<'_>) -> Result<(), ViewError> {
 fn groups(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     checker.each_record::<BlobGroupRecord>(Table::BlobGroup, |checker, key, _, group| {
         let counted = checker.groups.remove(key);
-        let law = "the stored totals for a group of blobs differ from a recount (blobs are grouped by \
-             placement rules and holders)";
+        let law = "the stored blob count or total size is wrong for a group of blobs that have the same \
+             placement rules and holders";
         checker.expect(counted == Some(group), law, key);
         Ok(())
     })?;
     for key in std::mem::take(&mut checker.groups).into_keys() {
         checker.expect(
             false,
-            "a group of blobs has no stored totals (blobs are grouped by placement rules and \
-             holders)",
+            "no blob count and total size are stored for a group of blobs that have the same placement rules \
+             and holders",
             &key,
         );
     }

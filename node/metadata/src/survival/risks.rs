@@ -277,8 +277,7 @@ impl Layout<'_> {
         } else if kind == DomainKind::Region && !topology.spans(kind) {
             CHOOSE_REGION.to_owned()
         } else if !topology.spans(kind) {
-            "finish the upgrade, because votes and pushes are spread over zones only from feature \
-             level 7"
+            "finish the upgrade, because spreading votes and pushes over zones requires feature level 7"
                 .to_owned()
         } else if kind == DomainKind::Zone && self.is_whole_region(domain) {
             let advice = "this zone is the only one in its region, so add a storage node in a second zone there";
