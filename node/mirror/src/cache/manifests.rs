@@ -164,8 +164,8 @@ impl Cache {
             reference: reference.to_string(),
             ..FetchRequest::default()
         };
-        // Use a shorter timeout if the tag is stored. A working owner node then responds within about `CHECK_TIMEOUT`,
-        // even if the upstream is slow or down.
+        // For a stored tag, a working owner node responds within about `CHECK_TIMEOUT`, even if the upstream is slow or
+        // down. A shorter timeout is therefore enough in that case.
         let limit = match self.stored_tag(target, reference)? {
             Some(_) => 2 * CHECK_TIMEOUT,
             None => OWNER_TIMEOUT,
@@ -260,8 +260,9 @@ impl Cache {
         let is_earlier =
             checked.freshness == TagFreshness::Stale && self.is_stored(target, &digest)?;
         match stored {
-            // If an earlier image is served as a fallback, the stored tag must not be moved back to that image. Mark
-            // the tag's current image as used too, because evicting it would delete the tag.
+            // Leave the stored tag unchanged if it already points to `digest`, or if `digest` is an older image that is
+            // only served as a fallback. In the second case the tag still points to `current`, and evicting `current`
+            // would delete the tag, so mark both images as used.
             Some(current) if current == digest || is_earlier => {
                 self.note_use(target, &digest);
                 self.note_use(target, &current);

@@ -72,7 +72,7 @@ impl Download {
         match offset(&response)? {
             offset if offset <= self.wanted.start => Ok((response, offset)),
             _ => Err(MirrorError::Invalid(format!(
-                "the remote registry sent another range of {}",
+                "the remote registry sent a different byte range of {} than was requested",
                 self.digest
             ))),
         }

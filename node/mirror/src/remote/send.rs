@@ -146,8 +146,8 @@ impl Remote {
             if is_redirected {
                 again.url_mut().clone_from(response.url());
             }
-            // A redirect drops the `Authorization` header. If the target's challenge is already known, retry with its
-            // cached token instead of handling a new challenge.
+            // A redirect drops the `Authorization` header. If the server that we were redirected to has challenged us
+            // before, retry with the token that we cached for that server instead of handling the challenge again.
             if !(is_redirected && authenticator.was_challenged()) {
                 if challenged.contains(&origin) || !authenticator.challenged(&response, scopes)? {
                     return Ok(response);
