@@ -211,7 +211,9 @@ pub(crate) async fn logout(flags: &Access, format: Format) -> Result<(), Command
              once the account is enabled"
         ),
         Format::Table if is_revoked == Some(true) => println!("logged out of {origin}"),
-        Format::Table => println!("logged out of {origin}; the token that you supplied at login stays valid"),
+        Format::Table => {
+            println!("logged out of {origin}; the token that you supplied at login stays valid")
+        }
     }
     Ok(())
 }

@@ -80,7 +80,8 @@ fn write(directory: &Path, files: &[File], target: &Target) -> Result<Vec<PathBu
     Ok(texts.into_iter().map(|(path, _)| path).collect())
 }
 
-fn warn_of_omitted_upstreams(listed: &Mirrors) {
+/// Warns of each upstream that is left out, and fails if nothing remains to be mirrored.
+fn check_mirrors(listed: &Mirrors) -> Result<(), CommandError> {
     for name in &listed.omitted_upstreams {
         remark(
             "warning",
@@ -91,6 +92,14 @@ fn warn_of_omitted_upstreams(listed: &Mirrors) {
             ),
         );
     }
+    if listed.mirrors.is_empty() {
+        return Err(CommandError::Refused(
+            "the cluster has no upstream with a host name and no imported image set, so there is \
+             nothing to mirror"
+                .to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 fn explain_docker(listed: &Mirrors) {
@@ -187,14 +196,7 @@ pub(crate) async fn run(
         .list_mirrors(request(ListMirrorsRequest {}))
         .await?
         .into_inner();
-    warn_of_omitted_upstreams(&listed);
-    if listed.mirrors.is_empty() {
-        return Err(CommandError::Refused(
-            "the cluster has no upstream with a host name and no imported image set, so there is \
-             nothing to mirror"
-                .to_owned(),
-        ));
-    }
+    check_mirrors(&listed)?;
     let ca_pem = match &arguments.ca_file {
         Some(path) => {
             trust::pem::read_certificates(path)

@@ -45,7 +45,9 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
         return Ok(());
     }
     let (node, silent) = (plan.node, listed(&plan.silent));
-    println!("unreachable voters: {silent}. Restart them if you can, because a restart loses no data.");
+    println!(
+        "unreachable voters: {silent}. Restart them if you can, because a restart loses no data."
+    );
     println!(
         "Otherwise recover from node {node}. This loses writes acknowledged after log index {}.",
         plan.last_log_index

@@ -81,7 +81,7 @@ crate::plain_kind! {
     const IN_BACKUPS: bool = false;
 }
 
-/// Returns the resource name for an image, or an edge's report, within a set.
+/// Returns the name of a resource that belongs to a set. The resource is one of the set's images or an edge's report.
 pub fn member_name(set: &str, image: &str) -> String {
     format!("{set} {image}")
 }

@@ -135,8 +135,10 @@ async fn release_backups(endpoints: &Endpoints, place: &Place) -> Result<(), Com
     }
     for id in layout::backup_ids(place).await? {
         if let Err(error) = claim::unmark_for_fill(place, &id, &status.cluster_id).await {
-            let text = format!("{error}; backup {id} will not be pruned, so when you no longer need this \
-                 backup, delete it by its ID");
+            let text = format!(
+                "{error}; backup {id} will not be pruned, so when you no longer need this \
+                 backup, delete it by its ID"
+            );
             output::remark("warning", &text);
         }
     }

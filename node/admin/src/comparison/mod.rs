@@ -217,7 +217,7 @@ impl Comparison<'_> {
 pub(crate) fn loses(keys: &[&str]) -> Option<String> {
     (!keys.is_empty()).then(|| {
         format!(
-            "loses its {}, because a replacement keeps only what it repeats",
+            "loses its {}, because the new definition replaces all earlier settings",
             keys.join(" and ")
         )
     })

@@ -146,7 +146,7 @@ pub(super) fn reset(old: &Value, new: &Value, given: &[String]) -> Option<String
     let keys = Vec::from_iter(keys.filter(|key| !is_given(key) && !DERIVED.contains(key)));
     (!keys.is_empty()).then(|| {
         format!(
-            "returns to the default of {}, because a replacement keeps only what it repeats",
+            "returns to the default of {}, because the new definition replaces all earlier settings",
             keys.join(" and ")
         )
     })

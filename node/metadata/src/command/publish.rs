@@ -17,8 +17,8 @@ pub struct Publish {
     /// The log index of the state that the proposer read. If any tag in this command has changed since that index, the
     /// command is rejected.
     pub planned_at: LogIndex,
-    /// The record of the import or release, written atomically with the other changes. An import is rejected if any
-    /// resource has changed since `planned_at`.
+    /// The resource that records this import or release. It is stored atomically with the rest of the command. If the
+    /// command is an import, it is rejected when any resource has changed since `planned_at`.
     pub record: Option<PutResource>,
     /// The manifests to delete, in this order, after all other changes. They must not be listed by any index. They must
     /// also have no tags, unless `removes_tags` is set. Needs feature level 4.

@@ -27,7 +27,7 @@ pub(crate) async fn recover(config: &Config, without: Vec<u64>) -> ExitCode {
     let elsewhere = recovered.elsewhere;
     if elsewhere.blobs > 0 {
         println!(
-            "{} ({} bytes in total) have no recorded copy on this node. Run the following command for this \
+            "This node has no recorded copy of {} ({} bytes in total). Run the following command for this \
              data directory first. Then run it for every other data directory that survived, including the \
              directories of edge nodes:",
             counted(elsewhere.blobs, "blob"),
