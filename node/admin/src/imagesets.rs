@@ -238,7 +238,7 @@ pub(crate) fn complete(
             );
         }
         changes.warnings.extend(hosts.iter().map(|host| {
-            let hint = if host == DOCKER_HUB { "; a name without a host is Docker Hub's unless that repository is here" } else { "" };
+            let hint = if host == DOCKER_HUB { "; an image name without a host refers to Docker Hub, unless this cluster has a repository of that name" } else { "" };
             format!("the image set {name} names {host}, which has no upstream; add one, or use --add-upstreams{hint}")
         }));
 

@@ -179,8 +179,8 @@ impl RaftNode {
             .map(|applied| applied.index);
         if let (None, Some(gaps)) = (fork, gaps) {
             fork = metadata::log::read(self, |view| {
-                // Skip a snapshot that is not ahead of this node. Raft ignores it anyway, and this node's history may
-                // have newer gaps that would look like a difference.
+                // Skip a snapshot that is not ahead of this node. Raft ignores such a snapshot anyway. This node's
+                // history may also have newer gaps, which would make the two histories seem to have diverged.
                 if view.applied().0 >= last.index {
                     Ok(None)
                 } else {

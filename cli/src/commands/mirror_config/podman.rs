@@ -299,8 +299,8 @@ pub(super) fn generate(
         let host = &mirror.host;
         if is_loopback(host) {
             generated.warnings.push(format!(
-                "podman pulls from {host} directly, because an entry for {host} would break the \
-                 registries on its other ports; give the upstream a --namespace with a port"
+                "podman pulls from {host} directly, because a mirror entry for {host} would also \
+                 capture the registries on other ports of that host; give the upstream a --namespace with a port"
             ));
             continue;
         }

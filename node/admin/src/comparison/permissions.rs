@@ -48,7 +48,7 @@ impl Compared for Memberships {
     fn faults(entry: &Entry<'_, pb::Membership>) -> Result<Phrases> {
         let team = tokens::team_of(entry.view, &entry.body.member)?;
         Ok(Vec::from_iter((!team.is_empty()).then(|| {
-            format!("gives the group's grants to the owners of {team}, who make the robot's tokens")
+            format!("gives the group's grants to the owners of {team}, because they can create tokens for this robot")
         })))
     }
 

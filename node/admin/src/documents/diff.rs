@@ -163,7 +163,7 @@ pub(super) fn crossing<K: Described>(
         _ => return None,
     };
     Some(format!(
-        "{whose}, so this may undo what its owners have done; `get --mine` leaves such entries out"
+        "{whose}, so this entry may undo a change by the team's owners; `get --mine` leaves the teams' entries out"
     ))
 }
 

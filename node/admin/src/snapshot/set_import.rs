@@ -225,7 +225,7 @@ impl Importer<'_> {
                 self.scope.has_repository(&name)
             });
         if !may_write {
-            import.warnings.insert(format!("images of {host} are not served under their original names, because the key {} may not write {}/*", self.signer, host_prefix(host)));
+            import.warnings.insert(format!("images of {host} are not served under their original names, because snapshots signed by the key {} may not write {}/*", self.signer, host_prefix(host)));
             return Ok(None);
         }
         let is_rival = |other: &&SetOrigin| {

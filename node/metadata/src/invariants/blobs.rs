@@ -173,7 +173,7 @@ fn groups(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     for key in std::mem::take(&mut checker.groups).into_keys() {
         checker.expect(
             false,
-            "no blob count and total size are stored for a group of blobs that have the same placement rules \
+            "the stored blob count and total size are missing for a group of blobs that have the same placement rules \
              and holders",
             &key,
         );

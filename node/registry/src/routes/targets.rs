@@ -43,8 +43,8 @@ pub(super) enum Obstacle {
     #[error("the client refuses redirects to private addresses")]
     PrivateAddress,
     #[error(
-        "its http.advertise and the route's network differ in their IP version; advertise an \
-         address or a DNS name that these clients can reach"
+        "the node's http.advertise and the route's network differ in their IP version; advertise \
+         an address or a DNS name that the route's clients can reach"
     )]
     IpVersion,
 }

@@ -187,8 +187,8 @@ impl<'a> Installation<'a> {
         self.write(path.clone(), pem, 0o644).map(|()| path)
     }
 
-    /// Makes the service's user the owner of the node's files. Access is checked first, because a later failure would
-    /// not restore the previous owner of the data directory.
+    /// Makes the service's user the owner of the node's files. The function first checks that this user can access
+    /// the files, because a change of owner is not undone if a later step fails.
     fn give_to_service(&self) -> Result<(), SetupError> {
         let (raw, data) = (&self.config.raw, &self.config.raw.node.data_dir);
         for path in self.config.tls.iter().flat_map(tls::TlsOptions::files) {
