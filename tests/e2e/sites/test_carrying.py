@@ -172,15 +172,15 @@ def test_mirror_config_replaces_only_its_own_files(near, name, outside):
     assert "was not written by this command" in near.refusal("mirror-config", "k3s", "--to", "k3s")
 
 
-def test_mirror_config_warns_of_an_upstream_that_has_no_host_name():
+def test_mirror_config_warns_of_an_upstream_that_has_no_host_name(tmp_path):
     with Cluster(1) as cluster:
         (node,) = cluster.nodes
         for name, namespace in (("named", ["--namespace", "named.test"]), ("bare", [])):
             added = attempt(node, "upstream", "add", name, "http://[::1]:9", *namespace)
             assert added.returncode == 0, added.stderr
-        done = attempt(node, "mirror-config", "containerd", "--to", "files")
+        done = attempt(node, "mirror-config", "containerd", "--to", tmp_path)
     assert done.returncode == 0
-    assert Path("files/named.test/hosts.toml").exists()
+    assert (tmp_path / "named.test/hosts.toml").exists()
     assert "the upstream bare is left out" in done.stderr
     assert "the upstream named" not in done.stderr
 
