@@ -1,7 +1,7 @@
 //! Looks up and reads files by name, in either a tar archive or a directory.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{DirEntry, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -19,9 +19,6 @@ use crate::{ArchiveError, Result};
 const NAMES_MAX_BYTES: usize = 256 << 20;
 const ENTRY_BYTES: usize = 64;
 const LINKS_MAX: usize = 8;
-/// Directories in a registry's storage that contain nothing to import. None of these names is valid in a repository
-/// name.
-const IGNORED: [&str; 4] = ["_layers", "_uploads", "_blobs", "lost+found"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Entry {
@@ -45,7 +42,7 @@ pub(crate) struct Tree {
     /// Tar entries that have the same name as an earlier entry.
     repeated: Vec<(String, Entry)>,
     listed_bytes: usize,
-    /// The subdirectories that could not be listed, each with its error.
+    /// The subdirectories that could not be listed and the entries that could not be examined, each with its error.
     pub(crate) unlisted: Vec<(String, io::Error)>,
 }
 
@@ -133,37 +130,15 @@ impl Tree {
             for found in listing {
                 let found = found.at(&directory)?;
                 let leaf = found.file_name().to_string_lossy().into_owned();
-                if leaf.starts_with('.') || IGNORED.contains(&leaf.as_str()) {
+                if oci::distribution::is_ignored(&leaf) {
                     continue;
                 }
-                let (name, metadata) = (
-                    format!("{prefix}{leaf}"),
-                    found.metadata().at(&found.path())?,
-                );
-                let member = if metadata.is_dir() {
-                    pending.push(format!("{name}/"));
-                    Member::Directory
-                } else if metadata.is_symlink() {
-                    Member::Symlink(
-                        std::fs::read_link(found.path())
-                            .at(&found.path())?
-                            .to_string_lossy()
-                            .into_owned(),
-                    )
-                } else if metadata.is_file() {
-                    Member::File {
-                        offset: 0,
-                        size: metadata.len(),
-                        unix_ms: u64::try_from(
-                            metadata.mtime().saturating_mul(1000)
-                                + metadata.mtime_nsec() / 1_000_000,
-                        )
-                        .unwrap_or(0),
-                    }
-                } else {
-                    Member::Special
-                };
-                self.add(&name, member)?;
+                let name = format!("{prefix}{leaf}");
+                match member_of(&found) {
+                    Ok(Member::Directory) => pending.push(format!("{name}/")),
+                    Ok(member) => self.add(&name, member)?,
+                    Err(error) => self.unlisted.push((name, error)),
+                }
             }
         }
         Ok(())
@@ -287,6 +262,19 @@ impl Tree {
         self.locate(name).map(|(.., size)| size)
     }
 
+    /// Returns why the file `name` cannot be read although it may exist, or `None` if the file is simply absent.
+    pub(crate) fn obstacle(&self, name: &str) -> Option<String> {
+        let is_at_or_above = |path: &str| Path::new(name).starts_with(path);
+        if let Some((path, error)) = self.unlisted.iter().find(|(path, _)| is_at_or_above(path)) {
+            return Some(format!("{path}: {error}"));
+        }
+        let mut paths = Path::new(name).ancestors().filter_map(Path::to_str);
+        let link = paths.find(|path| self.entries.get(*path) == Some(&Entry::Unsafe))?;
+        Some(format!(
+            "{link} is a special file, or a link that leads out of the source"
+        ))
+    }
+
     pub(crate) fn offset(&self, name: &str) -> Option<u64> {
         self.locate(name).map(|(_, offset, _)| offset)
     }
@@ -297,6 +285,25 @@ impl Tree {
             cursor: None,
         }
     }
+}
+
+fn member_of(entry: &DirEntry) -> io::Result<Member> {
+    let metadata = entry.metadata()?;
+    Ok(if metadata.is_dir() {
+        Member::Directory
+    } else if metadata.is_symlink() {
+        let target = std::fs::read_link(entry.path())?;
+        Member::Symlink(target.to_string_lossy().into_owned())
+    } else if metadata.is_file() {
+        let unix_ms = metadata.mtime().saturating_mul(1000) + metadata.mtime_nsec() / 1_000_000;
+        Member::File {
+            offset: 0,
+            size: metadata.len(),
+            unix_ms: u64::try_from(unix_ms).unwrap_or(0),
+        }
+    } else {
+        Member::Special
+    })
 }
 
 /// Resolves `path` relative to the directory `from`, removing `.` and `..`. Returns `None` if `path` is absolute,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::path::Path;
 use object_store::{GetResult, ObjectMeta, ObjectStore, ObjectStoreExt as _};
-use oci::distribution::{DATABASE_MARKER, DATABASE_REFUSAL, Link, ROOT, blob_path};
+use oci::distribution::{DATABASE_MARKER, DATABASE_REFUSAL, Link, ROOT, blob_path, is_ignored};
 use oci::{Digest, Reference, RepositoryName, Tag};
 
 use crate::error::optional;
@@ -71,7 +71,12 @@ impl Storage {
             return Ok(Listing::default());
         }
         let error = match self.lister.list(directory).await {
-            Ok(listing) => return Ok(listing),
+            Ok(mut listing) => {
+                for (refused, reason) in listing.refused.drain(..) {
+                    self.unreadable.note_refused(refused, reason);
+                }
+                return Ok(listing);
+            }
             Err(error) => error,
         };
         // If the top directory fails too, the whole store has an outage.
@@ -92,9 +97,11 @@ impl Storage {
             .collect())
     }
 
-    /// Returns the directories that keep failing to be listed, each with the reason. Fails if the cause may be an outage.
+    /// Returns the directories whose content is unknown, each with the reason. Fails if the cause may be an outage.
     pub(crate) async fn unlisted_directories(&self) -> Result<BTreeMap<Path, String>> {
-        self.unreadable.confirm_unlisted(&self.lister).await
+        let mut directories = self.unreadable.confirm_unlisted(&self.lister).await?;
+        directories.extend(self.unreadable.refused());
+        Ok(directories)
     }
 
     /// Returns the files at any depth below `top`.
@@ -210,9 +217,7 @@ impl Storage {
             for child in self.directories(&format!("repositories/{name}")).await? {
                 if child == "_manifests" {
                     found.push(name.trim_end_matches('/').to_owned());
-                } else if !matches!(child.as_str(), "_layers" | "_uploads")
-                    && name.len() <= 2 * RepositoryName::MAX_BYTES
-                {
+                } else if !is_ignored(&child) && name.len() <= 2 * RepositoryName::MAX_BYTES {
                     pending.push(format!("{name}{child}/"));
                 }
             }

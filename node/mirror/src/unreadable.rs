@@ -25,6 +25,8 @@ pub(crate) struct UnreadableFiles {
     errors: Mutex<HashMap<Path, MirrorError>>,
     /// The error of each directory that could not be listed during this attempt.
     unlisted: Mutex<BTreeMap<Path, String>>,
+    /// The reason for each directory that was not entered. An outage cannot be the cause, so these need no confirmation.
+    refused: Mutex<BTreeMap<Path, String>>,
 }
 
 impl UnreadableFiles {
@@ -34,6 +36,7 @@ impl UnreadableFiles {
             readable: Mutex::default(),
             errors: Mutex::default(),
             unlisted: Mutex::default(),
+            refused: Mutex::default(),
         }
     }
 
@@ -49,6 +52,15 @@ impl UnreadableFiles {
     pub(crate) fn clear(&self) {
         self.errors.lock().clear();
         self.unlisted.lock().clear();
+        self.refused.lock().clear();
+    }
+
+    pub(crate) fn note_refused(&self, directory: Path, reason: &str) {
+        self.refused.lock().insert(directory, reason.to_owned());
+    }
+
+    pub(crate) fn refused(&self) -> BTreeMap<Path, String> {
+        self.refused.lock().clone()
     }
 
     pub(crate) fn note_unlisted(&self, directory: &Path, error: &std::io::Error) {

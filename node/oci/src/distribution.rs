@@ -11,6 +11,12 @@ pub const DATABASE_MARKER: &str = "docker/registry/lockfiles/database-in-use";
 pub const DATABASE_REFUSAL: &str =
     "its tags are in GitLab's database; copy the images with `clusterctl sync`";
 
+/// Returns true if an entry of a storage directory with this name holds nothing to import. None of these names is valid
+/// in a repository name. Hidden entries belong to other software, such as the `.snapshot` of a file server.
+pub fn is_ignored(name: &str) -> bool {
+    name.starts_with('.') || ["_layers", "_uploads", "_blobs", "lost+found"].contains(&name)
+}
+
 /// Returns the warning for repositories that have manifests but no tags, or `None` if `repositories` is empty. Such
 /// repositories are typical of Harbor's storage. Unlike GitLab, Harbor writes no marker file, so the import cannot
 /// recognise and refuse its storage.

@@ -85,16 +85,48 @@ def test_an_image_whose_file_cannot_be_opened_is_skipped(origin, tmp_path):
     assert_only_broken_is_skipped(tmp_path / "storage", layer, UNPRIVILEGED)
 
 
-def test_an_unreadable_directory_is_skipped_unless_it_is_not_selected(origin, tmp_path):
+# With mode 444, a directory can be listed, but its entries cannot be examined.
+@pytest.mark.parametrize(("mode", "reported"), [(0, "team"), (0o444, "team/bad")])
+def test_an_unreadable_directory_is_skipped_unless_it_is_not_selected(origin, tmp_path, mode, reported):
     for name in ("good", "team/bad"):
         client(origin).image(name, "v1")
-    (tmp_path / "storage/docker/registry/v2/repositories/team").chmod(0)
+    (tmp_path / "storage/docker/registry/v2/repositories/team").chmod(mode)
     with one_node() as node:
         command = [*UNPRIVILEGED, binary("clusterctl"), "--endpoints", node.grpc, "import", tmp_path / "storage"]
         done = run(*command, check=False)
         assert (done.returncode, catalog(node)) == (1, {"good"})
-        assert "repositories/team: the directory cannot be read" in done.stderr
+        assert f"repositories/{reported}: the directory cannot be read" in done.stderr
         run(*command, "--repos", "good")
+
+
+def test_a_blob_that_is_out_of_reach_is_not_reported_as_missing(origin, tmp_path):
+    old, blobs = client(origin), tmp_path / "storage/docker/registry/v2/blobs/sha256"
+    closed, linked = old.image("app", None).digest, old.image("app", "linked").digest
+    old.image("app", "good")
+    next(blobs.glob(f"*/{closed[7:]}")).chmod(0o444)
+    moved = next(blobs.glob(f"*/{linked[7:]}"))
+    moved.symlink_to(moved.rename(tmp_path / "elsewhere"))
+    with one_node() as node:
+        command = [binary("clusterctl"), "--endpoints", node.grpc, "--output=json", "import", tmp_path / "storage"]
+        done = run(*UNPRIVILEGED, *command, "--repos", "app", check=False)
+        assert (done.returncode, node.registry().tag_names("app")) == (1, ["good"])
+    reasons = {image["name"]: image["reason"] for image in json.loads(done.stdout)["skipped"]}
+    assert "Permission denied" in reasons[f"app@{closed}"]
+    assert "leads out of the source" in reasons["app:linked"]
+
+
+def test_the_first_start_is_not_misled_by_stray_files_or_a_loop(origin, tmp_path):
+    client(origin).image("app", "v1")
+    repositories = tmp_path / "storage/docker/registry/v2/repositories"
+    for directory in (repositories, repositories / "app/_manifests/tags"):
+        (directory / "Icon\r").touch()
+    shutil.copytree(repositories / "app", repositories / ".snapshot/app")
+    (repositories / "lost+found").mkdir(mode=0)
+    (repositories / "loop").symlink_to(".")
+    with one_node(tmp_path / "storage", UNPRIVILEGED) as node:
+        assert (catalog(node), node.registry().tag_names("app")) == ({"app"}, ["v1"])
+        (source,) = admin(node, "skipped", "list")
+        assert [image["name"] for image in source["images"]] == ["docker/registry/v2/repositories/loop"]
 
 
 def test_the_first_start_skips_only_what_is_in_unreadable_directories(origin, tmp_path):

@@ -212,6 +212,11 @@ impl Reader<'_> {
         let size = location
             .as_ref()
             .and_then(|location| location.size(self.files.tree));
+        if let (Some(Location::File(name)), None) = (&location, size)
+            && let Some(obstacle) = self.files.tree.obstacle(name)
+        {
+            return Err(Problem::Unreadable(*digest, obstacle));
+        }
         location.zip(size).ok_or(Problem::Missing(*digest))
     }
 

@@ -35,8 +35,8 @@ pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found
         let target =
             content.and_then(|content| link.read(&content).map_err(|error| error.to_string()));
         let has_manifest = |digest| {
-            tree.size(&format!("{}{}", link.root, blob_path(digest)))
-                .is_some()
+            let file = format!("{}{}", link.root, blob_path(digest));
+            tree.size(&file).is_some() || tree.obstacle(&file).is_some()
         };
         if target
             .as_ref()
