@@ -292,6 +292,13 @@ pub(super) fn generate(
     target: &Target,
     mirrors: &[Mirror],
 ) -> Result<Generated, String> {
+    if target.host.starts_with('[') {
+        return Err(format!(
+            "podman does not accept an IPv6 address such as {} for a mirror; give the cluster a DNS \
+             name, and pass that name with --url",
+            target.host
+        ));
+    }
     let (machine, mut generated) = (Machine::read(directory), Generated::default());
     let mut tables = Vec::new();
     // Podman rewrites `index.docker.io` to `docker.io` before it looks for a table.

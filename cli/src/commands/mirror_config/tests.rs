@@ -263,3 +263,12 @@ fn every_entry_that_overrides_podmans_is_named() {
     assert!(warnings.contains("site.conf") && warnings.contains("b.io/team"));
     assert_eq!(warnings.lines().count(), 2);
 }
+
+#[test]
+fn podman_gets_no_mirror_at_an_ipv6_address() {
+    let machine = Machine::with(&[]);
+    let target = Target::parse("https://[fd00::1]:5000", String::new()).unwrap();
+    let refusal = generate(Client::Podman, machine.0.path(), &target, &[]).err();
+    assert!(refusal.unwrap().contains("--url"));
+    assert!(generate(Client::Containerd, machine.0.path(), &target, &[]).is_ok());
+}
