@@ -1,7 +1,7 @@
 //! Serves a node's gRPC services on a listener.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use futures::Stream;
 use futures::future::BoxFuture;
@@ -63,6 +63,16 @@ pub trait GrpcListener: Send {
     }
 }
 
+/// Returns 127.0.0.1, or ::1 on a machine that has no IPv4 loopback address.
+pub(crate) fn loopback_ip() -> IpAddr {
+    match std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)) {
+        Err(error) if error.kind() == std::io::ErrorKind::AddrNotAvailable => {
+            Ipv6Addr::LOCALHOST.into()
+        }
+        _ => Ipv4Addr::LOCALHOST.into(),
+    }
+}
+
 /// The TCP sockets of a node's gRPC server.
 pub(crate) struct GrpcSockets {
     configured: TcpListener,
@@ -72,16 +82,19 @@ pub(crate) struct GrpcSockets {
 }
 
 impl GrpcSockets {
-    /// Wraps the `configured` listener. Also listens on a free port of 127.0.0.1 if that listener is bound to a
-    /// specific non-loopback address, or is bound to `[::]` and accepts only IPv6 (sysctl `net.ipv6.bindv6only`).
+    /// Wraps the `configured` listener. Also listens on a free loopback port, unless that listener is bound to a loopback
+    /// address or accepts connections at 127.0.0.1.
     pub(crate) async fn around(configured: TcpListener) -> GrpcSockets {
-        let accepts_ipv4 = rustix::net::sockopt::ipv6_v6only(&configured) != Ok(true);
+        let loopback_ip = loopback_ip();
+        // The sysctl `net.ipv6.bindv6only` restricts a listener on `[::]` to IPv6.
+        let accepts_ipv4 =
+            loopback_ip.is_ipv4() && rustix::net::sockopt::ipv6_v6only(&configured) != Ok(true);
         let is_on_loopback =
             |own: SocketAddr| own.ip().is_loopback() || (own.ip().is_unspecified() && accepts_ipv4);
         let loopback = if configured.local_addr().is_ok_and(is_on_loopback) {
             None
         } else {
-            TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.ok()
+            TcpListener::bind((loopback_ip, 0)).await.ok()
         };
         GrpcSockets {
             configured,

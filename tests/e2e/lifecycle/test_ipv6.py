@@ -53,6 +53,7 @@ def test_a_cluster_on_ipv6_takes_a_push_survives_its_leader_and_makes_a_backup(t
             first.start()
             wait_for(lambda: first.admin("health"), "the first node is healthy", 30)
             first.run("curl", "--fail", "--cacert", first.config.with_suffix(".ca.crt"), "https://[::1]:5000/readyz")
+            second.run("ip", "-4", "address", "flush", "dev", "lo")
             for node in (second, dual):
                 # The local clusterctl and the scheduled backup must then work without IPv4 on the gRPC port.
                 node.run("sysctl", "-w", "net.ipv6.bindv6only=1")
@@ -84,6 +85,12 @@ def test_a_cluster_on_ipv6_takes_a_push_survives_its_leader_and_makes_a_backup(t
 
             second.admin("backup", "schedule", "set", "--to", tmp_path / "backups", "--every", "1h")
             wait_for(lambda: second.admin("backup", "list", "--from", tmp_path / "backups"), "a backup exists", 60)
+
+            end_all(second.namespace)
+            secret = second.config.with_suffix(".secret")
+            restored = ["--config", tmp_path / "restored/argosy.toml", "--data", tmp_path / "restored/data"]
+            origin = ["--restore", tmp_path / "backups", "--old-secret-file", secret]
+            second.run(binary(), "init", "--host", "registry.test", *origin, *restored)
         finally:
             for node in nodes:
                 end_all(node.namespace)

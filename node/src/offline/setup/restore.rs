@@ -4,7 +4,7 @@
 //! The command can be repeated after any failure. Until the last step, the only change outside this machine is that the
 //! node takes the bucket's lease. See decision 66 in `node/docs/decisions`.
 
-use std::net::Ipv4Addr;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,9 +121,14 @@ fn check_secret(node: &Node, source: &Source, checked: &Checked) -> Result<(), S
 /// Reserves a free loopback port for as long as the returned socket lives. The node can still bind the port, because
 /// this socket does not listen.
 fn reserve_port() -> std::io::Result<TcpSocket> {
-    let socket = TcpSocket::new_v4()?;
+    let ip = crate::grpc::server::loopback_ip();
+    let socket = if ip.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
     socket.set_reuseaddr(true)?;
-    socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+    socket.bind((ip, 0).into())?;
     Ok(socket)
 }
 
@@ -136,10 +141,9 @@ fn secluded(config: &Config, port: &TcpSocket) -> Result<Config, SetupError> {
         ..config.clone()
     };
     let raw = &mut config.raw;
-    (raw.grpc.listen, raw.http.listen) = (
-        port.local_addr().map_err(failed)?.to_string(),
-        format!("{}:0", Ipv4Addr::LOCALHOST),
-    );
+    let address = port.local_addr().map_err(failed)?;
+    raw.grpc.listen = address.to_string();
+    raw.http.listen = SocketAddr::new(address.ip(), 0).to_string();
     (raw.cluster.enroll, raw.cluster.wait_for_init) = (false, true);
     (raw.retention.interval_ms, raw.limits.stop_notice_ms) = (0, 0);
     Ok(config)
