@@ -32,7 +32,8 @@ pub(crate) struct Arguments {
     /// generated files keep the settings that are there.
     #[arg(long, value_name = "DIR", default_value = "mirror-config")]
     to: PathBuf,
-    /// The URL at which clients reach this cluster. The default is http.external_url, or else the cluster's name.
+    /// The URL at which clients reach this cluster. The default is http.external_url. If that is not set, the default
+    /// is built from the registry's host name.
     #[arg(long, value_name = "URL")]
     url: Option<String>,
     /// The CA certificate that clients must trust. The default is the cluster's own CA, if it has one.

@@ -29,7 +29,7 @@ pub(super) struct Options {
     /// List additions, moves, deletions and conflicts, and change nothing.
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// What to do with a tag that was changed in this cluster.
+    /// What to do if the import would overwrite a change that was made to a tag in this cluster.
     #[arg(long, value_enum, default_value_t = OnConflict::Fail)]
     on_conflict: OnConflict,
     /// Rename a repository prefix, such as prod=hq/prod. Either side may be empty. Repeatable.

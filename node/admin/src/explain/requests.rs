@@ -84,8 +84,8 @@ impl Governance {
                 (None, None) => Ok(Decision {
                     is_allowed: true,
                     reason: format!(
-                        "the request needs an account with the role {needed} or a higher role on \
-                         this repository"
+                        "any account with the role {needed} or a higher role on this repository may \
+                         make this request"
                     ),
                 }),
             })

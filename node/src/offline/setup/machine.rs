@@ -27,8 +27,8 @@ pub struct Machine {
     /// Listen address of the registry [default: :5000, or :443 with ACME].
     #[arg(long, value_name = "ADDRESS")]
     http: Option<String>,
-    /// Listen address for peers and clusterctl. Here and in --http, :PORT means 0.0.0.0:PORT, or [::]:PORT if the node
-    /// needs IPv6.
+    /// Listen address for peers and clusterctl. If this address or --http is only :PORT, the node listens on all IPv4
+    /// addresses, and also on all IPv6 addresses if it needs IPv6.
     #[arg(long, value_name = "ADDRESS", default_value = ":5100")]
     grpc: String,
     /// Where peers reach this node [default: --grpc, or this machine's address].
