@@ -106,7 +106,8 @@ impl Names {
     pub(crate) fn note_empty_answer(&self) {
         let filters = Vec::from_iter(self.arguments.iter().map(Argument::shown));
         let is_search = self.path.last().is_some_and(|verb| {
-            verb.starts_with("list") || ["find", "history", "requests", "events"].contains(&&**verb)
+            verb.starts_with("list")
+                || ["find", "history", "requests", "events", "usage"].contains(&&**verb)
         });
         if is_search && !filters.is_empty() {
             let (command, filters) = (self.path.join(" "), filters.join(", "));

@@ -304,6 +304,9 @@ impl Governance {
         }
     }
 
+    /// The maximum number of releases that [`Governance::releases`] returns.
+    pub const RELEASES_LISTED_MAX: usize = 100;
+
     /// Returns the most recent releases that the principal may see.
     #[crate::boxed]
     pub async fn releases(&self, principal: &Principal) -> Result<Vec<NamedRelease>> {

@@ -45,7 +45,20 @@ def test_an_empty_or_cut_answer_is_explained_on_standard_error(node, root, name)
         for limit, is_cut in ((2, True), (3, False)):
             done = attempt(node, "-o", "json", *line.split(), "--limit", limit)
             assert (len(json.loads(done.stdout)), "is cut after 2" in done.stderr) == (limit, is_cut), line
+    assert f"found nothing for '{name}/apo/*'" in attempt(node, "usage", f"{name}/apo/*").stderr
+    assert "No tag matches 1.3" in page(registry, f"/ui/repositories/{name}/api?q=1.3")
+    assert f"that match {name}/apo" in page(registry, f"/ui/vulnerabilities?repository={name}/apo")
     assert "sync add NAME --from old.test" in attempt(node, "import", "old.test").stderr
+
+
+def test_the_ui_says_that_a_capital_m_means_minutes(node, root, name):
+    form = {"Content-Type": "application/x-www-form-urlencoded", "Origin": node.url}
+    fields = {"name": name, "direction": "from", "url": "http://127.0.0.1:9", "repositories": name, "every": "6M"}
+    browser = caller(basic("root", root), node)
+    added = expect(browser.request("POST", "/ui/sync", form, urlencode(fields).encode()), 303)
+    notice = {"Cookie": added.header("set-cookie").partition(";")[0]}
+    assert "6M is read as 6 minutes" in browser.request("GET", "/ui/sync", notice).body.decode()
+    admin(node, "sync", "remove", name)
 
 
 def test_a_search_and_its_suggestions_show_only_what_the_caller_may_pull(node, root, name):

@@ -61,6 +61,24 @@ def test_a_pattern_deletes_all_matches_or_none(node, root, name, tmp_path):
     assert registry.tag_names(name) == tags[-1:]
 
 
+def test_the_ui_deletes_all_matches_of_a_pattern_or_none(node, root, name):
+    registry, tags = caller(basic("root", root), node), ["pr-1", "pr-2", "v1"]
+    for tag in tags:
+        artifacts.image(registry, name, tag)
+    form = {"Content-Type": "application/x-www-form-urlencoded", "Origin": node.url}
+
+    def submit(fields):
+        return registry.request("POST", f"/ui/repositories/{name}/-/tags", form, fields.encode())
+
+    admin(node, "immutable", "add", name, "pr-2")
+    assert 'name="plan"' not in submit("pattern=pr-*").body.decode()
+    admin(node, "immutable", "remove", name, "pr-2")
+    (plan,) = re.findall(r'name="plan" value="([^"]+)"', submit("pattern=pr-*").body.decode())
+    assert registry.tag_names(name) == tags
+    expect(submit(f"pattern=pr-*&plan={plan}"), 303)
+    assert registry.tag_names(name) == ["v1"]
+
+
 def test_an_auditor_reads_settings_and_events_and_nothing_else(node, root, name):
     artifacts.image(caller(basic("root", root), node), f"{name}/app", "v1")
     admin(node, "webhook", "add", name, "http://127.0.0.1:9/hunter2", "--repos", f"{name}/none")

@@ -172,6 +172,14 @@ FILTERS = {
     "list_tags q": ("image", "repositories/words/api/-/tags?q={}"),
     "list_vulnerable_images q": ("repository pattern", "vulnerabilities?q={}"),
 }
+# The search boxes of the UI, each with a text that appears only in a result.
+SEARCH_BOXES = {
+    "/ui/?q={}": ("image digest listed pattern", 'href="/ui/repositories/words/api'),
+    "/ui/audit?action=manifest.push&principal={}": ("actor", "words/web"),
+    "/ui/audit?target={}": ("image", "manifest.push"),
+    "/ui/repositories/words/api?q={}": ("image", "words/api/-/images/v1"),
+    "/ui/vulnerabilities?repository={}": ("repository pattern", 'href="/ui/repositories/words/api'),
+}
 VALUES = "IMAGE|REPOSITOR|SEARCH|PATTERN|SUBJECT|PRINCIPAL|OWNER|MEMBERS|GROUP|DURATION|SECONDS|TIME"
 OTHER_PATTERNS = {"--action", "--tags", "--keep-tags", "--exclude", "--claim"}
 PARAMETERS = {"q", "pattern", "repository", "repositories", "target", "principal", "subject", "as", "image"}
@@ -295,3 +303,16 @@ def test_a_rest_filter_takes_every_spelling(node, root, words, parameter):
         assert re.search(r"words/|sha256:", usual), usual
         for spelling, other in zip(SPELLINGS[kind][1:], others, strict=True):
             assert other == usual, spelling
+
+
+@pytest.mark.parametrize("target", SEARCH_BOXES)
+def test_a_search_box_takes_every_spelling(node, root, words, target):
+    (kinds, result), browser = SEARCH_BOXES[target], caller(basic("root", root), node)
+
+    def page(text):
+        return browser.request("GET", target.format(quote(filled(text, words), safe=""))).body.decode()
+
+    assert result not in page("absent")
+    for kind in kinds.split():
+        for spelling in SPELLINGS[kind]:
+            assert result in page(spelling), spelling

@@ -90,3 +90,47 @@ pub(super) fn notes(
     }
     Ok(notes)
 }
+
+#[cfg(test)]
+mod tests {
+    use metadata::policy::{ScanResults, image_name};
+    use metadata::resource;
+    use metadata::testing::images::Images;
+    use proto::resource::{Finding, ScanResult};
+
+    use super::*;
+
+    #[test]
+    fn a_search_finds_source_packages_and_counts_the_scans_that_lack_them() {
+        let images = Images::new("app");
+        for (tag, source_package) in [("old", ""), ("new", "openssl")] {
+            images.push(images.image(tag, &[], &[tag]));
+            let finding = Finding {
+                package: "libssl3".to_owned(),
+                source_package: source_package.to_owned(),
+                ..Finding::default()
+            };
+            let result = ScanResult {
+                scanned_unix_ms: 1,
+                counts: vec![0, 0, 0, 1, 0],
+                findings: vec![finding],
+                has_source_packages: !source_package.is_empty(),
+                ..ScanResult::default()
+            };
+            let key = image_name(&images.name, &Images::digest(tag));
+            images.apply(resource::put::<ScanResults>(&key, result, None).unwrap());
+        }
+        let view = images.log.snapshot();
+        let found = policy::scan::affected(&view, "OpenSSL", "", |_| true).unwrap();
+        assert_eq!(
+            Vec::from_iter(found.images.into_iter().flat_map(|image| image.tags)),
+            ["new"]
+        );
+        let [note] = &notes(&view, "openssl", |_| true).unwrap()[..] else {
+            panic!("expected one note");
+        };
+        assert!(note.starts_with("1 image has a scan result that does not list source packages"));
+        assert!(notes(&view, "CVE-2026-1", |_| true).unwrap().is_empty());
+        assert!(notes(&view, "openssl", |_| false).unwrap().is_empty());
+    }
+}

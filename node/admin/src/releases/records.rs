@@ -13,7 +13,7 @@ use proto::resource::Release;
 use runtime::RequestScope;
 
 use crate::teams::{self, Authority};
-use crate::{AdminError, Principal, Result};
+use crate::{AdminError, Governance, Principal, Result};
 
 /// The maximum number of release records kept for each team. Older records are deleted, and those releases can no
 /// longer be rolled back.
@@ -21,7 +21,6 @@ const RELEASES_MAX: usize = 1000;
 /// The maximum number of release records for a team and all its sub-teams together. This limit is needed because owners
 /// can create any number of sub-teams.
 const NESTED_RELEASES_MAX: usize = 10_000;
-const LISTED: usize = 100;
 
 pub(super) fn key(name: &str, release: &Release) -> String {
     format!("{name} {}", release.team).trim_end().to_owned()
@@ -136,7 +135,9 @@ pub(super) fn list(view: &dyn MetadataView, authority: &Authority) -> Result<Vec
             release: resource::get::<Releases>(view, &key)?.map(|stored| stored.body),
         })
     };
-    keys.take(LISTED).map(load).collect()
+    keys.take(Governance::RELEASES_LISTED_MAX)
+        .map(load)
+        .collect()
 }
 
 /// Returns the keys of the team's oldest release records that exceed the limits.

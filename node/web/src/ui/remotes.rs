@@ -155,7 +155,10 @@ async fn change_sync(call: Extension<Call>, Form(fields): Form<Fields>) -> Resul
         }
         (_, Ok(request)) => described(
             remotes.add_sync(who, request).await,
-            format!("Added {name}."),
+            match input::duration_note(&fields.every) {
+                Some(note) => format!("Added {name}. {note}."),
+                None => format!("Added {name}."),
+            },
         ),
         (_, Err(error)) => Err(error.into()),
     };
