@@ -151,6 +151,14 @@ fn print_status(format: Format, status: &AutopilotStatus) {
             row,
             |node| json!(node),
         );
+        for node in status.nodes.iter().filter(|node| node.is_draining) {
+            let note = format!(
+                "node {} is draining and takes no new copies, so pushes may tolerate fewer failures \
+                 than the quorum does; `clusterctl health` warns if that is the case",
+                node.id
+            );
+            output::remark("note", &note);
+        }
     }
     if !status.action.is_empty() {
         println!("now: {}", status.action);

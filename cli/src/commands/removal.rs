@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 
 use super::risks::is_holder;
 use crate::client::{self, CommandError, Endpoints};
-use crate::output::Format;
+use crate::output::{self, Format};
 
 /// How often the cluster is asked how far it is.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,6 +75,8 @@ pub(crate) async fn drain(
         Format::Table if reply.needed_blobs == 0 => {
             let remove = endpoints.command(&format!("member remove {node}"));
             println!("node {node} is drained; remove it with: {remove}");
+            let undo = endpoints.command(&format!("member drain {node} --undo"));
+            output::remark("note", &format!("to keep the node instead, run: {undo}"));
         }
         Format::Table => println!("node {node}: {}", progress(&reply, &reply, Duration::ZERO)),
     }

@@ -30,6 +30,7 @@ pub(crate) fn of(cluster: &Cluster, plan: &Plan) -> AutopilotStatus {
         health: node.health.name().to_owned(),
         region: node.profile.region.clone(),
         zone: node.profile.zone.clone(),
+        is_draining: node.is_draining,
     };
     AutopilotStatus {
         settings: Some(cluster.settings.clone()),

@@ -39,7 +39,9 @@ def test_a_wiped_disk_and_a_dead_voter_that_returns(fleet):
 
 def test_a_removal_waits_for_the_vote_to_move_only_if_there_is_a_spare(fleet):
     first, second, _ = fleet.three()
-    assert "pushes stop if one fails" in second.attempt("member", "drain", "1").stderr
+    drained = second.attempt("member", "drain", "1").stderr
+    assert ("pushes stop if one fails" in drained, "member drain 1 --undo" in drained) == (True, True)
+    wait_for(lambda: "node 1 is draining" in second.attempt("autopilot", "status").stderr, "the note on the drain", 10)
     second.says("--allow-few", "member", "remove", "1")
     # The new node then needs 10 s to become stable.
     second.admin("autopilot", "enable", "--replace-after=10m")

@@ -53,7 +53,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "DURATION", default_value = "30d", requires = "rotate", value_parser = crate::values::period_or_zero_ms)]
         overlap: u64,
     },
-    /// Show each node's signing CA, other trusted CAs and certificate expiry.
+    /// Show each node's signing CA, other trusted CAs and certificate expiry, for the gRPC port.
     Status,
 }
 
@@ -200,6 +200,11 @@ async fn status(endpoints: &Endpoints, format: Format) -> Result<(), CommandErro
                 });
             }
             println!("{table}");
+            output::remark(
+                "note",
+                "these certificates protect the gRPC port. The HTTPS port has its own certificate, \
+                 whose expiry is in the metric argosy_tls_certificate_expiry_timestamp_seconds",
+            );
         }
     }
     match nodes
