@@ -229,6 +229,13 @@ fn without_service(
 ) -> Result<Endpoints, CommandError> {
     const STOPPED: &str = "the service is not running here (see `systemctl status argosy`)";
     let Some(secret) = installed::secret() else {
+        if addresses.iter().any(|address| address.contains("://")) {
+            return Err(CommandError::Usage(
+                "--endpoints needs an operator's credentials, such as --secret-file; to use your \
+                 login, give the registry's URL with --server instead"
+                    .to_owned(),
+            ));
+        }
         let hint = if installed::is_installed() {
             format!("; either you are not root, or {STOPPED}")
         } else {

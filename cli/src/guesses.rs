@@ -1,6 +1,7 @@
 //! Suggests the right command when the user types a plausible one that does not exist. Suggestions are never run.
 
 use clap::Command;
+use clap::error::{ContextKind, ErrorKind};
 
 /// Each entry has a parent command, the nonexistent subcommands that people try under it, and the advice to print. An
 /// empty parent stands for `clusterctl` itself.
@@ -28,6 +29,8 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("repo", &["search", "find"], SEARCH),
     ("repo", &["add", "create"], "a repository is created by the first push to it"),
     ("repo", &["access", "members", "permissions"], ACCESS),
+    ("repo", &["public", "publish", "private", "visibility"],
+     "to let anybody pull from a repository, run `clusterctl grant add anonymous pull REPOSITORY`; `clusterctl grant remove` makes it private again"),
     ("repo", &["tags"], "to list tags, run `clusterctl tag list REPOSITORY`"),
     ("tag", &["promote", "add", "create", "set", "cp", "move"], PROMOTE),
     ("tag", &["rename", "mv"], "run `clusterctl tag copy REPOSITORY:OLD REPOSITORY:NEW`, and then `clusterctl tag delete REPOSITORY:OLD`"),
@@ -37,7 +40,11 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("tag", &["lock", "protect"], LOCK),
     ("tag", &["rollback", "undo"], "run `clusterctl tag restore REPOSITORY:TAG --revision REVISION`, with a revision from `tag history`"),
     ("manifest", &["show", "inspect"], INSPECT),
+    ("manifest", &["referrers", "attachments"], INSPECT),
     ("release", &["promote"], PROMOTE),
+    ("audit", &["export", "download"], "run `clusterctl audit list --output json --since TIME --limit COUNT`"),
+    ("member", &["undrain", "uncordon", "resume"], "run `clusterctl member drain NODE --undo`"),
+    ("member", &["cordon", "maintenance", "stop", "restart"], "a restart needs no drain: run `clusterctl health --wait`, and then restart the node"),
     ("signature", &["require", "enforce"], "run `clusterctl signature set PATTERN --key FILE --require`"),
     ("robot", &["rotate", "token"], "run `clusterctl token create robot:NAME`, and then `clusterctl token revoke` for the old token"),
 ];
@@ -48,19 +55,24 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
 const GUESSED_OPTIONS: &[(&str, &[&str], &str)] = &[
     ("audit list", &["--digest", "--image", "--repo", "--repos", "--repository", "--tag"], "use --target, which takes a repository, an image or a digest"),
     ("audit list", &["--user", "--by", "--actor", "--who"], "use --principal"),
-    ("diff", &[""], "`diff` compares the files given with -f to the cluster's settings; to compare images, run `clusterctl explain IMAGE` for each, or open their pages in the web UI"),
+    ("diff", &[""], "`diff` compares the files given with -f to the cluster's settings; to compare images, compare the output of `skopeo inspect` for each, or open their pages in the web UI"),
     ("find", &["--label", "--annotation", "--commit"], "labels cannot be searched; an image's page in the web UI shows them"),
     ("gc run", &["--dry-run"], "run `clusterctl gc dry-run`"),
     ("manifest list", &["--blocked"], "run `clusterctl manifest list-blocked`"),
     ("quota set", &["--warn", "--warn-at", "--threshold"], "a quota always warns at 90%; for another threshold, alert on the metric argosy_quota_used_bytes"),
+    ("repo list", &["--sort", "--size", "--top"], "`clusterctl usage` lists the largest repositories first"),
+    ("robot add", &["--repo", "--repos", "--repository", "--role"], "first add the robot, and then run `clusterctl grant add robot:NAME ROLE PATTERN`"),
+    ("robot list", &["--expired", "--expires", "--expiring"], "a robot does not expire, but its tokens do; `clusterctl token list` shows when"),
+    ("tag list", &["--not-pulled-for", "--unused", "--last-pulled"], "`clusterctl manifest list REPOSITORY` shows when each image was last pulled"),
+    ("webhook add", &["--event", "--events", "--on"], "use --action, such as --action tag.update"),
     ("tag delete", &["--older-than", "--keep", "--keep-last", "--before"], "to delete tags by age or count, an owner of the repository can run `clusterctl retention add`"),
 ];
 
 const ACCESS: &str = "to see who has access, run `clusterctl grant list REPOSITORY`";
 const BLOCK: &str =
     "run `clusterctl manifest block IMAGE --reason TEXT`, or `clusterctl manifest unblock IMAGE`";
-const INSPECT: &str =
-    "run `clusterctl explain REPOSITORY:TAG`, or open the image's page in the web UI";
+const INSPECT: &str = "`clusterctl explain REPOSITORY:TAG` shows an image's state, and the image's page in the \
+    web UI shows its labels, layers, signatures and other attachments";
 const LOCK: &str =
     "to keep a tag from being moved or deleted, run `clusterctl immutable add REPOSITORY:TAG`";
 const PROMOTE: &str = "to promote an image, run `clusterctl tag copy SOURCE TARGET`";
@@ -90,12 +102,29 @@ pub(crate) fn advice(command: &Command, path: &str, word: &str, rest: &[String])
     let verb = verbs
         .iter()
         .find(|verb| command.find_subcommand(verb).is_some())?;
-    let mut line = vec!["clusterctl".to_owned(), path.to_owned(), (*verb).to_owned()];
+    let meant = format!("{path} {verb}");
+    if let Some(option) = unknown_option(&meant, rest) {
+        let advice = for_argument(&meant, &option).unwrap_or("see its --help");
+        let option = input::without_password(&option);
+        return Some(format!(
+            "you may mean `clusterctl {meant}`, but that command does not take {option}; {advice}"
+        ));
+    }
+    let mut line = vec!["clusterctl".to_owned(), meant];
     line.extend(
         rest.iter()
             .map(|word| input::shell_word(&input::without_password(word))),
     );
     Some(format!("you may mean `{}`", line.join(" ")))
+}
+
+/// Returns the first of `arguments` that the command `path` does not take.
+fn unknown_option(path: &str, arguments: &[String]) -> Option<String> {
+    let words = ["clusterctl"].into_iter().chain(path.split(' '));
+    let words = words.chain(arguments.iter().map(String::as_str));
+    let error = crate::program().try_get_matches_from(words).err()?;
+    let argument = error.get(ContextKind::InvalidArg)?;
+    (error.kind() == ErrorKind::UnknownArgument).then(|| argument.to_string())
 }
 
 /// Returns advice for an unexpected `argument` of the command `path`, such as `audit list`, if it is a common mistake.
@@ -164,6 +193,22 @@ mod tests {
                 assert!(!options.contains(&&*format!("--{long}")), "{path} --{long}");
             }
         }
+    }
+
+    #[test]
+    fn a_line_is_suggested_only_if_the_command_takes_its_options() {
+        let program = crate::program();
+        let robot = program.find_subcommand("robot").unwrap();
+        let advice = |rest: &str| {
+            let rest = Vec::from_iter(rest.split(' ').map(str::to_owned));
+            advice(robot, "robot", "create", &rest).unwrap()
+        };
+        assert_eq!(
+            advice("ci --expires 9d -o json"),
+            "you may mean `clusterctl robot add ci --expires 9d -o json`"
+        );
+        assert!(advice("ci --role push").contains("does not take --role; first add the robot"));
+        assert!(advice("ci --colour").ends_with("does not take --colour; see its --help"));
     }
 
     #[test]

@@ -130,7 +130,8 @@ async fn list(endpoints: &Endpoints, filter: Filter) -> Result<Vec<Event>, Comma
         since_unix_ms: filter.since.unwrap_or(0),
     };
     if wanted.action.contains("pull") {
-        let note = "the audit log records only changes; each node's access log records pulls";
+        let note = "the audit log records only changes; `clusterctl manifest list` shows when each image \
+                    was last pulled, and each node's access log shows who pulled it";
         output::remark("note", note);
     }
     let (mut audit, mut events) = (client::audit(endpoints).await?, Vec::new());

@@ -178,7 +178,8 @@ fn may_ask_as(view: &dyn MetadataView, caller: &Principal, subject: &Subject) ->
         return Ok(());
     }
     Err(AdminError::Forbidden(format!(
-        "only an administrator or an owner of the account's team can check the access of {name}"
+        "only an administrator or an owner of the account's team can check the access of {name}. \
+         Every account can check its own access, with `clusterctl explain IMAGE`"
     )))
 }
 

@@ -48,6 +48,16 @@ impl AllowedHosts {
         allows(name, url)
     }
 
+    /// Returns the narrowest allowlist entry that matches `url`, or `None` if `url` has no host.
+    pub fn entry_for(url: &str) -> Option<String> {
+        let url = Url::parse(url).ok()?;
+        let host = url.host_str()?;
+        Some(match url.port() {
+            Some(port) => format!("{host}:{port}"),
+            None => host.to_owned(),
+        })
+    }
+
     /// Returns true if an administrator has allowed the host of `url`.
     pub fn allow(view: &dyn MetadataView, url: &str) -> Result<bool, ViewError> {
         let entries = resource::list::<AllowedHosts>(view, "", None, usize::MAX)?;
@@ -74,6 +84,7 @@ mod tests {
         ] {
             assert_eq!(AllowedHosts::validate(entry, &AllowedHost {}), Ok(()));
             assert_eq!(allows(entry, url), expected, "{entry} {url}");
+            assert!(allows(&AllowedHosts::entry_for(url).unwrap(), url), "{url}");
         }
         for entry in [
             "*",

@@ -13,6 +13,8 @@ from harness.logins import add_user, basic, caller, remote
 from harness.probes import admin, attempt
 from harness.registry import OCI_CONFIG, OCI_INDEX, OCI_LAYER, encode, expect
 from harness.rest import Api
+from harness.secret import NO_SECRET
+from harness.shell import run
 
 
 def page(registry, path):
@@ -174,6 +176,11 @@ def test_a_refusal_or_a_change_without_effect_says_what_to_do(node, root, name):
     assert "kind quota; `clusterctl get --mine`" in remote(node.url, token, "apply", "-f", "quota.toml").stderr
     assert "add --prune" in attempt(node, "diff", "-f", "quota.toml").stderr
     assert expect(client.request("GET", f"/ui/repositories/{name}"), 303).header("location") == f"/ui/?q={name}/*"
+    hook = remote(node.url, token, "webhook", "add", f"{name}.ci", "http://127.0.0.1:9/path")
+    assert "`clusterctl webhook allow 127.0.0.1:9`" in hook.stderr
+    assert "HTTPS port has its own certificate" in attempt(node, "certs", "status").stderr
+    without_login = run(binary("clusterctl"), "--endpoints", node.url, "whoami", check=False, **NO_SECRET)
+    assert "with --server" in without_login.stderr
     assert "has no copy" not in attempt(node, "gc", "explain", image["digest"]).stdout
 
 
@@ -194,6 +201,8 @@ def test_a_developers_guess_leads_to_the_answer(node, root, name):
         ("manifest list --blocked", "list-blocked"),
         (f"tag delete {name}/web:* --older-than 30d", "retention add"),
         (f"diff {name}/web:a-old {name}/web:new", "to compare images"),
+        (f"tag copy {name}/web:* {name}/new", "not a pattern"),
+        (f"explain {name}/web:new --as root", "can check its own access"),
         ("signature require x", "--require"),
         ("gc run --dry-run", "`clusterctl gc dry-run`"),
     ]:

@@ -30,6 +30,12 @@ pub(super) fn image(
             .zip(Reference::parse(reference).ok())
     });
     parsed.ok_or_else(|| {
+        if text.contains('*') {
+            return Invalid(format!(
+                "{key}: expected one image, not a pattern; `clusterctl release apply` copies \
+                 several tags in one step"
+            ));
+        }
         Invalid(format!(
             "{key}: expected REPOSITORY:TAG or REPOSITORY@DIGEST, without the registry's host"
         ))

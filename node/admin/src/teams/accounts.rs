@@ -14,8 +14,10 @@ fn require_allowed(view: &dyn MetadataView, url: &str) -> Result<()> {
     if AllowedHosts::allow(view, url)? {
         return Ok(());
     }
+    let entry = AllowedHosts::entry_for(url).unwrap_or_else(|| "HOST".to_owned());
     Err(AdminError::Forbidden(format!(
-        "teams may not use {url}; an administrator can allow its host with `clusterctl webhook allow`"
+        "teams may not use {url}; an administrator can allow its host with `clusterctl webhook allow {}`",
+        input::shell_word(&entry)
     )))
 }
 
