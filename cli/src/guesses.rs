@@ -44,7 +44,7 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
     ("release", &["promote"], PROMOTE),
     ("audit", &["export", "download"], "run `clusterctl audit list --output json --since TIME --limit COUNT`"),
     ("member", &["undrain", "uncordon", "resume"], "run `clusterctl member drain NODE --undo`"),
-    ("member", &["cordon", "maintenance", "stop", "restart"], "a restart needs no drain: run `clusterctl health --wait`, and then restart the node"),
+    ("member", &["cordon", "maintenance", "stop", "restart"], "a restart needs no drain: run `clusterctl health --wait 10m`, and then restart the node"),
     ("signature", &["require", "enforce"], "run `clusterctl signature set PATTERN --key FILE --require`"),
     ("robot", &["rotate", "token"], "run `clusterctl token create robot:NAME`, and then `clusterctl token revoke` for the old token"),
 ];

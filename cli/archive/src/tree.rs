@@ -43,13 +43,13 @@ pub(crate) struct Tree {
     repeated: Vec<(String, Entry)>,
     listed_bytes: usize,
     /// The subdirectories that could not be listed and the entries that could not be examined, each with its error.
-    pub(crate) unlisted: Vec<(String, io::Error)>,
+    pub(crate) unlisted: BTreeMap<String, io::Error>,
 }
 
 impl Tree {
     pub(crate) fn open(path: &Path, parts: &[Part], identities: &Identities) -> Result<Tree> {
         let mut tree = Tree::open_partly(path, parts, identities)?;
-        match tree.unlisted.pop() {
+        match tree.unlisted.pop_first() {
             Some((name, error)) => Err(error).at(&path.join(name)),
             None => Ok(tree),
         }
@@ -67,7 +67,7 @@ impl Tree {
             entries: BTreeMap::new(),
             repeated: Vec::new(),
             listed_bytes: 0,
-            unlisted: Vec::new(),
+            unlisted: BTreeMap::new(),
         };
         if path.is_dir() {
             tree.walk(String::new())?;
@@ -122,7 +122,7 @@ impl Tree {
             let directory = self.path.join(&prefix);
             let listing = match (std::fs::read_dir(&directory), prefix.strip_suffix('/')) {
                 (Err(error), Some(name)) => {
-                    self.unlisted.push((name.to_owned(), error));
+                    self.unlisted.insert(name.to_owned(), error);
                     continue;
                 }
                 (listing, _) => listing.at(&directory)?,
@@ -137,7 +137,7 @@ impl Tree {
                 match member_of(&found) {
                     Ok(Member::Directory) => pending.push(format!("{name}/")),
                     Ok(member) => self.add(&name, member)?,
-                    Err(error) => self.unlisted.push((name, error)),
+                    Err(error) => drop(self.unlisted.insert(name, error)),
                 }
             }
         }
@@ -264,15 +264,13 @@ impl Tree {
 
     /// Returns why the file `name` cannot be read although it may exist, or `None` if the file is simply absent.
     pub(crate) fn obstacle(&self, name: &str) -> Option<String> {
-        let is_at_or_above = |path: &str| Path::new(name).starts_with(path);
-        if let Some((path, error)) = self.unlisted.iter().find(|(path, _)| is_at_or_above(path)) {
-            return Some(format!("{path}: {error}"));
-        }
         let mut paths = Path::new(name).ancestors().filter_map(Path::to_str);
-        let link = paths.find(|path| self.entries.get(*path) == Some(&Entry::Unsafe))?;
-        Some(format!(
-            "{link} is a special file, or a link that leads out of the source"
-        ))
+        paths.find_map(|path| match self.unlisted.get(path) {
+            Some(error) => Some(format!("{path}: {error}")),
+            None => (self.entries.get(path) == Some(&Entry::Unsafe)).then(|| {
+                format!("{path} is a special file, or a link that leads out of the source")
+            }),
+        })
     }
 
     pub(crate) fn offset(&self, name: &str) -> Option<u64> {

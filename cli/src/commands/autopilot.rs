@@ -153,8 +153,8 @@ fn print_status(format: Format, status: &AutopilotStatus) {
         );
         for node in status.nodes.iter().filter(|node| node.is_draining) {
             let note = format!(
-                "node {} is draining and takes no new copies, so pushes may tolerate fewer failures \
-                 than the quorum does; `clusterctl health` warns if that is the case",
+                "node {} is draining and stores no new blobs. If another node fails, pushes may \
+                 stop even though the cluster has a quorum; `clusterctl health` warns of this",
                 node.id
             );
             output::remark("note", &note);

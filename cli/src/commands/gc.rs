@@ -269,7 +269,7 @@ async fn dry_run(endpoints: &Endpoints, format: Format, limit: usize) -> Result<
                 output::size(freed.copy_bytes)
             );
             if is_partial {
-                output::remark("note", "the list is cut; raise --limit to see more");
+                output::remark("note", "the list is truncated; raise --limit to see more");
             }
         }
     }

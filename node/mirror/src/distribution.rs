@@ -73,7 +73,9 @@ impl Storage {
         let error = match self.lister.list(directory).await {
             Ok(mut listing) => {
                 for (refused, reason) in listing.refused.drain(..) {
-                    self.unreadable.note_refused(refused, reason);
+                    if !refused.filename().is_some_and(is_ignored) {
+                        self.unreadable.note_refused(refused, reason);
+                    }
                 }
                 return Ok(listing);
             }

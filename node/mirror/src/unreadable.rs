@@ -25,7 +25,8 @@ pub(crate) struct UnreadableFiles {
     errors: Mutex<HashMap<Path, MirrorError>>,
     /// The error of each directory that could not be listed during this attempt.
     unlisted: Mutex<BTreeMap<Path, String>>,
-    /// The reason for each directory that was not entered. An outage cannot be the cause, so these need no confirmation.
+    /// The directories skipped for an invalid name or a link loop, each with the reason. They are not retried, because an
+    /// outage causes neither.
     refused: Mutex<BTreeMap<Path, String>>,
 }
 

@@ -48,7 +48,7 @@ impl AllowedHosts {
         allows(name, url)
     }
 
-    /// Returns the narrowest allowlist entry that matches `url`, or `None` if `url` has no host.
+    /// Returns an allowlist entry for the host and port of `url`, or `None` if `url` has no host.
     pub fn entry_for(url: &str) -> Option<String> {
         let url = Url::parse(url).ok()?;
         let host = url.host_str()?;

@@ -177,7 +177,7 @@ def test_a_refusal_or_a_change_without_effect_says_what_to_do(node, root, name):
     assert "add --prune" in attempt(node, "diff", "-f", "quota.toml").stderr
     assert expect(client.request("GET", f"/ui/repositories/{name}"), 303).header("location") == f"/ui/?q={name}/*"
     hook = remote(node.url, token, "webhook", "add", f"{name}.ci", "http://127.0.0.1:9/path")
-    assert "`clusterctl webhook allow 127.0.0.1:9`" in hook.stderr
+    assert ("`clusterctl webhook allow 127.0.0.1:9`" in hook.stderr, "/path" in hook.stderr) == (True, False)
     assert "HTTPS port has its own certificate" in attempt(node, "certs", "status").stderr
     without_login = run(binary("clusterctl"), "--endpoints", node.url, "whoami", check=False, **NO_SECRET)
     assert "with --server" in without_login.stderr

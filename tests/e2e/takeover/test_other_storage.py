@@ -122,7 +122,8 @@ def test_the_first_start_is_not_misled_by_stray_files_or_a_loop(origin, tmp_path
         (directory / "Icon\r").touch()
     shutil.copytree(repositories / "app", repositories / ".snapshot/app")
     (repositories / "lost+found").mkdir(mode=0)
-    (repositories / "loop").symlink_to(".")
+    for link in ("loop", ".hidden-loop"):
+        (repositories / link).symlink_to(".")
     with one_node(tmp_path / "storage", UNPRIVILEGED) as node:
         assert (catalog(node), node.registry().tag_names("app")) == ({"app"}, ["v1"])
         (source,) = admin(node, "skipped", "list")
@@ -189,6 +190,16 @@ def test_linked_repositories_of_zot_are_followed_or_reported(tmp_path):
         write_zot(root / "team/app", "inner")
         done = attempt(node, "import", root / "team/app", "--repository", "outer")
         assert (done.returncode, "such as inner, are not imported" in done.stderr) == (0, True)
+
+
+def test_a_selected_repository_of_zot_that_cannot_be_searched_is_reported(tmp_path):
+    write_zot(tmp_path / "zot", "good", "closed")
+    (tmp_path / "zot/closed").chmod(0o444)
+    with one_node() as node:
+        command = [*UNPRIVILEGED, binary("clusterctl"), "--endpoints", node.grpc, "import", tmp_path / "zot"]
+        run(*command, "--repos", "good")
+        done = run(*command, "--repos", "good", "--repos", "closed", check=False)
+    assert (done.returncode, "skipped closed/index.json" in done.stderr) == (1, True)
 
 
 def test_empty_files_of_zot_get_their_content_from_other_repositories(tmp_path):

@@ -107,8 +107,15 @@ fn may_select_below(selection: &Selection, name: &str) -> bool {
 /// Reports the directories that could not be listed, unless they belong to a repository that is not selected.
 fn skip_unlisted(tree: &Tree, selection: &Selection, found: &mut Found) {
     for (path, error) in &tree.unlisted {
-        let name = distribution::repository_of(path).unwrap_or(path);
-        if may_select_below(selection, name) {
+        let is_wanted = match distribution::repository_of(path) {
+            Some(name) => may_select_below(selection, name),
+            // In zot's storage, a repository's own files are in the directory that has the repository's name.
+            None => {
+                let mut above = path.match_indices('/').map(|(at, _)| &path[..at]);
+                may_select_below(selection, path) || above.any(|name| is_selected(selection, name))
+            }
+        };
+        if is_wanted {
             found.skip(path, format!("the directory cannot be read: {error}"));
         }
     }

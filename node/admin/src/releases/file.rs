@@ -32,8 +32,8 @@ pub(super) fn image(
     parsed.ok_or_else(|| {
         if text.contains('*') {
             return Invalid(format!(
-                "{key}: expected one image, not a pattern; `clusterctl release apply` copies \
-                 several tags in one step"
+                "{key}: expected one image, not a pattern; to copy several tags in one step, give \
+                 each its own [[tag]] entry in a file for `clusterctl release apply`"
             ));
         }
         Invalid(format!(

@@ -14,9 +14,11 @@ fn require_allowed(view: &dyn MetadataView, url: &str) -> Result<()> {
     if AllowedHosts::allow(view, url)? {
         return Ok(());
     }
+    // The message names only the host, because the rest of a webhook's URL may be a secret.
     let entry = AllowedHosts::entry_for(url).unwrap_or_else(|| "HOST".to_owned());
     Err(AdminError::Forbidden(format!(
-        "teams may not use {url}; an administrator can allow its host with `clusterctl webhook allow {}`",
+        "teams may not send webhooks to {entry}; an administrator can allow that with `clusterctl \
+         webhook allow {}`",
         input::shell_word(&entry)
     )))
 }

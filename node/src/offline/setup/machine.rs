@@ -27,8 +27,8 @@ pub struct Machine {
     /// Listen address of the registry [default: :5000, or :443 with ACME].
     #[arg(long, value_name = "ADDRESS")]
     http: Option<String>,
-    /// Listen address for peers and clusterctl. If this address or --http is only :PORT, the node listens on all IPv4
-    /// addresses, and also on all IPv6 addresses if it needs IPv6.
+    /// Listen address for peers and clusterctl. In --grpc and --http, :PORT means all IPv4 addresses, plus all IPv6
+    /// addresses if peers or clients reach the node over IPv6.
     #[arg(long, value_name = "ADDRESS", default_value = ":5100")]
     grpc: String,
     /// Where peers reach this node [default: --grpc, or this machine's address].
