@@ -13,10 +13,10 @@ mod offline;
 pub mod otlp;
 mod services;
 mod startup_error;
-pub mod telemetry;
 
 pub use ::config;
 pub use assemble::{enroll, host, preflight};
 pub use node_http as http;
+pub use node_http::telemetry;
 pub use offline::{fsck, recover, salvage, setup};
 pub use services::{credentials, hangup, kubernetes, readiness, remedy, sandbox};

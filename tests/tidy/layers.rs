@@ -441,5 +441,5 @@ pub(crate) const HOMES: &[(&str, &[&str])] = &[
     ("clap", &["node", "cli"]),
     ("toml", &["node", "config", "cli", "admin"]),
     ("anyhow", &["node", "cli"]),
-    ("tracing-subscriber", &["node", "config"]),
+    ("tracing-subscriber", &["node-http", "config"]),
 ];

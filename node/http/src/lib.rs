@@ -36,6 +36,7 @@ mod request;
 mod routes;
 mod send_file;
 mod serve;
+pub mod telemetry;
 mod token;
 mod trace;
 mod uploads;

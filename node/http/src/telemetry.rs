@@ -1,8 +1,11 @@
-//! Log lines: for people or as JSON.
+//! Writes the log, as text for people or as JSON.
+//!
+//! Every request runs this code, so it belongs in this crate and not in `node`, which is optimised for size.
 
 use std::collections::VecDeque;
 use std::io::{BufWriter, IsTerminal, Write};
 
+use config::{LogFormat, TelemetrySection, log_filter};
 use parking_lot::Mutex;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
@@ -11,8 +14,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::{self, FormatFields, MakeWriter};
 use tracing_subscriber::prelude::*;
 
-use crate::config::{LogFormat, TelemetrySection, log_filter};
-use crate::http::ACCESS_LOG;
+use crate::ACCESS_LOG;
 
 /// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -117,7 +119,8 @@ impl Write for KeptWarnings {
     }
 }
 
-pub(crate) fn recent_warnings() -> Vec<String> {
+/// Returns the most recent warnings and errors that this process has logged.
+pub fn recent_warnings() -> Vec<String> {
     WARNINGS.lock().clone().into()
 }
 
