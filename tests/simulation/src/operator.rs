@@ -92,7 +92,7 @@ impl Operator {
             .map(drop)
     }
 
-    /// Starts a scrub of this node, unless one is running.
+    /// Starts a scrub of this node. If one is running, another follows it.
     pub(crate) async fn start_scrub(&self) -> Result<(), Status> {
         HealClient::new(self.channel().await?)
             .start_scrub(StartScrubRequest {})

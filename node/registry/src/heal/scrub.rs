@@ -25,7 +25,7 @@ const MANIFESTS: usize = 256;
 const MANIFESTS_BYTES: usize = 8 << 20;
 
 impl Registry {
-    /// Starts a scrub now, or lets one that runs go on.
+    /// Starts a scrub now. If one is running, another follows it, because the running one has already passed some blobs.
     pub fn start_scrub(&self) {
         self.heal.memory().scrub_wanted = true;
         self.heal.scrub_requested.notify_one();

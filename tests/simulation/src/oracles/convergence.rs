@@ -76,11 +76,12 @@ async fn scrub(cluster: &Cluster, machine: usize) -> anyhow::Result<()> {
     // A pass that is running may have read the copy before it was corrupted.
     let last = until(PATIENCE, || finished_pass(None)).await?;
     let start_and_finish = async || {
-        let finished = finished_pass(Some(last)).await;
-        if finished.is_err() {
+        // A request during a pass queues another pass, so repeating it then would keep the scrub running for ever.
+        let status = operator.scrub_status().await?;
+        if !status.running && status.pass <= last {
             operator.start_scrub().await?;
         }
-        finished
+        finished_pass(Some(last)).await
     };
     until(PATIENCE, start_and_finish).await.map(drop)
 }
