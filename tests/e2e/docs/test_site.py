@@ -53,5 +53,5 @@ def test_search_works_without_a_server(site):
         page.goto((site / "index.html").as_uri())
         page.get_by_title("Search").click()
         page.get_by_role("searchbox").press_sequentially("quorum loss")
-        page.get_by_role("link", name="» Recover from quorum loss").click()
+        page.get_by_role("link", name="Recovery » Recover from quorum loss").click()
         expect(page.get_by_role("heading", name="Recover from quorum loss")).to_be_in_viewport()

@@ -40,6 +40,11 @@ def grow(fleet, mounts, first):
     return nodes
 
 
+def emptiest(nodes):
+    """Random digests can fill one small disk early. That node then refuses uploads, and a balancer would avoid it."""
+    return max(nodes, key=lambda node: shutil.disk_usage(node.directory / "data").free)
+
+
 def push(fleet, node, name, layer):
     layout = fleet.directory / "pushed"
     shutil.rmtree(layout, ignore_errors=True)
@@ -110,7 +115,7 @@ def test_six_nodes_that_hold_more_than_one_disk_are_restored_onto_disks_of_the_s
         digests = {}
         for number in range(IMAGES):
             layer = tar_of({"data": random.randbytes(LAYER_MIB * MIB)})
-            digests[f"bulk:{number}"] = push(fleet, old[number % 6], f"bulk:{number}", layer)
+            digests[f"bulk:{number}"] = push(fleet, emptiest(old), f"bulk:{number}", layer)
         first.admin("backup", "create", "--to", store)
         for node in old:
             node.kill()

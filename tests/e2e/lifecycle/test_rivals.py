@@ -111,7 +111,7 @@ def test_two_recoveries_that_have_removed_each_other_both_fail_health(fleet):
     first.start()
     second.start()
     for node, rival in ((first, second), (second, first)):
-        node.says(f"runs at the address of node {rival.id}", "health")
+        node.says(f"the address of node {rival.id} is used by cluster", "health")
         assert node.attempt("health").returncode == 1
     second.kill()
     first.says("the cluster is healthy", "health")
@@ -122,7 +122,7 @@ def test_two_recoveries_that_have_removed_each_other_both_fail_health(fleet):
     spare.kill()
     wait_for(lambda: f"node {spare.id}" in first.attempt("health").stdout, "the spare is missed", 30)
     second.start()
-    first.says(f"runs at the address of node {second.id}", "health")
+    first.says(f"the address of node {second.id} is used by cluster", "health")
 
 
 @pytest.mark.full
@@ -138,7 +138,7 @@ def test_a_drill_at_a_members_address_fences_nothing_when_the_quorum_is_lost(fle
     drill.admin("backup", "restore", backup, "--from", tmp_path / "store")
     for node in (first, second):
         wait_for(lambda node=node: "found a rival cluster" in node.log.read_text(), "the drill is seen", 20)
-    first.says("runs at the address of node 3", "health")
+    first.says("the address of node 3 is used by cluster", "health")
     second.kill()
     first.says("a node of another cluster is at the address of node 3", "health")
     second.start()

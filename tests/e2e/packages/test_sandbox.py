@@ -45,11 +45,15 @@ def start(machine, settings, data="/var/lib/argosy"):
     machine.type("install -m 644 /mnt/argosy.toml /etc; systemctl start argosy")
 
 
+def client_of(machine, port):
+    address = run("docker", "inspect", "--format", "{{.NetworkSettings.Networks.bridge.IPAddress}}", machine.name)
+    return client(f"http://{address}:{port}")
+
+
 def serve(machine, settings="", **named):
     """Starts the node on port 80, and returns a client."""
     start(machine, f'[http]\nlisten = ":80"\n{settings}', **named)
-    address = run("docker", "inspect", "--format", "{{.NetworkSettings.Networks.bridge.IPAddress}}", machine.name)
-    registry = client(f"http://{address}:80")
+    registry = client_of(machine, 80)
     wait_for(lambda: registry.request("GET", "/readyz").status == 200, "the node is ready", 30)
     return registry
 
@@ -127,8 +131,12 @@ def test_a_credential_helper_runs_inside_the_sandbox(machine):
     helper.write_text(HELPER)
     helper.chmod(0o755)
     registry = serve(machine, '[mirror]\ncredential_helpers = ["own=/usr/local/bin/helper"]\n')
-    image = registry.image("app", "v1")
-    machine.type("clusterctl upstream add far http://registry.test --credential-helper own")
+    (machine.home / "origin.yml").write_text("{version: 0.1, storage: {inmemory: {}}, http: {addr: ':5001'}}")
+    machine.type("systemd-run docker-registry serve /mnt/origin.yml")
+    origin = client_of(machine, 5001)
+    wait_for(lambda: origin.request("GET", "/v2/").status == 200, "the upstream runs", 30)
+    image = origin.image("app", "v1")
+    machine.type("clusterctl upstream add far http://registry.test:5001 --credential-helper own")
     assert expect(registry.manifest("far/app", "v1"), 200).body == image.body
     # Only CAP_NET_BIND_SERVICE, and a system call filter.
     assert machine.type("cat /var/lib/argosy/helper").split() == ["CapBnd:", "0000000000000400", "Seccomp:", "2"]
