@@ -83,6 +83,9 @@ class Running(Release):
 
         wait_for(is_settled, f"the voters are {ids}", 60, 2)
 
+    def wait_copies(self) -> None:
+        wait_for(lambda: self.clusterctl("status")["missing_copies"] == 0, "every pod has the blobs", 60, 1)
+
     def wait_rollout(self) -> None:
         self.api.kubectl("rollout", "status", "statefulset/argosy", "--timeout=10m")
 

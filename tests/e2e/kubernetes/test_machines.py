@@ -36,7 +36,7 @@ def install(release, *values):
     registry = release.registry()
     for tag in "abc":
         release.images[tag] = registry.image("app", tag, [random.randbytes(2 << 20)])
-    wait_for(lambda: not release.clusterctl("health")["warnings"], "every pod has the blobs", 60, 1)
+    release.wait_copies()
 
 
 def drain(release, machine, *flags):

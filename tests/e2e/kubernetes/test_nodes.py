@@ -103,7 +103,7 @@ def test_one_pod_serves_pulls_alone_and_a_reinstall_finds_everything(release):
     release.apply()
     release.wait_voters(1, 2, 3)
     release.images["v1"] = release.registry().image("app", "v1")
-    wait_for(lambda: not release.clusterctl("health")["warnings"], "every pod has the blobs", 30)
+    release.wait_copies()
     release.api.helm("uninstall", "argosy")
     release.wait_pods(0)
     release.apply(replicas=1)

@@ -58,7 +58,7 @@ def test_a_drain_names_the_unreachable_node_that_it_waits_for(fleet):
     first, *_ = fleet.three()
     fleet.push(first)
     first.admin("autopilot", "disable")
-    wait_for(lambda: not first.admin("health")["warnings"], "every node has the blobs", 20)
+    wait_for(lambda: first.admin("status")["missing_copies"] == 0, "every node has the blobs", 20)
     fleet.join().kill()
     stalled = first.attempt("member", "drain", "3", "--timeout=12")
     assert (stalled.returncode, "node 4 is unreachable" in stalled.stderr) == (1, True), stalled.stderr
@@ -83,7 +83,7 @@ def test_an_even_number_of_voters_is_left_to_autopilot(fleet):
 def test_an_empty_majority_waits_for_a_recovery(fleet):
     *lost, survivor = fleet.three()
     fleet.push(survivor)
-    wait_for(lambda: not survivor.admin("health")["warnings"], "every node has the blobs", 20)
+    wait_for(lambda: survivor.admin("status")["missing_copies"] == 0, "every node has the blobs", 20)
     for node in lost:
         node.wipe()
     for node in lost:
