@@ -173,9 +173,10 @@ impl Checks {
             Ok((Topology::load(view)?, query::blob_groups(view)?))
         });
         let (topology, groups) = read.ok()?;
-        let voter_sets = self.raft.status().voter_sets;
-        let mut check = stop_check::check(&voter_sets, autopilot_voters, &topology, &groups);
-        stop_check::await_pods(&mut check, self.pods, &topology);
+        let status = self.raft.status();
+        let members = Vec::from_iter(status.members.iter().map(|member| member.node));
+        let mut check = stop_check::check(&status.voter_sets, autopilot_voters, &topology, &groups);
+        stop_check::await_pods(&mut check, self.pods, &members, &topology);
         Some(check)
     }
 

@@ -86,8 +86,18 @@ pub(crate) fn check(
 
 /// Marks a permanent failure as temporary if the StatefulSet has at least three pods and some have not joined yet,
 /// for example after a recovery. Those pods may provide the missing voters, and room for the missing copies.
-pub(crate) fn await_pods(check: &mut StopCheck, pods: usize, topology: &Topology) {
-    let absent = pods.saturating_sub(topology.nodes.len());
+pub(crate) fn await_pods(
+    check: &mut StopCheck,
+    pods: usize,
+    raft_members: &[NodeId],
+    topology: &Topology,
+) {
+    // After a recovery, the topology still lists the old nodes, although they are no longer Raft members.
+    let joined = topology
+        .nodes
+        .iter()
+        .filter(|(id, node)| raft_members.contains(id) && node.profile.blobs != BlobDuty::Cache);
+    let absent = pods.saturating_sub(joined.count());
     if check.is_permanent && pods >= VOTERS_MIN && absent > 0 {
         check.is_permanent = false;
         let absent = plural(absent as u64, "pod has", "pods have");
@@ -186,13 +196,30 @@ mod tests {
         topology.nodes.retain(|node, _| *node == NodeId(1));
         for (pods, is_permanent) in [(0, true), (1, true), (2, true), (3, false)] {
             let mut check = check(&[vec![NodeId(1)]], 5, &topology, &[]);
-            await_pods(&mut check, pods, &topology);
+            await_pods(&mut check, pods, &[NodeId(1)], &topology);
             assert_eq!((check.may_stop, check.is_permanent), (false, is_permanent));
             let reasons = check.reasons.join("; ");
             assert_eq!(
                 reasons.ends_with("2 pods have not joined yet"),
                 !is_permanent
             );
+        }
+    }
+
+    #[test]
+    fn only_registered_members_other_than_edges_count_as_pods_that_have_joined() {
+        let (mut topology, _) = cluster(2, &[1]);
+        topology.nodes.get_mut(&NodeId(4)).unwrap().profile.blobs = BlobDuty::Cache;
+        for (why, members, is_permanent) in [
+            ("a recovery left the old nodes registered", &[1][..], false),
+            ("new members have yet to register", &[1, 1001, 1002], false),
+            ("an edge is not a pod", &[1, 2, 4], false),
+            ("all pods have joined", &[1, 2, 3], true),
+        ] {
+            let members = Vec::from_iter(members.iter().copied().map(NodeId));
+            let mut check = check(&[vec![NodeId(1)]], 0, &topology, &[]);
+            await_pods(&mut check, 3, &members, &topology);
+            assert_eq!(check.is_permanent, is_permanent, "{why}");
         }
     }
 
