@@ -236,6 +236,19 @@ impl Cluster {
         }
     }
 
+    /// Waits until every node has run its upload maintenance once. That first run renews the tickets of open uploads,
+    /// so it could otherwise consume a fault that a test injects for the next proposal.
+    pub(super) async fn wait_for_upload_maintenance(&self) {
+        for node in &self.nodes {
+            eventually("the first run of upload maintenance", || async {
+                let jobs = node.shutdown.jobs().list();
+                jobs.iter()
+                    .any(|job| job.name == "uploads" && job.last_success_ms.is_some())
+            })
+            .await;
+        }
+    }
+
     pub(super) fn registry(&self, node: u64) -> &Arc<Registry> {
         let known = self.nodes.iter().find(|known| known.id.0 == node);
         &known.expect("the node was started").registry

@@ -105,6 +105,7 @@ async fn the_owners_errors_reach_the_client_as_they_are() {
 #[tokio::test]
 async fn what_nobody_was_told_of_is_told_through_any_node() {
     let cluster = Cluster::memory(2, 1, 1);
+    cluster.wait_for_upload_maintenance().await;
     let id = start_on(&cluster, 1).await;
     let blob = pattern(100, 1);
     let digest = sha256(&blob);

@@ -362,6 +362,7 @@ async fn what_has_its_copies_is_not_copied_again() {
 #[tokio::test]
 async fn an_unknown_outcome_is_said_to_be_unknown() {
     let cluster = Cluster::single();
+    cluster.wait_for_upload_maintenance().await;
     let registry = cluster.registry(1);
     let blob = pattern(100, 1);
     let digest = sha256(&blob);
