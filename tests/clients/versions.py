@@ -2,20 +2,19 @@
 
 from balanced import balancer
 from faults import whole
+from harness import releases
 from harness.cluster import Cluster, wait_for
 from harness.registry import check
-from harness.releases import binaries
 from harness.shell import run
 from operating import clusterctl, status
 from recovering import configure
 from rolling import Load, restart
 from scenarios import scenario
 
-# Feature levels: of each release, and of the program under test.
-LEVELS = {"0.1.0": 2, "0.2.0": 3, "0.3.0": 4, "0.4.0": 5, "0.5.0": 6}
+# The feature level of the program under test.
 LEVEL = 7
-# The program under test knows no more than the first one did.
-OLD = {"FAILPOINTS_FEATURE_LEVEL": "1"}
+OLD_LEVEL = LEVEL - 1
+OLD = {"FAILPOINTS_FEATURE_LEVEL": str(OLD_LEVEL)}
 
 
 def level(node):
@@ -32,7 +31,7 @@ def versions():
             node.start()
         cluster.wait_ready()
         wait_for(lambda: status(first)["held_back_by"] == [3], "node 3 is named as the old one", 20)
-        check(level(first) == 1, f"level {level(first)} with an old node")
+        wait_for(lambda: level(first) == OLD_LEVEL, "the level of the old node is in force", 20)
         table = clusterctl(first, "status")
         check("once these are upgraded: node 3" in table, table)
         images = {f"v{node.id}": node.registry().image("team/app", f"v{node.id}") for node in cluster.running()}
@@ -40,7 +39,7 @@ def versions():
         third.environment = {}
         third.restart()
         third.wait_ready()
-        wait_for(lambda: level(third) > 1, "the new features are in force", 20)
+        wait_for(lambda: level(third) == LEVEL, "the new features are in force", 20)
         check(status(third)["held_back_by"] == [], "somebody holds them back")
         for node in cluster.running():
             for tag, image in images.items():
@@ -51,7 +50,7 @@ def versions():
         third.start()
         code, third.process = third.process.wait(120), None
         said = third.tail(3)
-        known = f"this binary is too old: it supports feature level 1, and the cluster uses {level(first)}"
+        known = f"this binary is too old: it supports feature level {OLD_LEVEL}, and the cluster uses {level(first)}"
         check(code == 1 and known in said and "fsck" not in said, f"exit code {code} of an old program:\n{said}")
         fourth.environment = OLD
         fourth.start()
@@ -67,9 +66,9 @@ def versions():
         clusterctl(first, "check")
 
 
-def upgrade(version, leader_last):
+def upgrade(leader_last):
     """One after the other, and the first of them back and forth: an upgrade may be given up while it is under way."""
-    previous, old_level = binaries(version) / "argosy", LEVELS[version]
+    previous, old_level = releases.binaries() / "argosy", releases.FEATURE_LEVEL
     with Cluster(start=False) as cluster:
         for node in cluster.nodes:
             node.program = previous
@@ -92,27 +91,4 @@ def upgrade(version, leader_last):
           "no push that is retried", slow=True)
 def previous_version():
     for leader_last in (True, False):
-        upgrade("0.5.0", leader_last)
-
-
-@scenario("first-version", "from the first release to this one, skipping those between, the leader last", slow=True)
-def first_version():
-    upgrade("0.1.0", leader_last=True)
-
-
-@scenario("second-version", "from 0.2.0 to this one, the leader last and first", slow=True)
-def second_version():
-    for leader_last in (True, False):
-        upgrade("0.2.0", leader_last)
-
-
-@scenario("third-version", "from 0.3.0 to this one, the leader last and first", slow=True)
-def third_version():
-    for leader_last in (True, False):
-        upgrade("0.3.0", leader_last)
-
-
-@scenario("fourth-version", "from 0.4.0 to this one, the leader last and first", slow=True)
-def fourth_version():
-    for leader_last in (True, False):
-        upgrade("0.4.0", leader_last)
+        upgrade(leader_last)

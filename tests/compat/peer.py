@@ -63,7 +63,7 @@ def peer(webhook_status: int = 200) -> Iterator[Peer]:
         def do_GET(self) -> None:
             if self.headers["Authorization"] == basic(USER, PASSWORD):
                 state.served.append(self.path)
-                status, media_type, body = registry_response(self.path)
+                status, media_type, body = registry_response(self.path.partition("?")[0])
                 self.respond(status, body, {"Content-Type": media_type, "Docker-Content-Digest": sha256(body)})
             else:
                 self.respond(401, headers={"WWW-Authenticate": 'Basic realm="peer"'})

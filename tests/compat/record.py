@@ -10,12 +10,13 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from compat import content, governed, initialized, level6, sites, surface
+from compat import content, governed, initialized, level6, level7, sites, surface
 from compat.peer import peer
 from harness import repeatable, secret
 from harness.cluster import wait_for
 from harness.fleet import Fleet
 from harness.logins import caller
+from harness.probes import attempt
 from harness.registry import expect, sha256, sha512
 from harness.remotes import BUCKET, object_store
 from harness.shell import run
@@ -50,11 +51,13 @@ def record_data(release: Path) -> dict[str, Any]:
         population = governed.Population(first)
         population.add_all()
         wait_for(lambda: complete(first, 3), "three copies of every blob", 60)
+        third.kill()
         facts = {
             **population.facts,
+            "level7": level7.populate(first),
             "token_key_writes": governed.token_key_writes(first),
             "listings": governed.listings(first),
-            "audit_head": content.admin(first, "audit", "verify")[0]["head"],
+            "audit_head": json.loads(attempt(first, "--output=json", "audit", "verify").stdout)[0]["head"],
         }
         backup = content.admin(first, "backup", "create", "--to", cluster.directory / "backups")
         registry = caller(governed.ROOT, first)
@@ -67,7 +70,6 @@ def record_data(release: Path) -> dict[str, Any]:
             "governed": facts,
         }
         # One directory of each kind: crashed, restarted (its write-ahead logs have become tables), and shut down.
-        third.kill()
         second.restart()
         second.wait_ready()
         first.stop()

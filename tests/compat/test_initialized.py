@@ -13,13 +13,13 @@ from compat.peer import MANIFEST, peer
 from harness.cluster import Cluster, binary, wait_for
 from harness.fleet import Fleet
 from harness.registry import ALL_MANIFESTS, OCI_INDEX, expect, sha256
+from harness.releases import COMMIT
 from harness.shell import run
 
 ARCHIVES = sorted(Path(__file__).with_name("releases").glob("*/initialized.tar.gz"))
 # The gate runs these tests only with the data of the last release, and the full suite runs them with every release.
 # In the gate, test_releases.py still opens the data of every release.
-GATE_RELEASE = "11d63306"
-CASES = [pytest.param(one, marks=() if one.parent.name == GATE_RELEASE else pytest.mark.full) for one in ARCHIVES]
+CASES = [pytest.param(one, marks=() if one.parent.name == COMMIT else pytest.mark.full) for one in ARCHIVES]
 
 
 @pytest.fixture(params=CASES, ids=lambda archive: archive.parent.name)

@@ -1,4 +1,4 @@
-"""What a release stored still opens and acts, and the names it offered still exist."""
+"""What any release stored still opens and acts, and the names that the last release offered still exist."""
 
 import json
 import re
@@ -10,19 +10,23 @@ import pytest
 from standardwebhooks import Webhook
 
 from backups import fresh
-from compat import content, governed, peer, surface
+from compat import content, governed, level7, peer, surface
 from compat.content import admin, assert_contains
 from faults import whole
-from harness import secret
+from harness import artifacts, secret
 from harness.cluster import Cluster, binary, wait_for
 from harness.governance import denied, digest_of, refused
 from harness.logins import basic, bearer, caller, ping
 from harness.registry import expect, sha256
+from harness.releases import COMMIT
 from harness.remotes import BUCKET, object_store
 from harness.shell import run
 from operating import clusterctl
 
 RELEASES = sorted(Path(__file__).with_name("releases").iterdir())
+NAMES = Path(__file__).with_name("releases") / COMMIT / "names.txt"
+# The names of the last release that were removed on purpose. Each needs its upgrade step in the changelog.
+REMOVED_NAMES = set()
 # It has no logins, rules, secrets, snapshots, bucket or REST API.
 FIRST = "8d152b1"
 # Its bucket holds no metadata.
@@ -150,12 +154,31 @@ def assert_transfers_continue(node, facts, snapshots):
     assert (delta["tags"], delta["deletions"]) == (2, 1)
 
 
+def assert_level_7_acts(node, recorded, remote):
+    root = caller(governed.ROOT, node)
+    assert_contains(level7.listings(node), recorded, "level7")
+    assert level7.BLOCK_REASON in denied(root.manifest("blocked/app", "v1"))
+    expect(root.manifest("unfixed/app", "v1"), 200)
+    assert governed.ALLOWED_CVE in denied(root.manifest("lapsed/app", "v1"))
+    auditor = caller(basic(level7.AUDITOR), node)
+    expect(auditor.request("GET", "/api/v1/health"), 200)
+    expect(auditor.manifest("team/app", "latest"), 403)
+    # The quota has warned already, so a further image writes no second event.
+    artifacts.image(root, "full/app", "v2", size=10)
+    assert len(level7.events(node, "quota.warning")) == 1
+    root.image("chat/app", "v1")
+    wait_for(lambda: [post for post in remote.posts if post.path == level7.CHAT_PATH], "a message in the chat", 60)
+    assert "chat/app" in json.loads(next(one for one in remote.posts if one.path == level7.CHAT_PATH).body)["text"]
+
+
 def assert_governed(nodes, facts, remote, snapshots):
     assert_contains(governed.listings(nodes[0]), facts["listings"], "listings")
     assert_logins_work(nodes[-1], facts)
     assert_rules_act(nodes[-1], facts)
     assert_secrets_decrypt(nodes[-1], facts, remote)
     assert_transfers_continue(nodes[-1], facts, snapshots)
+    if "level7" in facts:
+        assert_level_7_acts(nodes[-1], facts["level7"], remote)
     admin(nodes[0], "audit", "verify", "--anchor", facts["audit_head"])
     clusterctl(nodes[0], "check")
 
@@ -168,6 +191,8 @@ def test_data_directories_open(release, expected, remote, snapshots):
         cluster.start()
         assert admin(first, "status")["cluster_id"] == expected["cluster_id"]
         assert_same_rules(clusterctl(first, "placement", "rules"))
+        if "level7" in expected.get("governed", {}):
+            wait_for(lambda: level7.lost_zones(first) == [], "the third zone is back", 60)
         assert_intact_and_writable(cluster.nodes, expected)
         expect(client(first, expected).finish(expected["upload"], sha256(content.UPLOAD + b"end"), b"end"), 201)
         if release.name != FIRST:
@@ -243,26 +268,16 @@ def test_bucket_opens(release, has_disk, expected, tmp_path):
         clusterctl(node, "check")
 
 
-def assert_names_exist(release, kind):
-    released = {line for line in (release / "names.txt").read_text().splitlines() if line.startswith(kind)}
+@pytest.mark.parametrize("kind", ["cli", "config", "json", "metric", "rest"])
+def test_names_still_exist(kind):
+    released = {line for line in NAMES.read_text().splitlines() if line.startswith(kind)}
     assert released
-    assert sorted(released - surface.names()) == []
-
-
-@every_release
-@pytest.mark.parametrize("kind", ["cli", "config", "json", "metric"])
-def test_names_still_exist(release, kind):
-    assert_names_exist(release, kind)
+    assert sorted(released - surface.names()) == sorted(released & REMOVED_NAMES)
 
 
 def test_an_unknown_option_does_not_count_as_accepted():
     assert surface.accepts("clusterctl tag list", "--output=json")
     assert not surface.accepts("clusterctl tag list", "--output=json", "--unknown=json")
-
-
-@later_releases
-def test_routes_still_exist(release):
-    assert_names_exist(release, "rest")
 
 
 def test_metrics_reference_lists_every_metric_with_its_type():

@@ -35,7 +35,6 @@ E2E = "tests/e2e tests/compat tests/gate"
 TEST_IMAGE = {"ARGOSY_IMAGE": "argosy:test"}
 RELEASE_IMAGE = {"ARGOSY_IMAGE": "argosy:latest"}
 OPTIMISED = {"ARGOSY_BIN_DIR": "$CARGO_TARGET_DIR/tested/optimised"}
-RELEASES = ("8d152b1", "f5bf4e7", "c304a02", "f708eef5", "11d63306")
 
 FIRST = (
     Stage("format", "cargo fmt", "cargo fmt --all --check"),
@@ -143,7 +142,7 @@ def full(marks: str) -> tuple[Stage, ...]:
             RELEASE_IMAGE,
         ),
         Stage("doctests", "examples in Rust documentation", 'cargo test "${workspace[@]}" --quiet --doc', ("build",)),
-        Stage("releases", "binaries of the earlier releases", "; ".join(f"tests/previous {one}" for one in RELEASES)),
+        Stage("releases", "binaries of the last release", "tests/previous"),
         Stage("local", "the binaries of deploy/local/up", "deploy/build/unoptimised"),
         Stage(
             "optimised",

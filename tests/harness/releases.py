@@ -1,14 +1,16 @@
-"""The binaries of earlier releases, which the stage `releases` of tests/run has built."""
+"""The last release, whose binaries the stage `releases` of tests/run builds."""
 
 from pathlib import Path
 
 from .cluster import build_directory
 
-COMMITS = {"0.1.0": "8d152b1", "0.2.0": "f5bf4e7", "0.3.0": "c304a02", "0.4.0": "f708eef5", "0.5.0": "11d63306"}
+COMMIT = "a8581cf2"
+VERSION = "0.6.0"
+FEATURE_LEVEL = 7
 
 
-def binaries(version: str) -> Path:
-    """The directory with its argosy and clusterctl."""
-    built: list[Path] = list(build_directory().glob(f"previous/{COMMITS[version]}*/argosy"))
-    assert built, f"version {version} is not built; run tests/previous {COMMITS[version]}"
+def binaries() -> Path:
+    """The directory with its argosy and clusterctl. Those of `tests/previous --release` serve too."""
+    built: list[Path] = sorted(build_directory().glob(f"previous*/{COMMIT}*/argosy"))
+    assert built, f"version {VERSION} is not built; run tests/previous"
     return built[0].parent

@@ -10,9 +10,7 @@ from harness.logins import add_robot, add_user, basic, bearer, caller, ping, set
 from harness.network import Network
 from harness.probes import admin, attempt
 from harness.registry import OCI_MANIFEST, expect
-from harness.releases import binaries
 from harness.secret import VARIABLES, write
-from harness.shell import run
 from sick import roles
 
 SCOPE = "repository:team/app:pull,push"
@@ -128,28 +126,3 @@ def test_logins_survive_a_new_secret_and_a_restore(stable_leader, tmp_path, monk
         assert ping(token, node) == 401
         assert "backup.restore" in [event["action"] for event in admin(node, "audit", "list")]
         admin(node, "audit", "verify")
-
-
-@pytest.mark.full
-def test_authentication_waits_for_the_last_old_node(tmp_path):
-
-    users = tmp_path / "htpasswd"
-    users.write_text(run("htpasswd", "-Bbn", "ann", "secret"))
-    with Cluster(start=False) as cluster:
-        new, configured, old = cluster.nodes
-        # The only release without logins.
-        old.program = binaries("0.1.0") / "argosy"
-        cluster.start()
-        refused = attempt(new, "auth", "enable")
-        assert refused.returncode == 1
-        assert "upgrade" in refused.stderr
-        configured.environment["ARGOSY__AUTH__HTPASSWD_FILE"] = str(users)
-        configured.restart()
-        wait_for(lambda: b"upgraded" in configured.registry().request("GET", "/readyz").body, "a reason", 20)
-        assert ping(basic("ann", "secret"), configured) == 503
-        previous, old.program = old.program, None
-        old.restart()
-        wait_for(lambda: [ping(None, node) for node in cluster.nodes] == [401] * 3, "every node checks", 30)
-        old.program = previous
-        old.restart()
-        assert old.process.wait(120) == 1

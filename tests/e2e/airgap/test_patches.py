@@ -8,12 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from harness import artifacts
 from harness.cluster import wait_for
 from harness.http_raw import Broken
 from harness.images import root_file_system, tar_of
 from harness.registry import expect, sha256
-from harness.releases import binaries
 from harness.shell import environment, run
 from harness.sites import site
 
@@ -208,26 +206,3 @@ def test_a_signed_rebuild_crosses_as_a_patch_and_docker_runs_it(key, name):
             run("docker", "rmi", there)
         (layer,) = far.registry.manifest(name, "v2").json()["layers"]
         assert Path("v2.tar").stat().st_size < layer["size"] / 10
-
-
-@pytest.mark.full
-def test_the_last_release_imports_what_is_made_for_it(source, key, export, name, monkeypatch):
-    previous = binaries("0.2.0")
-    (old, new), app = releases(), f"{name}/app"
-    gone = source.registry.image(app, "v1", [old])
-    export("1.tar")
-    with monkeypatch.context() as patch:
-        patch.setenv("ARGOSY_BIN_DIR", str(previous))
-        with site(1) as far:
-            clusterctl = far.command("snapshot")
-            patch.undo()
-            run(*clusterctl, "trust", "add", "hq", f"{key}.pub")
-            run(*clusterctl, "import", "1.tar", *RECEIPT)
-            source.registry.image(app, "v2", [new])
-            artifacts.index(source.registry, app, "multi")
-            expect(source.registry.request("DELETE", f"/v2/{app}/manifests/{gone.digest}"), 202)
-            export("forced.tar", *SINCE, "--layer-deltas")
-            assert "upgrade" in run(*clusterctl, "import", "forced.tar", check=False).stderr
-            export("2.tar", *SINCE, "--platform", "linux/amd64")
-            run(*clusterctl, "import", "2.tar", "--prune")
-            assert far.tags(name) == source.tags(name)

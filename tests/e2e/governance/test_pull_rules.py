@@ -204,16 +204,6 @@ def test_only_an_exemption_from_every_rule_opens_a_refused_image(key):
         assert "everybody" in refused(node, "scan", "set", "app", "--exempt", "anonymous")
 
 
-def test_what_older_nodes_would_ignore_waits_for_their_upgrade():
-    with Cluster(1, start=False) as cluster:
-        node = cluster.nodes[0]
-        node.environment = {"FAILPOINTS_FEATURE_LEVEL": "3"}
-        cluster.start()
-        admin(node, "scan", "set", "app", "--block", "low")
-        assert "level 4" in refused(node, "scan", "set", "app", "--block", "low", "--exempt", "user:ci")
-        assert "level 4" in refused(node, "grant", "add", "group:a:b", "pull", "app")
-
-
 @pytest.mark.full
 def test_real_signers_work_through_their_exemption(tmp_path):
     with Cluster() as cluster:

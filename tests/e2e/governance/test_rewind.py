@@ -11,7 +11,6 @@ from harness.cluster import Cluster, wait_for
 from harness.governance import digest_of, docker_pull, docker_push, now, refused
 from harness.probes import admin, attempt, leader_of, wait_for_level
 from harness.registry import encode
-from harness.releases import binaries
 from harness.signatures import cosign
 
 
@@ -107,20 +106,6 @@ def test_an_index_is_deleted_with_the_platforms_that_nothing_else_needs(cluster,
     assert len(admin(node, "manifest", "list", name)) == 3
 
 
-def test_an_index_is_not_deleted_until_its_platforms_can_be():
-    with Cluster(1, start=False) as cluster:
-        (node,) = cluster.nodes
-        node.environment = {"FAILPOINTS_FEATURE_LEVEL": "3"}
-        cluster.start()
-        index = artifacts.index(node.registry(), "app", "v1")["digest"]
-        admin(node, "manifest", "rm", "app", node.registry().image("app", "alone").digest)
-        assert "level 4" in refused(node, "manifest", "rm", "app", index)
-        node.environment = {}
-        node.restart()
-        wait_for_level(node, 4, seconds=20)
-        assert admin(node, "manifest", "rm", "app", index) == {"tags": ["v1"], "platforms": 2}
-
-
 def test_the_audit_log_names_the_operator(cluster, name):
     node = next(node for node in cluster.nodes if node is not leader_of(cluster.nodes))
     assert "letters" in refused(node, "certs", "operator", "--out", "bad.pem", "--name", "a b")
@@ -142,17 +127,6 @@ def test_the_audit_log_names_who_removed_a_node():
             admin(node, "--identity", "bob.pem", "member", verb, str(cluster.nodes.index(leaving) + 1))
         events = admin(node, "audit", "list", "--principal", "clusterctl:bob")
         assert [event["action"] for event in events] == ["member.remove", "node.remove", "node.state"]
-
-
-@pytest.mark.full
-def test_the_last_release_gets_no_robot_of_a_team(monkeypatch):
-    previous = binaries("0.2.0")
-    with monkeypatch.context() as patch:
-        patch.setenv("ARGOSY_BIN_DIR", str(previous))
-        with Cluster(1) as old:
-            patch.undo()
-            assert "too old" in refused(old.nodes[0], "robot", "add", "ci", "--team", "shop/*")
-            assert admin(old.nodes[0], "robot", "list") == []
 
 
 def test_ls_works_wherever_list_does(cluster):

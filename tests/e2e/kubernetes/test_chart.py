@@ -11,6 +11,7 @@ import yaml
 from e2e.kubernetes.release import CHART, IMAGE, stand_in_definition
 from harness.cluster import binary, wait_for
 from harness.registry import Unexpected
+from harness.releases import COMMIT
 from harness.shell import run
 
 pytestmark = pytest.mark.full
@@ -136,20 +137,6 @@ def test_variables_from_an_existing_secret_stay_as_given_and_override_config():
     assert "hush" not in json.dumps(found)
 
 
-def test_an_upgrade_moves_the_keys_to_a_secret_and_a_rollback_returns_them(release, tmp_path):
-    def exposed():
-        return release.api.kubectl("get", "configmap,statefulset", "argosy", "--output=json").count("hush")
-
-    run("git", "archive", "--output", tmp_path / "chart.tgz", "f708eef5:deploy/helm", cwd=CHART.parents[2])
-    release.api.helm("install", "argosy", tmp_path / "chart.tgz", IMAGE, "--values=-", stdin=json.dumps(KEYS))
-    before = exposed()
-    release.api.helm("upgrade", "argosy", CHART, "--reuse-values")
-    assert exposed() == 0 < before
-    assert release.secret("argosy-storage-env")["AZURE_STORAGE_ACCOUNT_KEY"] == "hush=="
-    release.api.helm("rollback", "argosy", "1")
-    assert exposed() == before
-
-
 def test_each_release_has_its_own_job_for_the_alert_rules():
     def job(namespace, name):
         flags = [IMAGE, "--namespace", namespace, "--set=serviceMonitor.enabled=true"]
@@ -165,7 +152,7 @@ def test_each_release_has_its_own_job_for_the_alert_rules():
 
 
 def test_the_values_of_the_last_release_are_accepted_without_the_new_defaults(release, tmp_path):
-    run("git", "archive", "--output", tmp_path / "chart.tgz", "11d63306:deploy/helm", cwd=CHART.parents[2])
+    run("git", "archive", "--output", tmp_path / "chart.tgz", f"{COMMIT}:deploy/helm", cwd=CHART.parents[2])
     release.api.helm("install", "argosy", tmp_path / "chart.tgz", IMAGE, "--set=ingress.enabled=true,ingress.host=a")
     assert "0.2.0" not in release.api.helm("upgrade", "argosy", CHART, "--reuse-values")
 

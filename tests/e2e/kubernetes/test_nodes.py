@@ -12,7 +12,7 @@ from e2e.kubernetes.running import SMALL, running
 from harness import pki, releases, secret
 from harness.cluster import wait_for
 from harness.logins import AuthorizedClient
-from harness.registry import Registry, Unexpected
+from harness.registry import Registry
 from harness.shell import run
 
 pytestmark = [pytest.mark.full, pytest.mark.kubernetes, pytest.mark.timeout(1800)]
@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.full, pytest.mark.kubernetes, pytest.mark.timeout(1800
 
 @pytest.fixture(scope="module")
 def site():
-    with three_machines(releases.binaries("0.2.0")) as site:
+    with three_machines(releases.binaries()) as site:
         yield site
 
 
@@ -81,19 +81,16 @@ def test_rendered_manifests_survive_a_lost_volume_and_a_restart_of_all_pods(rele
 
 
 def test_an_install_of_the_last_release_upgrades(release, tmp_path):
-    run("git", "archive", "--output", tmp_path / "chart.tgz", "f5bf4e7:deploy/helm", cwd=ROOT)
+    run("git", "archive", "--output", tmp_path / "chart.tgz", f"{releases.COMMIT}:deploy/helm", cwd=ROOT)
     old = ["argosy", tmp_path / "chart.tgz", "--values=-", "--set=image.tag=old", "--wait", "--timeout=10m"]
     release.api.helm("install", *old, stdin=json.dumps(SMALL))
     before = release.secret("argosy-cluster")
-    for replicas in (1, 5):
-        with pytest.raises(Unexpected, match="upgrade first"):
-            release.apply(replicas=replicas)
+    release.wait_voters(1, 2, 3)
     with release.no_failures("upgrade"):
-        assert "autopilot enable" in release.apply()
+        release.apply()
         release.wait_rollout()
         release.wait_voters(1, 2, 3)
-        assert not release.clusterctl("autopilot", "status")["settings"]["enabled"]
-        assert "autopilot enable" not in release.apply(replicas=1)
+        release.apply(replicas=1)
         release.wait_voters(1)
     assert release.pull_all()
     assert release.secret("argosy-cluster") == before

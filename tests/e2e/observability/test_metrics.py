@@ -19,6 +19,7 @@ from harness.http_raw import Client
 from harness.ports import free_ports
 from harness.probes import admin, samples
 from harness.registry import OCI_CONFIG, descriptor, encode, expect, sha256
+from harness.releases import COMMIT
 from harness.shell import run
 from trusting import Authority, identity, own_certificates
 
@@ -26,8 +27,6 @@ ROOT = Path(__file__).resolve().parents[3]
 MONITORING = ROOT / "deploy/monitoring"
 RULES, RULE_TESTS = MONITORING / "alerts.yml", MONITORING / "alerts_test.yml"
 SELECTOR = re.compile(r"\b(?:argosy|process)_\w+(?:\{[^}]*\})?")
-# Release 8d152b1 has these too, but its names were recorded without an edge.
-RELEASED_BY_EDGES = {"argosy_cache_hits", "argosy_cache_misses", "argosy_cache_evictions"}
 
 
 def get(address, target):
@@ -233,8 +232,8 @@ def test_every_alert_is_tested_and_documented(monitored):
 
 def test_new_metrics_pass_promtool(monitored):
     monitored.wait_scraped()
-    recorded = (ROOT / "tests/compat/releases/8d152b1/names.txt").read_text()
-    released = {*re.findall(r"^metric (\w+) ", recorded, re.M), *RELEASED_BY_EDGES}
+    recorded = (ROOT / "tests/compat/releases" / COMMIT / "names.txt").read_text()
+    released = set(re.findall(r"^metric (\w+) ", recorded, re.M))
     for target in (monitored.targets[0], monitored.edge_metrics):
         done = run("promtool", "check", "metrics", stdin=monitored.page(target), check=False)
         # 3 is for lint findings, which released names have; 1 is for a page that does not parse.

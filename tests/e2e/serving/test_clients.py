@@ -8,7 +8,6 @@ from urllib.parse import urlencode
 import pytest
 
 from harness.cluster import Cluster
-from harness.probes import wait_for_level
 from harness.registry import OCI_EMPTY, OCI_MANIFEST, descriptor, encode, expect, sha256
 from harness.repeatable import STABLE_LEADER
 from harness.shell import run
@@ -86,23 +85,6 @@ def test_irregular_manifests_come_back_and_keep_their_blobs(cluster):
         assert registry.manifest("a/irregular", registry.push_manifest("a/irregular", None, body)).body == body
     expect(registry.blob("a/irregular", sha256(image.layers[0]), "DELETE"), 405)
     clusterctl(cluster.nodes[0], "check")
-
-
-def test_irregular_manifests_wait_for_the_last_upgrade():
-    with Cluster(1, start=False) as cluster:
-        (node,) = cluster.nodes
-        node.environment = {"FAILPOINTS_FEATURE_LEVEL": "2"}
-        cluster.start()
-        registry = node.registry()
-        _, bundle = referrer(registry, "a/b", OCI_EMPTY, artifactType=BUNDLE)
-        assert b"until every node is upgraded" in expect(registry.put_manifest("a/b", "bundle", bundle), 503).body
-        subject, body = referrer(registry, "a/b", BUNDLE)
-        registry.push_manifest("a/b", None, body)
-        assert listed_types(registry, "a/b", subject) == [BUNDLE.split(";")[0]]
-        node.environment = {}
-        node.restart()
-        wait_for_level(node, 3, seconds=20)
-        registry.push_manifest("a/b", "bundle", bundle)
 
 
 @pytest.mark.parametrize("protocol", ["--http1.1", "--http2-prior-knowledge"])
