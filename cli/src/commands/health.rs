@@ -95,6 +95,9 @@ pub(crate) async fn run(
     let reported = report(&verdict, format);
     if check.may_stop {
         if format != Format::Json {
+            for line in &check.warnings {
+                println!("warning: {}", printable(line));
+            }
             println!("any one node may stop");
         }
         return reported;
@@ -129,16 +132,12 @@ async fn wait(
     loop {
         let next = Instant::now() + POLL_INTERVAL;
         // The endpoints are looked up each time, because the local node may still be starting.
-        let check = async { verdict_with_stop_check(&nodes()?).await };
+        let check = async { any_verdict(&nodes()?).await };
         let checked = timeout_at(deadline.max(Instant::now() + CHECK_TIMEOUT), check).await;
         let is_last = Instant::now() >= deadline;
         let why = match checked {
             Ok(Ok(verdict)) => {
-                // Accept that no node can ever stop only if the reporting node has a quorum. Without a quorum, its list
-                // of members may be outdated.
-                let is_decided = |check: &StopCheck| {
-                    check.may_stop || (check.is_permanent && verdict.has_quorum)
-                };
+                let is_decided = |check: &StopCheck| check.may_stop || check.is_permanent;
                 if is_last || verdict.stop_check.as_ref().is_some_and(is_decided) {
                     return Ok(verdict);
                 }
@@ -157,39 +156,6 @@ async fn wait(
         }
         sleep_until(next.min(deadline)).await;
     }
-}
-
-/// Returns the health report. A node before version 0.6.0 sends no `stop_check`. In that case, this function derives
-/// one from the node's status.
-async fn verdict_with_stop_check(endpoints: &Endpoints) -> Result<HealthVerdict, CommandError> {
-    let mut verdict = any_verdict(endpoints).await?;
-    if verdict.stop_check.is_some() {
-        return Ok(verdict);
-    }
-    let status = crate::client::status(endpoints).await?;
-    let voters = status.members.iter().filter(|member| member.voter).count();
-    let is_permanent = voters < 3 || status.copies < 2;
-    let is_repairing = status.totals.unwrap_or_default().missing_copies > 0;
-    let reasons = [
-        (
-            is_permanent,
-            "the cluster needs at least three voters, and two copies of each blob",
-        ),
-        (
-            is_repairing,
-            "blob copies are missing; see `clusterctl repair status`",
-        ),
-    ];
-    verdict.stop_check = Some(StopCheck {
-        may_stop: verdict.healthy && !is_permanent && !is_repairing,
-        reasons: reasons
-            .iter()
-            .filter(|(holds, _)| *holds)
-            .map(|(_, reason)| (*reason).to_owned())
-            .collect(),
-        is_permanent,
-    });
-    Ok(verdict)
 }
 
 fn report(verdict: &HealthVerdict, format: Format) -> Result<(), CommandError> {

@@ -141,7 +141,8 @@ impl Pilot {
             &self.platform.connectivity(),
         )?;
         for node in &mut cluster.nodes {
-            node.cannot_lead = self.platform.cannot_lead(node.id);
+            node.is_terminating = self.platform.is_terminating(node.id);
+            node.cannot_lead = self.platform.cannot_lead(node.id) || node.is_terminating;
         }
         let plan = cluster.plan();
         *self.autopilot.latest.lock() = Report {

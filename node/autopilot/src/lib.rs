@@ -76,6 +76,11 @@ pub trait Platform: Send + Sync + 'static {
     fn cannot_lead(&self, _node: NodeId) -> bool {
         false
     }
+
+    /// Returns true if another node reports that its pod has been told to stop.
+    fn is_terminating(&self, _node: NodeId) -> bool {
+        false
+    }
 }
 
 /// The result of the leader's most recent planning step, kept for status requests.

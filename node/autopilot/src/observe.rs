@@ -181,6 +181,7 @@ impl Autopilot {
                 health: history.health(id, contact, down_for, replace_after),
                 reach: Reach::Same,
                 cannot_lead: false,
+                is_terminating: false,
                 is_heard: false,
                 is_voter: member.is_some_and(|member| member.is_voter),
                 is_draining: record.map_or(managed.is_retired, |record| record.state.is_draining),

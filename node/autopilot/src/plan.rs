@@ -72,6 +72,8 @@ pub(crate) struct Node {
     pub(crate) reach: Reach,
     /// True if the node reports a fault that would keep it from running the leader's background jobs.
     pub(crate) cannot_lead: bool,
+    /// True if the node's pod has been told to stop. A vote would make the pod wait, until its grace period ends.
+    pub(crate) is_terminating: bool,
     /// True if this node was seen alive less than `replace_after` ago. Either the leader reached the node itself, or a
     /// voter or spare reported that it had reached the node.
     pub(crate) is_heard: bool,

@@ -79,14 +79,15 @@ impl Registry {
     }
 
     /// Returns whether another node reports that it can store an upload, or `None` if there is no report. The causes
-    /// `ConnectionLimit` and `Refilling` are ignored, because they only affect that node's own clients.
+    /// `ConnectionLimit`, `Comparing` and `Refilling` are ignored, because they only affect that node's own clients.
     fn takes_uploads(&self, node: NodeId) -> Option<bool> {
         let causes = self.replication.obstacles_of(node)?.of_pushes;
-        Some(
-            causes
-                .iter()
-                .all(|cause| matches!(cause, Cause::ConnectionLimit | Cause::Refilling)),
-        )
+        Some(causes.iter().all(|cause| {
+            matches!(
+                cause,
+                Cause::ConnectionLimit | Cause::Comparing | Cause::Refilling
+            )
+        }))
     }
 
     /// Like [`Registry::run`], for a task that writes to the blob disk. If that disk hangs, the client gets an error and

@@ -250,9 +250,10 @@ pub(crate) fn contacts(contacts: &wire::Contacts) -> Contacts {
     }
 }
 
-pub(crate) fn contacts_to_wire(contacts: &Contacts) -> wire::Contacts {
+pub(crate) fn contacts_to_wire(contacts: &Contacts, heard: &BTreeSet<NodeId>) -> wire::Contacts {
     let ids = |ids: &BTreeSet<NodeId>| ids.iter().map(|node| node.0).collect();
     wire::Contacts {
+        heard: ids(heard),
         reached: ids(&contacts.reached),
         unreached: ids(&contacts.unreached),
     }

@@ -26,6 +26,7 @@ mod options;
 pub mod peers;
 pub mod placement;
 mod placements;
+mod reports;
 pub mod server;
 mod spread;
 mod state;
@@ -36,6 +37,7 @@ mod transport;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use metadata::command::{CloseTickets, Command};
 use metadata::ids::TicketId;
@@ -48,6 +50,7 @@ use tokio::sync::Semaphore;
 pub use contact::Contact;
 pub use fetch::{FetchReader, FetchedBytes};
 pub use options::{COMMIT_TIMEOUT, ReplicationOptions};
+pub use reports::NodeReport;
 pub use spread::{Copies, Spread};
 pub use transport::channel;
 
@@ -77,6 +80,9 @@ pub struct Replication {
     downloads: parking_lot::Mutex<Option<proto::blob::Downloads>>,
     /// This node's obstacles, or `None` until the node has published them for the first time.
     obstacles: parking_lot::Mutex<Option<Vec<obstacles::Obstacle>>>,
+    /// These two are fields of this node's [`NodeReport`]. They are refreshed every second, because they require a read.
+    awaits_offer: AtomicBool,
+    corrupt_last_copies: AtomicU64,
 }
 
 impl Replication {
@@ -123,6 +129,8 @@ impl Replication {
             rebalance_pacer,
             straggler_memory,
             downloads: parking_lot::Mutex::default(),
+            awaits_offer: AtomicBool::new(true),
+            corrupt_last_copies: AtomicU64::default(),
             obstacles: parking_lot::Mutex::default(),
         });
         let cleaner = replication.clone();

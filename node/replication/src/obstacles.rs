@@ -25,8 +25,10 @@ pub enum Cause {
     BlobDiskUnwritable,
     /// The disk would be full even after deleting all data that may be deleted to make room, such as cached blobs.
     DiskFull,
-    /// The node has rejoined with an empty disk, and some blobs that it held under its previous node ID still lack
-    /// copies.
+    /// The node's blob disk is empty or copied, and the node has not compared it with the metadata yet. The copies that
+    /// are recorded on the node do not count.
+    Comparing,
+    /// The node is new or has lost its blobs, and some blobs still lack a second copy. The node's own copies count.
     Refilling,
     /// An operation on the disk that holds the blobs is hanging.
     BlobDiskStalled,
@@ -36,6 +38,9 @@ pub enum Cause {
     ConnectionLimit,
     /// The node has reached one of its memory limits and refuses requests.
     MemoryLimit,
+    /// The node has just started, and has not tested its disk and its bucket yet. It stays ready, but no other node
+    /// relies on it to take over.
+    Untested,
     /// The operator has set `registry.read_only`.
     ReadOnly,
     /// Kubernetes has told the pod to stop, and the pod keeps running as long as the cluster needs it.
@@ -49,18 +54,20 @@ pub enum Cause {
 
 impl Cause {
     /// All variants of `Cause`.
-    pub const ALL: [Cause; 15] = [
+    pub const ALL: [Cause; 17] = [
         Cause::LogDiskStalled,
         Cause::Consensus,
         Cause::VoteWithheld,
         Cause::BucketFenced,
         Cause::BlobDiskUnwritable,
         Cause::DiskFull,
+        Cause::Comparing,
         Cause::Refilling,
         Cause::BlobDiskStalled,
         Cause::BucketFailing,
         Cause::ConnectionLimit,
         Cause::MemoryLimit,
+        Cause::Untested,
         Cause::ReadOnly,
         Cause::Terminating,
         Cause::Stopping,
@@ -76,12 +83,14 @@ impl Cause {
             Cause::BucketFenced => "bucket-fenced",
             Cause::BlobDiskUnwritable => "blob-disk-unwritable",
             Cause::DiskFull => "disk-full",
+            Cause::Comparing => "comparing",
             Cause::Refilling => "refilling",
             Cause::BlobDiskStalled => "blob-disk-stalled",
             Cause::BucketFailing => "bucket-failing",
             Cause::ConnectionLimit => "connection-limit",
             Cause::MemoryLimit => "memory-limit",
             Cause::ReadOnly => proto::status::READ_ONLY,
+            Cause::Untested => "untested",
             Cause::Terminating => "terminating",
             Cause::Stopping => "stopping",
             Cause::Other => "other",
@@ -96,6 +105,11 @@ impl Cause {
     /// Returns true if the node works, but has more load than it can take.
     pub fn is_overload(self) -> bool {
         matches!(self, Cause::ConnectionLimit | Cause::MemoryLimit)
+    }
+
+    /// Returns true if Kubernetes has told the node's pod to stop.
+    pub fn is_departure(self) -> bool {
+        matches!(self, Cause::Terminating | Cause::Stopping)
     }
 
     /// Returns true if the cause keeps a leader from running its jobs, such as making backups and saving the metadata

@@ -206,7 +206,7 @@ impl Node {
     pub async fn start_on(config: &Config, host: Arc<dyn Host>) -> Result<Node, StartupError> {
         let raw = &config.raw;
         let disk = open_for_serving(config.clone(), host.clone()).await?;
-        let refill = monitoring::open_refill(&disk.stores).await?;
+        let refill = monitoring::open_refill(config, &disk.stores).await?;
         let listeners = http_listeners(config, &*host).await?;
         let grpc_listener = host.listen_grpc(&raw.grpc.listen).await?;
         let loopback = grpc_listener.loopback_address();
@@ -328,9 +328,10 @@ impl Node {
 
     /// Stops in order: not ready, drain requests and uploads, finish tasks, hand leadership over, close.
     pub async fn stop(self) {
-        self.stopping.store(true, Ordering::Relaxed);
         let turn = OptionFuture::from(self.handover.as_ref().map(Handover::await_turn));
-        tokio::join!(tokio::time::sleep(self.stop_notice), turn);
+        let needed_at = turn.await.unwrap_or_else(runtime::now);
+        self.stopping.store(true, Ordering::Relaxed);
+        tokio::time::sleep_until((needed_at + self.stop_notice).into()).await;
         let (http_stop, http) = self.http;
         let drained = tokio::time::Instant::now() + self.drain;
         http_stop.cancel();

@@ -7,21 +7,33 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use consensus::RaftNode;
 use registry::Registry;
 use runtime::Shutdown;
+use storage::layout;
 
 use crate::assemble::floors::Upper;
 use crate::assemble::remotes::Remotes;
 use crate::assemble::security::Security;
 use crate::assemble::stores::Stores;
-use crate::config::Config;
+use crate::config::{BlobDuty, Config};
 use crate::services::monitor::{Monitor, SetupCheck};
-use crate::services::refill::Refill;
+use crate::services::refill::{Refill, Start};
 use crate::startup_error::StartupError;
 
 /// Loads the [`Refill`] state. Call this function before Raft starts, while the state store still shows whether the
 /// node started empty.
-pub(super) async fn open_refill(stores: &Stores) -> Result<Refill, StartupError> {
-    let is_empty = stores.state.applied()?.log_id.is_empty();
-    Ok(Refill::open(stores.blobs.clone(), is_empty).await?)
+pub(super) async fn open_refill(config: &Config, stores: &Stores) -> Result<Refill, StartupError> {
+    let node = &config.raw.node;
+    let start = Start {
+        is_holder: node.blobs == BlobDuty::Hold,
+        is_pod: config.is_pod(),
+        is_new: stores.state.applied()?.log_id.is_empty(),
+        is_copy: layout::is_new_copy(&node.data_dir),
+        has_lost_files: stores.blobs.has_lost_files().await?,
+    };
+    let refill = Refill::open(stores.blobs.clone(), start).await?;
+    if start.is_copy {
+        layout::forget_new_copy(&node.data_dir)?;
+    }
+    Ok(refill)
 }
 
 pub(super) fn setup_check(
@@ -67,6 +79,7 @@ pub(super) fn start(
         refill,
         setup,
         is_read_only: config.raw.registry.read_only,
+        is_bucket_tested: AtomicBool::new(config.is_secluded),
         departure: Default::default(),
         work: work.clone(),
     });

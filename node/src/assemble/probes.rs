@@ -74,12 +74,14 @@ pub(crate) fn offer_downloads(parts: &Parts<'_>, probes: &Probes, work: &Shutdow
         loop {
             let offer = async {
                 let is_pending = pending.borrow().is_some();
+                let is_departing = monitor.departure.lock().is_some();
                 if has_proxy {
                     registry.note_tls_proxy();
                 }
                 registry.offer_downloads(Downloads {
                     url: url.clone(),
                     is_ready: !is_pending
+                        && !is_departing
                         && ready().await.is_ok()
                         && monitor.sickness_for_pulls().is_none(),
                     lacks_name: tls.as_ref().is_some_and(|tls| !tls.is_valid_for(&host)),
@@ -129,8 +131,7 @@ fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, work: Work) -> Re
         let (monitor, is_stopping) = (monitor.clone(), stopping.load(Ordering::Relaxed));
         Box::pin(async move {
             if is_stopping {
-                let departure = monitor.departure.lock().clone();
-                return Err(departure.map_or_else(|| "stopping".to_owned(), |(_, reason)| reason));
+                return Err("stopping".to_owned());
             }
             let reason = match work {
                 Work::All => monitor.unready_reason(&monitor.assess().await),

@@ -28,7 +28,7 @@ pub(crate) enum Work {
 #[derive(Clone, Debug)]
 pub(crate) enum Peer {
     Silent,
-    /// The node responds, but is older than version 0.6.0 and so reports no obstacles.
+    /// The node responds, but has not checked itself yet.
     Unknown,
     Reporting(Report),
 }
@@ -75,7 +75,12 @@ impl Pool {
             reports.any(|causes| causes.iter().all(is_harmless))
         };
         match obstacle.cause {
-            Cause::ReadOnly => false,
+            // Kubernetes sends clients to a terminating pod only while no pod is ready, and never counts it for the
+            // disruption budget. The pod therefore passes its probe for as long as it can serve.
+            Cause::ReadOnly | Cause::Untested | Cause::Terminating => false,
+            Cause::Comparing | Cause::Refilling => {
+                own.iter().all(|one| one.cause != Cause::Terminating)
+            }
             Cause::BlobDiskStalled | Cause::BucketFailing => {
                 has_settled(obstacle) && has_replacement()
             }
@@ -88,8 +93,6 @@ impl Pool {
             | Cause::BucketFenced
             | Cause::BlobDiskUnwritable
             | Cause::DiskFull
-            | Cause::Refilling
-            | Cause::Terminating
             | Cause::Stopping
             | Cause::Other => true,
         }
@@ -113,7 +116,8 @@ impl Pool {
 #[cfg(test)]
 mod tests {
     use super::Cause::{
-        BlobDiskStalled, BucketFailing, ConnectionLimit, Consensus, DiskFull, ReadOnly, Refilling,
+        BlobDiskStalled, BucketFailing, Comparing, ConnectionLimit, Consensus, DiskFull, ReadOnly,
+        Refilling, Stopping, Terminating, Untested,
     };
     use super::*;
 
@@ -171,6 +175,8 @@ mod tests {
                 (reporting(&[cause]), &[]),
                 (reporting(&[ReadOnly]), &[]),
                 (reporting(&[ConnectionLimit]), &[]),
+                (reporting(&[Untested]), &[]),
+                (reporting(&[Terminating]), &[]),
                 (Peer::Unknown, &[]),
                 (Peer::Silent, &[]),
             ] {
@@ -195,12 +201,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refilling_node_leaves_even_if_nobody_can_replace_it() {
+    async fn a_refilling_node_leaves_even_if_nobody_can_replace_it_unless_it_is_terminating() {
         for work in [Work::All, Work::Pulls] {
-            assert_eq!(
-                leaving(&[reporting(&[Refilling]), Peer::Silent], work, 0).await,
-                [1]
-            );
+            for (causes, expected) in [
+                (&[Refilling][..], &[1][..]),
+                (&[Comparing], &[1]),
+                (&[Terminating], &[]),
+                (&[Terminating, Refilling], &[]),
+                (&[Stopping], &[1]),
+            ] {
+                let nodes = [reporting(causes), Peer::Silent];
+                assert_eq!(leaving(&nodes, work, 0).await, expected, "{causes:?}");
+            }
         }
     }
 

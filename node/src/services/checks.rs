@@ -7,16 +7,17 @@ use access::{Access, Mode};
 use admin::Admin;
 use consensus::Stranger;
 use metadata::ids::NodeId;
-use metadata::log::{self, MetadataLog as _};
-use metadata::placement::{DomainKind, Topology};
-use metadata::query;
+use metadata::log::MetadataLog as _;
+use metadata::placement::DomainKind;
 use proto::admin::{Findings, StopCheck, Survival, ZoneSurvival};
 use registry::Registry;
 use replication::obstacles::Obstacle;
 use tls::Tls;
 
 use crate::http::Pending;
-use crate::services::{address, stop_check};
+use crate::services::address;
+use crate::services::stop_check::StopRule;
+use crate::services::survey::Survey;
 
 pub(crate) const LOST_AUTHORITY: &str = "the CA that clients trust is encrypted with another cluster secret; put that \
     secret back, or replace the CA with `clusterctl certs ca --rotate`";
@@ -165,19 +166,24 @@ impl Checks {
         }))
     }
 
-    /// Checks whether any one node may stop. Returns `None` if the state cannot be read, and leaves it to `findings` to
-    /// report that error.
-    fn stop_check(&self) -> Option<StopCheck> {
-        let autopilot_voters = stop_check::autopilot_voters(&self.autopilot)?;
-        let read = log::read(&*self.raft, |view| {
-            Ok((Topology::load(view)?, query::blob_groups(view)?))
-        });
-        let (topology, groups) = read.ok()?;
-        let status = self.raft.status();
-        let members = Vec::from_iter(status.members.iter().map(|member| member.node));
-        let mut check = stop_check::check(&status.voter_sets, autopilot_voters, &topology, &groups);
-        stop_check::await_pods(&mut check, self.pods, &members, &topology);
-        Some(check)
+    /// Checks whether any one node may stop, and adds the result to what the administration service has `found`.
+    /// Returns `None` if the state cannot be read, and leaves it to `findings` to report that error.
+    fn stop_check(&self, found: StopCheck) -> Option<StopCheck> {
+        if !self.raft.can_serve() {
+            let node = self.raft.node_id();
+            return Some(StopCheck {
+                reasons: vec![format!("node {node} has not caught up with a leader")],
+                ..StopCheck::default()
+            });
+        }
+        let survey = Survey::take(&self.raft, &self.monitor.replication).ok()?;
+        let check = StopRule::new(survey, &self.autopilot)?.check_all(self.pods);
+        Some(StopCheck {
+            may_stop: found.may_stop && check.may_stop,
+            is_permanent: found.is_permanent || check.is_permanent,
+            reasons: [found.reasons, check.reasons].concat(),
+            warnings: found.warnings,
+        })
     }
 
     fn address_warning(&self) -> Option<String> {
@@ -208,7 +214,7 @@ impl Checks {
             .extend(self.monitor.outcomes.problems(node));
         findings.warnings.extend(self.autopilot.warnings());
         findings.warnings.extend(disks);
-        findings.stop_check = self.stop_check();
+        findings.stop_check = self.stop_check(findings.stop_check.unwrap_or_default());
         let (proxy, address) = (self.proxies.warning(), self.address_warning());
         for text in proxy.iter().chain(&self.name_warning).chain(&address) {
             findings.warnings.push(format!("node {node} {text}"));

@@ -1,23 +1,21 @@
-//! Keeps a terminating pod running while the cluster needs its vote or its copies (decision 81). A StatefulSet's rollout
-//! ignores the disruption budget, so the pod itself must delay its shutdown while another pod is down.
+//! Keeps a terminating pod running while the cluster needs its vote or its copies, or while the Service has no other
+//! pod (decision 81). A StatefulSet's rollout ignores the disruption budget, so the pod itself must delay its shutdown.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use autopilot::Autopilot;
-use metadata::connectivity::Connectivity;
 use metadata::ids::NodeId;
-use metadata::log::{self, MetadataLog as _};
-use metadata::placement::Topology;
-use metadata::query;
+use metadata::log::MetadataLog as _;
+use replication::NodeReport;
 use replication::obstacles::Cause;
 use runtime::Age as _;
 
-use super::kubernetes::{ApiError, StatefulSet};
+use super::kubernetes::{Scale, StatefulSet};
 use super::membership::Membership;
 use super::monitor::Monitor;
-use super::stop_check::{self, Remaining};
+use super::stop_check::StopRule;
+use super::survey::Survey;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum age of a peer's report. A pod announces its termination for this long before it decides whether to stop.
@@ -49,20 +47,24 @@ impl Handover {
 
     /// Waits until this pod may stop, or until further waiting would not help the cluster. There is no timeout, because
     /// the kubelet kills the pod at the end of its grace period.
-    pub(crate) async fn await_turn(&self) {
+    ///
+    /// Returns the last time at which the pod was needed. Kubernetes may have sent clients to the pod until then.
+    pub(crate) async fn await_turn(&self) -> Instant {
+        let mut needed_at = runtime::now();
         if self.monitor.raft.status().members.len() <= 1 {
-            return;
+            return needed_at;
         }
         self.announce(Cause::Terminating, "this pod is terminating")
             .await;
         tokio::select! {
-            () = self.until_not_needed() => {}
+            () = self.until_not_needed(&mut needed_at) => {}
             () = self.until_dismissed() => tracing::info!(
                 "stopping without a handover, because the pod was deleted by force or the \
                  StatefulSet keeps at most one pod"
             ),
         }
         self.announce(Cause::Stopping, "stopping").await;
+        needed_at
     }
 
     async fn announce(&self, cause: Cause, reason: &str) {
@@ -70,16 +72,21 @@ impl Handover {
         self.monitor.assess().await;
     }
 
-    async fn until_not_needed(&self) {
+    async fn until_not_needed(&self, needed_at: &mut Instant) {
         let announced = runtime::now();
         let (mut was_useful, mut has_waited) = (announced, false);
         loop {
-            let peers = self.peers();
-            if self.monitor.raft.has_quorum() && peers.has_one_that_stays() {
+            // A pod that cannot read its state is of no use to the cluster, so it may stop.
+            let turn = self.turn(announced.age());
+            if self.monitor.raft.has_quorum() && turn.as_ref().is_some_and(Turn::has_staying_peer) {
                 was_useful = runtime::now();
             }
+            let need = turn.and_then(|turn| turn.need());
+            if need.is_some() {
+                *needed_at = was_useful;
+            }
             if announced.age() >= REPORT_AGE_MAX {
-                let Some(need) = self.need(&peers.remaining(announced.age())) else {
+                let Some(need) = need else {
                     return tracing::info!(
                         has_waited,
                         "the cluster does not need this pod, so it stops"
@@ -107,183 +114,182 @@ impl Handover {
     /// kubelet does not shorten a grace period that has begun, so the pod must detect a forced deletion itself. It can,
     /// because that deletion revokes the pod's API token.
     async fn until_dismissed(&self) {
-        loop {
-            match self.stateful_set.replicas().await {
-                Ok(0 | 1) => return,
-                Err(error @ ApiError::Refused(..)) if error.is_final() => return,
-                Ok(_) | Err(_) => tokio::time::sleep(API_INTERVAL).await,
-            }
+        while !matches!(
+            self.stateful_set.scale_while_stopping().await,
+            Scale::Replicas(0 | 1) | Scale::Refused(_)
+        ) {
+            tokio::time::sleep(API_INTERVAL).await;
         }
     }
 
-    fn peers(&self) -> Peers {
-        let (me, replication) = (self.monitor.raft.node_id(), &self.monitor.replication);
-        let links = replication.connectivity();
-        let responding = links.0.keys().filter(|node| **node != me);
-        let causes = responding.map(|&node| {
-            // A node before version 0.6.0 reports no obstacles, so it counts as healthy while it responds.
-            let report = replication.obstacles_of(node).unwrap_or_default();
-            (node, report.of_pushes)
-        });
-        Peers {
-            me,
-            voters: self.monitor.raft.status().voter_sets.concat(),
-            causes: causes.collect(),
-            links,
-        }
-    }
-
-    /// Returns the reason why the cluster needs this pod, or `None` if the pod may stop. A pod that cannot read its
-    /// state may stop too, because it is of no use to the cluster.
-    fn need(&self, remaining: &Remaining) -> Option<String> {
-        let raft = &*self.monitor.raft;
-        let read = log::read(raft, |view| {
-            Ok((Topology::load(view)?, query::blob_groups(view)?))
-        });
-        let (topology, mut groups) = read.ok()?;
-        let mut voter_sets = raft.status().voter_sets;
-        // If one of this pod's disks is stalled, the cluster cannot use the copies or the vote on that disk, so they
-        // are no reason to wait. A restart may also clear the stall.
-        for obstacle in self.monitor.replication.obstacles() {
-            match obstacle.cause {
-                Cause::BlobDiskStalled => groups.clear(),
-                Cause::LogDiskStalled => voter_sets.clear(),
-                _ => {}
-            }
-        }
-        stop_check::need_for(
-            raft.node_id(),
-            remaining,
-            &voter_sets,
-            stop_check::autopilot_voters(&self.autopilot)?,
-            &topology,
-            &groups,
-        )
+    fn turn(&self, announced_for: Duration) -> Option<Turn> {
+        let Monitor {
+            raft, replication, ..
+        } = &*self.monitor;
+        let survey = Survey::take(raft, replication).ok()?;
+        let mut pods = raft.status().members;
+        pods.retain(|member| self.stateful_set.ordinal(&member.grpc_address).is_some());
+        Some(Turn {
+            me: raft.node_id(),
+            rule: StopRule::new(survey, &self.autopilot)?,
+            pods: pods.into_iter().map(|member| member.node).collect(),
+            announced_for,
+        })
     }
 }
 
-/// This pod's view of the other nodes, excluding edge nodes.
-struct Peers {
+/// What a terminating pod knows when it decides whether to stop.
+struct Turn {
     me: NodeId,
-    voters: Vec<NodeId>,
-    /// For each node that responds, the causes of the obstacles that it reports.
-    causes: BTreeMap<NodeId, Vec<Cause>>,
-    links: Connectivity,
+    rule: StopRule,
+    /// The members that are pods of this StatefulSet, and so share its Service.
+    pods: Vec<NodeId>,
+    /// How long this pod has announced its termination.
+    announced_for: Duration,
 }
 
-/// Returns true if a node with these obstacles has not been told to stop.
-fn stays(causes: &[Cause]) -> bool {
-    !causes.contains(&Cause::Terminating) && !causes.contains(&Cause::Stopping)
-}
-
-impl Peers {
-    fn has_one_that_stays(&self) -> bool {
-        self.causes.values().any(|causes| stays(causes))
+impl Turn {
+    fn peers(&self) -> impl Iterator<Item = (NodeId, &NodeReport)> {
+        let reports = self.rule.survey.reports.iter();
+        let reports = reports.map(|(node, report)| (*node, report));
+        reports.filter(|(node, _)| *node != self.me)
     }
 
-    /// Returns the nodes that this pod can rely on, after it has announced its termination for `announced_for`.
+    fn has_staying_peer(&self) -> bool {
+        self.peers().any(|(_, report)| !report.is_departing())
+    }
+
+    /// Returns true if this pod can rely on `node` to keep running.
     ///
     /// Of two terminating pods, the one with the higher node ID stops first, and relies on the other to wait. That is only
     /// safe once the other pod has seen the announcement, and has reported afterwards that it is still waiting.
-    fn remaining(&self, announced_for: Duration) -> Remaining {
-        let waits_for_me = |node: NodeId, causes: &[Cause]| {
-            causes.contains(&Cause::Terminating)
+    fn stays(&self, node: NodeId) -> bool {
+        self.rule.survey.reports.get(&node).is_some_and(|report| {
+            let waits_for_me = report.causes.contains(&Cause::Terminating)
                 && node < self.me
-                && announced_for >= 2 * REPORT_AGE_MAX
-        };
-        let mut remaining = Remaining::default();
-        for (&node, causes) in &self.causes {
-            if !stays(causes) && !waits_for_me(node, causes) {
-                continue;
-            }
-            let cannot_vote = |cause: &Cause| {
-                matches!(
-                    cause,
-                    Cause::Consensus | Cause::VoteWithheld | Cause::LogDiskStalled
-                )
-            };
-            if self.voters.contains(&node) && !causes.iter().any(cannot_vote) {
-                remaining.electors.insert(node);
-            }
-            if !causes.contains(&Cause::BlobDiskStalled) {
-                remaining.holders.insert(node);
-            }
+                && self.announced_for >= 2 * REPORT_AGE_MAX;
+            !report.is_departing() || waits_for_me
+        })
+    }
+
+    /// Returns true if other pods stay, and none of them passes its probe.
+    fn is_last_endpoint(&self) -> bool {
+        let mut staying = Vec::from_iter(self.peers());
+        staying.retain(|(node, _)| self.pods.contains(node) && self.stays(*node));
+        // A pod that waits offers no downloads, but passes its probe as this one does.
+        let passes = |report: &NodeReport| report.offers_downloads || report.is_departing();
+        !staying.is_empty() && !staying.iter().any(|(_, report)| passes(report))
+    }
+
+    /// Returns the reason why this pod must keep running, or `None` if it may stop. What waiting cannot mend is no
+    /// reason. Neither is a vote or a copy on a stalled disk, because the cluster cannot use it and a restart may help.
+    fn need(&self) -> Option<String> {
+        let need = self.rule.need_for(self.me, |node| self.stays(node));
+        let has = |cause| !self.rule.survey.is_free_of(self.me, &[cause]);
+        if need.vote && !self.rule.lacks_voters_for_good() && !has(Cause::LogDiskStalled) {
+            let why =
+                "the quorum needs its vote, as too few other voters are ready and reach each other";
+            Some(why.to_owned())
+        } else if need.last_copies > 0 && !has(Cause::BlobDiskStalled) {
+            let blobs = input::counted(need.last_copies, "blob");
+            Some(format!("it has the only available copy of {blobs}"))
+        } else {
+            let can_serve = !has(Cause::LogDiskStalled) && !has(Cause::BlobDiskStalled);
+            (can_serve && self.is_last_endpoint()).then(|| "no other pod is ready".to_owned())
         }
-        // Count a voter only if this pod and all other remaining voters can reach it. A restarted pod has a new
-        // address, which the other pods may not have learnt from DNS yet.
-        let mut observers = remaining.electors.clone();
-        observers.insert(self.me);
-        remaining.electors.retain(|node| {
-            let mut others = observers.iter().filter(|other| *other != node);
-            others.all(|other| {
-                self.links
-                    .0
-                    .get(other)
-                    .is_none_or(|seen| seen.reached.contains(node))
-            })
-        });
-        remaining
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use metadata::connectivity::Contacts;
-
-    use super::Cause::{BlobDiskStalled, Consensus, Other, Refilling, Stopping, Terminating};
+    use super::Cause::{BlobDiskStalled, Comparing, LogDiskStalled, Stopping, Terminating};
     use super::*;
+    use crate::services::survey::tests::{ids, survey};
 
-    const WAITS: &[Cause] = &[Terminating, Other];
-    const LEAVES: &[Cause] = &[Stopping, Other];
-
-    /// Returns what node 2 knows of the nodes 1 and 3.
-    fn peers(first: &[Cause], third: &[Cause]) -> Peers {
-        Peers {
+    /// Returns the turn of node 2, in a StatefulSet of the nodes 1 to 3 of which `ready` pass their probe.
+    fn turn(mut survey: Survey, ready: &[u64], seconds: u64) -> Turn {
+        for node in ready {
+            survey.report(*node).offers_downloads = true;
+        }
+        Turn {
             me: NodeId(2),
-            voters: (1..=3).map(NodeId).collect(),
-            causes: [(NodeId(1), first.to_vec()), (NodeId(3), third.to_vec())].into(),
-            links: Connectivity::default(),
+            rule: StopRule::of(survey.silent(4)),
+            pods: ids(&[1, 2, 3]),
+            announced_for: Duration::from_secs(seconds),
         }
     }
 
-    /// Returns the IDs of the electors and of the holders.
-    fn remaining(peers: &Peers, seconds: u64) -> [Vec<u64>; 2] {
-        let remaining = peers.remaining(Duration::from_secs(seconds));
-        [remaining.electors, remaining.holders]
-            .map(|nodes| nodes.iter().map(|node| node.0).collect())
+    fn need(survey: Survey, ready: &[u64], seconds: u64) -> &'static str {
+        let need = turn(survey, ready, seconds).need().unwrap_or_default();
+        let mut kinds = ["vote", "copy", "ready"].into_iter();
+        kinds.find(|kind| need.contains(kind)).unwrap_or("")
+    }
+
+    fn healthy() -> Survey {
+        survey(3, &[1, 2])
     }
 
     #[test]
     fn a_pod_relies_only_on_terminating_pods_that_come_later_and_know_of_it() {
-        assert_eq!(remaining(&peers(WAITS, &[]), 10), [[1, 3]; 2]);
-        assert_eq!(remaining(&peers(WAITS, &[]), 9), [[3]; 2]);
-        assert_eq!(remaining(&peers(LEAVES, &[]), 10), [[3]; 2]);
-        assert_eq!(remaining(&peers(&[], WAITS), 10), [[1]; 2]);
+        for (node, cause, seconds, expected) in [
+            (1, Terminating, 10, ""),
+            (1, Terminating, 9, "vote"),
+            (1, Stopping, 10, "vote"),
+            (3, Terminating, 10, "vote"),
+        ] {
+            let survey = healthy().reporting(node, cause);
+            assert_eq!(need(survey, &[], seconds), expected, "{node} {cause:?}");
+        }
     }
 
     #[test]
-    fn votes_and_copies_are_judged_separately() {
-        assert_eq!(
-            remaining(&peers(&[Consensus], &[BlobDiskStalled]), 5),
-            [[3], [1]]
-        );
-        assert_eq!(remaining(&peers(&[Refilling], &[]), 5), [[1, 3]; 2]);
+    fn a_pod_ignores_what_waiting_cannot_mend_and_still_waits_for_the_rest() {
+        let two_voters = |survey| Survey {
+            voter_sets: vec![ids(&[1, 2])],
+            ..survey
+        };
+        let stalled = |survey: Survey, cause| survey.reporting(2, cause);
+        for (why, survey, expected) in [
+            ("all is well", healthy(), ""),
+            (
+                "a disk may be empty",
+                healthy().reporting(1, Comparing),
+                "copy",
+            ),
+            ("one copy by choice", survey(1, &[2]), ""),
+            ("and a dead voter", survey(1, &[2]).silent(1), "vote"),
+            ("two voters for good", two_voters(healthy()), ""),
+            ("and a last copy", two_voters(survey(2, &[2])), "copy"),
+            (
+                "its blobs hang",
+                stalled(survey(2, &[2]), BlobDiskStalled),
+                "",
+            ),
+            (
+                "its log hangs",
+                stalled(survey(2, &[]).silent(1), LogDiskStalled),
+                "",
+            ),
+        ] {
+            assert_eq!(need(survey, &[3], 5), expected, "{why}");
+        }
     }
 
     #[test]
-    fn a_voter_that_another_voter_cannot_reach_does_not_count() {
-        let mut peers = peers(&[], &[]);
-        peers.links.0.insert(NodeId(1), Contacts::default());
-        assert_eq!(remaining(&peers, 5), [vec![1], vec![1, 3]]);
-        // It does not matter what a learner reaches.
-        peers.voters.remove(0);
-        assert_eq!(remaining(&peers, 5), [vec![3], vec![1, 3]]);
+    fn a_pod_waits_while_the_pods_that_stay_all_fail_their_probe() {
+        assert_eq!(need(healthy(), &[], 5), "ready");
+        assert_eq!(need(healthy(), &[1], 5), "");
+        let mut elsewhere = turn(healthy(), &[1], 5);
+        elsewhere.pods = ids(&[2, 3]);
+        assert!(elsewhere.is_last_endpoint(), "node 1 is not in the Service");
+        elsewhere.pods = ids(&[2]);
+        assert!(!elsewhere.is_last_endpoint(), "no pod can take over");
     }
 
     #[test]
     fn waiting_is_useless_when_every_other_pod_stops() {
-        assert!(!peers(WAITS, LEAVES).has_one_that_stays());
-        assert!(peers(WAITS, &[Refilling]).has_one_that_stays());
-        assert!(peers(WAITS, &[Other]).has_one_that_stays());
+        let first_waits = || healthy().reporting(1, Terminating);
+        assert!(turn(first_waits(), &[], 5).has_staying_peer());
+        assert!(!turn(first_waits().reporting(3, Stopping), &[], 5).has_staying_peer());
     }
 }

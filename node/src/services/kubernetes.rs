@@ -3,10 +3,13 @@
 
 use std::io::ErrorKind;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use http::{Method, StatusCode};
 use metadata::profile::MAX_PLACE_BYTES;
+use parking_lot::Mutex;
+use runtime::{Age as _, Clock};
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 use trust::web::describe;
@@ -15,6 +18,11 @@ use crate::config::Config;
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// How long refusals must last before a stopping pod believes them. An API server that restarts refuses requests until
+/// it has loaded the roles.
+const REFUSALS_MAX: Duration = Duration::from_secs(30);
+/// How far the API server's clock may be ahead of this node's.
+const SKEW_MAX: Duration = Duration::from_secs(60);
 /// The file in the data directory that caches the node's zone, so that the node can start while the Kubernetes API is
 /// down.
 const LAST_ZONE: &str = "zone";
@@ -40,18 +48,58 @@ pub enum ApiError {
 }
 
 impl ApiError {
-    /// Returns true if retrying cannot help because the resource or the permission is gone, for example after `helm
-    /// uninstall`.
-    pub(crate) fn is_final(&self) -> bool {
+    /// Returns true if the API says that the resource or the permission is gone, as it does after `helm uninstall` or a
+    /// forced deletion of the pod.
+    fn is_refusal(&self) -> bool {
         matches!(
             self,
-            ApiError::NoAccount(_)
-                | ApiError::Refused(
-                    StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN,
-                    _
-                )
+            ApiError::Refused(
+                StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN,
+                _
+            )
         )
     }
+}
+
+/// What a stopping pod has learnt about its StatefulSet.
+#[derive(Debug)]
+pub(crate) enum Scale {
+    Replicas(u64),
+    /// The API has refused every request for [`REFUSALS_MAX`], so the pod or its StatefulSet is gone.
+    Refused(ApiError),
+    /// The request has failed, and a later one may succeed.
+    Unknown(ApiError),
+}
+
+/// The time since which the API has refused every request.
+#[derive(Default)]
+struct Refusals(Option<Instant>);
+
+impl Refusals {
+    /// Classifies a response. `is_expired` says that the request carried an expired token.
+    fn judge(&mut self, replicas: Result<u64, ApiError>, is_expired: bool) -> Scale {
+        // The kubelet does not renew a terminating pod's token, so its refusal says nothing about the pod.
+        let is_refusal = !is_expired && replicas.as_ref().is_err_and(ApiError::is_refusal);
+        self.0 = is_refusal.then(|| self.0.unwrap_or_else(runtime::now));
+        match replicas {
+            Ok(replicas) => Scale::Replicas(replicas),
+            Err(error) if self.0.is_some_and(|since| since.age() >= REFUSALS_MAX) => {
+                Scale::Refused(error)
+            }
+            Err(error) => Scale::Unknown(error),
+        }
+    }
+}
+
+/// Returns true if the service account's token expires within [`SKEW_MAX`] of `now_ms`, or has expired.
+fn is_expired(token: &str, now_ms: u64) -> bool {
+    let expiry = || {
+        let claims = BASE64_URL_SAFE_NO_PAD
+            .decode(token.split('.').nth(1)?)
+            .ok()?;
+        serde_json::from_slice::<Value>(&claims).ok()?["exp"].as_u64()
+    };
+    expiry().is_some_and(|seconds| seconds <= now_ms / 1000 + SKEW_MAX.as_secs())
 }
 
 fn unreachable(error: impl std::error::Error) -> ApiError {
@@ -105,7 +153,7 @@ impl Api {
         } else {
             Method::GET
         };
-        // Read the token for each request, because the kubelet replaces it every hour.
+        // Read the token for each request, because the kubelet replaces it every hour until the pod terminates.
         let request = self
             .client
             .request(method, format!("{}{path}", self.origin))
@@ -144,10 +192,12 @@ pub(crate) struct StatefulSet {
     /// The part of this node's gRPC address after the pod name: the service's domain and the port.
     domain: String,
     api: OnceCell<Api>,
+    clock: Clock,
+    refusals: Mutex<Refusals>,
 }
 
 impl StatefulSet {
-    pub(crate) fn of(config: &Config) -> Option<StatefulSet> {
+    pub(crate) fn of(config: &Config, clock: &Clock) -> Option<StatefulSet> {
         let name =
             Some(config.raw.kubernetes.stateful_set.clone()).filter(|name| !name.is_empty())?;
         let domain = config
@@ -160,6 +210,8 @@ impl StatefulSet {
             name,
             domain,
             api: OnceCell::new(),
+            clock: clock.clone(),
+            refusals: Mutex::default(),
         })
     }
 
@@ -173,17 +225,26 @@ impl StatefulSet {
         Ok(scale["spec"]["replicas"].as_u64().unwrap_or(0))
     }
 
+    /// Like [`StatefulSet::replicas`], for a pod that has been told to stop and that asks repeatedly.
+    pub(crate) async fn scale_while_stopping(&self) -> Scale {
+        let replicas = self.replicas().await;
+        let token = account("token").await.unwrap_or_default();
+        let is_expired = is_expired(&token, self.clock.unix_ms());
+        self.refusals.lock().judge(replicas, is_expired)
+    }
+
+    /// Returns the ordinal of the pod at `address`, or `None` if no pod of this StatefulSet has that address.
+    pub(crate) fn ordinal(&self, address: &str) -> Option<u64> {
+        let (pod, domain) = address.split_once('.')?;
+        let (name, ordinal) = pod.rsplit_once('-')?;
+        let ordinal = ordinal.parse().ok();
+        ordinal.filter(|_| name == self.name && domain == self.domain)
+    }
+
     /// Returns true if the pod at `address` is removed by scaling to `replicas`. Scaling to zero only pauses the
     /// cluster, so no pod is surplus then.
     pub(crate) fn is_surplus(&self, address: &str, replicas: u64) -> bool {
-        let (pod, domain) = address.split_once('.').unwrap_or_default();
-        let (name, ordinal) = pod.rsplit_once('-').unwrap_or_default();
-        name == self.name
-            && domain == self.domain
-            && replicas > 0
-            && ordinal
-                .parse()
-                .is_ok_and(|ordinal: u64| ordinal >= replicas)
+        replicas > 0 && self.ordinal(address) >= Some(replicas)
     }
 }
 
@@ -265,12 +326,51 @@ pub async fn ensure_secret(
 mod tests {
     use super::*;
 
+    /// Makes one request every ten seconds, and returns which of them end the wait. Status 0 is no response.
+    async fn dismissals(statuses: &[u16], is_expired: bool) -> Vec<bool> {
+        let (mut refusals, mut found) = (Refusals::default(), Vec::new());
+        for status in statuses {
+            let replicas = match StatusCode::from_u16(*status) {
+                Ok(StatusCode::OK) => Ok(3),
+                Ok(status) => Err(ApiError::Refused(status, String::new())),
+                Err(_) => Err(ApiError::Unreachable(String::new())),
+            };
+            let scale = refusals.judge(replicas, is_expired);
+            found.push(matches!(scale, Scale::Refused(_)));
+            tokio::time::advance(Duration::from_secs(10)).await;
+        }
+        found
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_thirty_seconds_of_refusals_of_a_valid_token_end_the_wait() {
+        let lasting = [401, 403, 404, 401];
+        assert_eq!(
+            dismissals(&lasting, false).await,
+            [false, false, false, true]
+        );
+        assert_eq!(dismissals(&lasting, true).await, [false; 4]);
+        for interruption in [200, 500, 0] {
+            let statuses = [403, 403, interruption, interruption, 403, 403, 403];
+            assert_eq!(dismissals(&statuses, false).await, [false; 7]);
+        }
+    }
+
+    #[test]
+    fn a_token_counts_as_expired_from_a_minute_before_its_end() {
+        let token = format!("a.{}.c", BASE64_URL_SAFE_NO_PAD.encode(r#"{"exp":1000}"#));
+        assert!(!is_expired(&token, 939_000) && is_expired(&token, 940_000));
+        assert!(!is_expired("opaque", 2_000_000));
+    }
+
     #[test]
     fn only_this_sets_pods_beyond_its_replicas_are_surplus() {
         let set = StatefulSet {
             name: "my-argosy".into(),
             domain: "peers:5100".into(),
             api: OnceCell::new(),
+            clock: Clock::default(),
+            refusals: Mutex::default(),
         };
         assert!(set.is_surplus("my-argosy-3.peers:5100", 3));
         assert!(!set.is_surplus("my-argosy-3.peers:5100", 0));

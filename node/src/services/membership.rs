@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use trust::{Dialer, LiveCredentials};
 
 use crate::config::Config;
-use crate::services::kubernetes::StatefulSet;
+use crate::services::kubernetes::{ApiError, Scale, StatefulSet};
 use crate::services::search::Finding;
 use crate::services::seeds;
 
@@ -63,7 +63,7 @@ impl Membership {
             registry: registry.clone(),
             replication: replication.clone(),
             credentials: credentials.clone(),
-            stateful_set: StatefulSet::of(config).map(Arc::new),
+            stateful_set: StatefulSet::of(config, work.clock()).map(Arc::new),
             retired: CancellationToken::new(),
         };
         membership.autopilot.start(Arc::new(membership.clone()));
@@ -206,21 +206,26 @@ impl Membership {
         };
         let (mut is_leaving, started) = (false, runtime::now());
         loop {
-            match set.replicas().await {
-                Ok(replicas) if !set.is_surplus(&self.config.grpc_advertise, replicas) => return,
-                Ok(_) if !is_leaving => {
+            match set.scale_while_stopping().await {
+                Scale::Replicas(replicas)
+                    if !set.is_surplus(&self.config.grpc_advertise, replicas) =>
+                {
+                    return;
+                }
+                Scale::Replicas(_) if !is_leaving => {
                     tracing::info!(
                         "this pod was scaled away; waiting until it is demoted and its blobs are \
                          copied to other nodes"
                     );
                     is_leaving = true;
                 }
-                Err(error)
-                    if error.is_final() || (!is_leaving && started.age() > SCALE_TIMEOUT) =>
-                {
+                Scale::Refused(error) | Scale::Unknown(error @ ApiError::NoAccount(_)) => {
                     return tracing::warn!(%error, "failed to check for a scale-down");
                 }
-                Ok(_) | Err(_) => {}
+                Scale::Unknown(error) if !is_leaving && started.age() > SCALE_TIMEOUT => {
+                    return tracing::warn!(%error, "failed to check for a scale-down");
+                }
+                Scale::Replicas(_) | Scale::Unknown(_) => {}
             }
             if self.has_handed_over() {
                 return;
@@ -237,7 +242,8 @@ impl Membership {
                     && query::needed_copies_on(view, node)?.blobs == 0,
             )
         });
-        self.raft.is_removed() || (!self.raft.is_voter(node) && matches!(is_drained, Ok(true)))
+        let is_drained = matches!(is_drained, Ok(true)) && !self.replication.is_any_comparing();
+        self.raft.is_removed() || (!self.raft.is_voter(node) && is_drained)
     }
 }
 
@@ -250,6 +256,11 @@ impl Platform for Membership {
     fn cannot_lead(&self, node: NodeId) -> bool {
         let report = self.replication.obstacles_of(node).unwrap_or_default();
         report.of_pushes.iter().any(|cause| cause.hinders_leading())
+    }
+
+    fn is_terminating(&self, node: NodeId) -> bool {
+        let report = self.replication.obstacles_of(node).unwrap_or_default();
+        report.of_pushes.iter().any(|cause| cause.is_departure())
     }
 
     async fn leaving(&self, members: &[Member]) -> autopilot::Result<Vec<NodeId>> {

@@ -24,5 +24,6 @@ pub(crate) mod search;
 pub(crate) mod seeds;
 pub(crate) mod stop_check;
 pub(crate) mod succession;
+pub(crate) mod survey;
 pub(crate) mod takeover;
 pub(crate) mod volume;

@@ -3,6 +3,7 @@
 //! choosing a leader.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bucket::Bucket;
@@ -11,8 +12,8 @@ use metadata::log::{self, MetadataLog as _, Ownership};
 use metadata::placement::Topology;
 use parking_lot::Mutex;
 use registry::Registry;
-use replication::Replication;
 use replication::obstacles::{Cause, Obstacle};
+use replication::{NodeReport, Replication};
 use runtime::{Age as _, Job, Shutdown};
 use storage::blob::{BlobHealth, BlobStore};
 
@@ -37,6 +38,8 @@ pub(crate) struct Monitor {
     pub(crate) refill: Refill,
     pub(crate) setup: SetupCheck,
     pub(crate) is_read_only: bool,
+    /// True once this process has tested a write to the bucket, or if it must not write there.
+    pub(crate) is_bucket_tested: AtomicBool,
     /// The cause and the reason of the obstacle that a pod reports once Kubernetes has told it to stop.
     pub(crate) departure: Mutex<Option<(Cause, String)>>,
     pub(crate) work: Shutdown,
@@ -51,26 +54,28 @@ fn obstacle(cause: Cause, reason: impl Into<String>, blocks_pulls: bool) -> Obst
     }
 }
 
-/// Returns true if the node is "sick" or is refilling after it rejoined empty. A node is sick if it has reached its
+/// Returns true if the node is "sick", or is comparing its disk or refilling. A node is sick if it has reached its
 /// connection or memory limit, its blob disk is stalled, or its bucket is failing. These causes affect
 /// `/readyz?for=pull` only in a pod.
 fn is_sick_or_refilling(cause: Cause) -> bool {
     cause.is_overload()
         || matches!(
             cause,
-            Cause::BlobDiskStalled | Cause::BucketFailing | Cause::Refilling
+            Cause::BlobDiskStalled | Cause::BucketFailing | Cause::Comparing | Cause::Refilling
         )
 }
 
 /// Returns true if `clusterctl health` should list the cause as a problem even while the node stays ready. A failing
 /// bucket is excluded, because the job `bucket` already reports it.
 pub(crate) fn is_problem(cause: Cause) -> bool {
-    is_sick_or_refilling(cause) && cause != Cause::BucketFailing
+    (is_sick_or_refilling(cause) && cause != Cause::BucketFailing) || cause == Cause::Terminating
 }
 
 impl Monitor {
     /// Starts the job that updates the list of obstacles and reacts to them, for example by transferring leadership.
     pub(crate) fn start(self: &Arc<Self>) {
+        self.refill
+            .compare(self.raft.clone(), self.registry.clone(), &self.work);
         let mut job = Job::new(
             &self.work,
             "disk-health",
@@ -85,7 +90,7 @@ impl Monitor {
                         monitor.blobs.probe();
                         let obstacles = monitor.assess().await;
                         log_changes(&mut logged, &obstacles);
-                        monitor.test_bucket_if_doubted(&mut bucket_tested);
+                        monitor.test_bucket_if_due(&mut bucket_tested);
                         succession::hand_over_if_hindered(
                             &monitor.raft,
                             &monitor.replication,
@@ -117,6 +122,7 @@ impl Monitor {
             self.of_bucket(),
             self.of_connections(),
             self.of_memory(),
+            self.of_untested(),
             read_only.map(|reason| obstacle(Cause::ReadOnly, reason, false)),
         ];
         self.replication
@@ -138,9 +144,10 @@ impl Monitor {
         let obstacles = self.replication.obstacles();
         // Take the obstacles from the published list, but check refilling afresh. The list may be a second old, which
         // is too old for a node that has only just joined.
-        let published = obstacles
-            .iter()
-            .filter(|one| is_sick_or_refilling(one.cause) && one.cause != Cause::Refilling);
+        let published = obstacles.iter().filter(|one| {
+            is_sick_or_refilling(one.cause)
+                && !matches!(one.cause, Cause::Comparing | Cause::Refilling)
+        });
         let found = self
             .of_refilling()
             .into_iter()
@@ -219,38 +226,37 @@ impl Monitor {
     }
 
     fn of_refilling(&self) -> Option<Obstacle> {
-        if self.refill.has_passed() {
+        if self.refill.is_comparing() {
+            let reason = "this node's blob disk is new or copied, and its copies do not count until it has compared \
+                          that disk with the metadata; stop no other node";
+            return Some(obstacle(Cause::Comparing, reason, true));
+        }
+        if !self.refill.is_refilling() {
             return None;
         }
-        let me = self.raft.node_id();
         // Once the refill check passes, it is never repeated. It may therefore only pass when the node is ready in
         // every other respect.
         let is_current = self.raft.can_serve() && readiness::of_membership(&self.raft).is_none();
-        // Count a peer as reachable only if it has actually responded. A node that has just started assumes that every
-        // peer is reachable, even a dead one.
-        let links = self.replication.connectivity();
-        let is_reachable = |node| {
-            let has_responded = links.0.values().any(|seen| seen.reached.contains(&node));
-            (node == me || has_responded) && !self.replication.is_stalled(node)
-        };
-        let lacking = log::read(&*self.raft, |view| {
+        let lacking =
             self.refill
-                .lacking_blobs(view, me, is_current, is_reachable, &self.work)
-        });
+                .lacking_blobs(&self.raft, &self.replication, is_current, &self.work);
         let reason = match lacking {
             Ok(0) => return None,
             Ok(blobs) => format!(
-                "this node has rejoined empty, and {} too few reachable copies; stop no other \
-                 node, and see `clusterctl repair status`",
-                input::plural(
-                    blobs,
-                    "blob of its predecessor has",
-                    "blobs of its predecessor have"
-                )
+                "this node is refilling after it started without its blobs, and {} too few \
+                 reachable copies; stop no other node, and see `clusterctl repair status`",
+                input::plural(blobs, "blob has", "blobs have")
             ),
             Err(error) => error.to_string(),
         };
         Some(obstacle(Cause::Refilling, reason, true))
+    }
+
+    fn of_untested(&self) -> Option<Obstacle> {
+        let awaits_bucket =
+            !self.is_bucket_tested.load(Ordering::Relaxed) && self.testable_bucket().is_some();
+        let reason = "this node has just started, and is still testing its storage";
+        (awaits_bucket || !self.blobs.is_probed()).then(|| obstacle(Cause::Untested, reason, true))
     }
 
     fn of_bucket(&self) -> Option<Obstacle> {
@@ -281,29 +287,32 @@ impl Monitor {
         Some(obstacle(Cause::MemoryLimit, reason, blocks_pulls))
     }
 
-    /// Makes a test write when another node reports that the bucket fails. A node that receives no pushes would otherwise
-    /// not notice an outage that affects all nodes, and would report no obstacle.
-    fn test_bucket_if_doubted(&self, tested: &mut Option<Instant>) {
-        let Some(bucket) = self.bucket.clone() else {
+    /// Returns the bucket if the cluster uses it and this node stores pushes there.
+    fn testable_bucket(&self) -> Option<Arc<Bucket>> {
+        let bucket = self.bucket.clone().filter(|bucket| bucket.is_in_use())?;
+        let topology = log::read(&*self.raft, Topology::load).ok()?;
+        let is_holder = topology.up().contains(&self.raft.node_id());
+        (is_holder && self.raft.ownership() != Ownership::Fenced).then_some(bucket)
+    }
+
+    /// Makes a test write after the start, and when another node reports that the bucket fails. A node that receives no
+    /// pushes would otherwise not notice an outage that affects all nodes, and would report no obstacle.
+    fn test_bucket_if_due(self: &Arc<Self>, tested: &mut Option<Instant>) {
+        let Some(bucket) = self.testable_bucket() else {
             return;
         };
-        let is_doubted = |node| {
-            let report = self.replication.obstacles_of(node);
-            report.is_some_and(|report| report.of_pushes.contains(&Cause::BucketFailing))
-        };
-        let holders = log::read(&*self.raft, Topology::load)
-            .unwrap_or_default()
-            .up();
-        if !holders.iter().copied().any(is_doubted) {
+        let mut reports = self.replication.reports();
+        reports.remove(&self.raft.node_id());
+        let is_doubted = |report: &NodeReport| report.causes.contains(&Cause::BucketFailing);
+        if self.is_bucket_tested.load(Ordering::Relaxed) && !reports.values().any(is_doubted) {
             *tested = None;
-        } else if tested.is_none_or(|at| at.age() >= BUCKET_TEST_INTERVAL)
-            && holders.contains(&self.raft.node_id())
-            && self.raft.ownership() != Ownership::Fenced
-            && bucket.is_in_use()
-        {
+        } else if tested.is_none_or(|at| at.age() >= BUCKET_TEST_INTERVAL) {
             *tested = Some(runtime::now());
-            self.work
-                .background("test the bucket", async move { bucket.test_write().await });
+            let monitor = self.clone();
+            self.work.background("test the bucket", async move {
+                bucket.test_write().await;
+                monitor.is_bucket_tested.store(true, Ordering::Relaxed);
+            });
         }
     }
 }

@@ -1,37 +1,78 @@
-//! Keeps a node that has rejoined with an empty disk from reporting ready too early. Otherwise, automation that waits
-//! for the readiness probe could replace the next machine while that machine has the last copies of some blobs.
+//! Keeps a node that lacks its blobs from reporting ready too early. Otherwise, automation that waits for the readiness
+//! probe could replace the next machine while that machine has the last copies of some blobs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use metadata::ids::NodeId;
-use metadata::placement::Topology;
-use metadata::profile::BlobDuty;
-use metadata::query::{self, BlobGroup};
-use metadata::view::{MetadataView, ViewError};
+use consensus::RaftNode;
+use metadata::log::{self, MetadataLog as _};
+use metadata::query;
+use metadata::view::ViewError;
 use parking_lot::Mutex;
-use runtime::Shutdown;
+use registry::Registry;
+use replication::Replication;
+use runtime::{Job, Shutdown};
 use storage::blob::BlobStore;
 use storage::error::BlobError;
 
+use super::survey::Survey;
+
 /// The name under which the [`Stage`] is saved as a note in the blob store.
 const NOTE: &str = "refill";
-/// The number of reachable copies that a blob needs so that one more node can safely stop.
-const SAFE_COPIES: usize = 2;
+const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(4));
+const CATCH_UP_POLL: Duration = Duration::from_millis(50);
 
+/// The stage is saved, so that a restart cannot end it early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The refill check has passed, or the data directory was created by a version that had no such check.
+    /// The node's copies count, and it waits for nothing.
     Passed = 0,
-    /// The node started empty, and does not know yet whether it replaces an earlier node at the same address (a
-    /// predecessor).
+    /// The node started empty outside Kubernetes, and does not know yet whether it replaces an earlier node.
     New = 1,
-    /// The node replaces an earlier node (its predecessor). This fact is saved, because the predecessor may be removed
-    /// from the cluster before the refill check passes.
+    /// The node's copies count, and it waits until every blob has two copies that count.
     Refilling = 2,
+    /// The directory is an accepted copy, so the metadata may record blobs that it lacks.
+    Copied = 3,
+    /// The disk has lost blobs that the metadata may still record.
+    Emptied = 4,
 }
 
-/// Tracks whether this node must still wait for repair to copy the blobs of the node that it replaces (its
-/// predecessor). Clones share the same stage.
+/// What a node finds when it opens its data directory.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Start {
+    /// The node is neither an edge nor a witness.
+    pub(crate) is_holder: bool,
+    pub(crate) is_pod: bool,
+    /// The node has not applied any log entry yet.
+    pub(crate) is_new: bool,
+    /// This is the first start since `argosy accept-copy`.
+    pub(crate) is_copy: bool,
+    pub(crate) has_lost_files: bool,
+}
+
+impl Stage {
+    fn decode(note: Option<&[u8]>) -> Stage {
+        let mut stages = [Stage::New, Stage::Refilling, Stage::Copied, Stage::Emptied].into_iter();
+        let saved = stages.find(|stage| note == Some(&[*stage as u8]));
+        saved.unwrap_or(Stage::Passed)
+    }
+
+    fn after(self, start: Start) -> Stage {
+        match self {
+            _ if !start.is_holder => Stage::Passed,
+            _ if start.has_lost_files => Stage::Emptied,
+            Stage::Passed if start.is_copy => Stage::Copied,
+            Stage::New | Stage::Refilling if start.is_copy => Stage::Emptied,
+            // A disruption budget counts every ready pod, so a new pod waits even if it replaces no node.
+            Stage::Passed | Stage::New if start.is_new && start.is_pod => Stage::Refilling,
+            Stage::Passed if start.is_new => Stage::New,
+            saved => saved,
+        }
+    }
+}
+
+/// Tracks whether this node must still compare its disk with the metadata, or wait for repair. Clones share the same
+/// stage.
 #[derive(Clone)]
 pub(crate) struct Refill {
     stage: Arc<Mutex<Stage>>,
@@ -41,20 +82,13 @@ pub(crate) struct Refill {
 }
 
 impl Refill {
-    /// Loads the saved stage from the blob store. `is_empty` is true if the node has not applied any log entry yet.
-    pub(crate) async fn open(
-        blobs: Arc<dyn BlobStore>,
-        is_empty: bool,
-    ) -> Result<Refill, BlobError> {
-        let stage = match blobs.note(NOTE).await?.as_deref() {
-            Some([2]) => Stage::Refilling,
-            Some([1]) => Stage::New,
-            _ if is_empty => {
-                blobs.save_note(NOTE, vec![Stage::New as u8]).await?;
-                Stage::New
-            }
-            _ => Stage::Passed,
-        };
+    /// Loads the saved stage from the blob store, and updates it for this start.
+    pub(crate) async fn open(blobs: Arc<dyn BlobStore>, start: Start) -> Result<Refill, BlobError> {
+        let saved = Stage::decode(blobs.note(NOTE).await?.as_deref());
+        let stage = saved.after(start);
+        if stage != saved {
+            blobs.save_note(NOTE, vec![stage as u8]).await?;
+        }
         Ok(Refill {
             stage: Arc::new(Mutex::new(stage)),
             blobs,
@@ -62,48 +96,77 @@ impl Refill {
         })
     }
 
-    pub(crate) fn has_passed(&self) -> bool {
-        *self.stage.lock() == Stage::Passed
+    /// Returns true if this node's copies do not count yet.
+    pub(crate) fn is_comparing(&self) -> bool {
+        matches!(*self.stage.lock(), Stage::Copied | Stage::Emptied)
     }
 
-    /// Returns the number of blobs that this node still waits for. If that number is zero and `is_current` is true,
-    /// the check passes permanently. `is_current` says that `view` has caught up with the leader.
+    pub(crate) fn is_refilling(&self) -> bool {
+        matches!(*self.stage.lock(), Stage::New | Stage::Refilling)
+    }
+
+    /// Starts the job that compares the disk with the metadata, if this node needs that.
+    pub(crate) fn compare(&self, raft: Arc<RaftNode>, registry: Arc<Registry>, work: &Shutdown) {
+        if !self.is_comparing() {
+            return;
+        }
+        let (refill, jobs) = (self.clone(), work.clone());
+        let action = "compare the blob disk with the metadata";
+        work.background(action, async move {
+            // The job would only fail before the node has caught up, and `/readyz` already reports that wait.
+            while !raft.can_serve() {
+                tokio::time::sleep(CATCH_UP_POLL).await;
+            }
+            let job = Job::new(&jobs, "compare-disk", action, Duration::ZERO);
+            let mut job = job.retrying(RETRY.0, RETRY.1);
+            let note_loss = || *refill.stage.lock() = Stage::Emptied;
+            while !matches!(
+                job.run(registry.verify_copies(note_loss)).await,
+                Some(Ok(()))
+            ) {}
+            let has_lost = *refill.stage.lock() == Stage::Emptied;
+            let next = if has_lost {
+                Stage::Refilling
+            } else {
+                Stage::Passed
+            };
+            refill.advance(next, &jobs);
+        });
+    }
+
+    /// Returns the number of blobs that this refilling node still waits for. If that number is zero and `is_current` is
+    /// true, refilling ends for good. `is_current` says that the node has caught up with the leader.
     pub(crate) fn lacking_blobs(
         &self,
-        view: &dyn MetadataView,
-        me: NodeId,
+        raft: &RaftNode,
+        replication: &Replication,
         is_current: bool,
-        is_reachable: impl Fn(NodeId) -> bool,
         work: &Shutdown,
     ) -> Result<u64, ViewError> {
-        let Some(own) = query::node(view, me)? else {
+        let nodes = log::read(raft, query::nodes)?;
+        let Some(own) = nodes.iter().find(|own| own.node == raft.node_id()) else {
             return Ok(0);
         };
-        let mut nodes = query::nodes(view)?;
-        nodes.retain(|node| node.node < me && node.grpc_address == own.grpc_address);
-        let predecessors = Vec::from_iter(nodes.iter().map(|node| node.node));
-        let mut stage = self.stage.lock();
-        let before = *stage;
-        if before == Stage::New && !predecessors.is_empty() && own.profile.blobs == BlobDuty::Hold {
-            *stage = Stage::Refilling;
+        let mut earlier = nodes.iter().filter(|node| node.node < own.node);
+        // The stage is saved, because the earlier node may be removed before refilling ends.
+        if *self.stage.lock() == Stage::New
+            && earlier.any(|node| node.grpc_address == own.grpc_address)
+        {
+            self.advance(Stage::Refilling, work);
         }
         let mut lacking = 0;
-        if *stage == Stage::Refilling {
-            let topology = Topology::load(view)?;
-            lacking = count_lacking(
-                topology,
-                &query::blob_groups(view)?,
-                &predecessors,
-                is_reachable,
-            );
+        if *self.stage.lock() == Stage::Refilling {
+            lacking = Survey::take(raft, replication)?.exposed_blobs();
         }
         if lacking == 0 && is_current {
-            *stage = Stage::Passed;
-        }
-        if *stage != before {
-            work.background("save the progress of refilling", self.clone().save());
+            self.advance(Stage::Passed, work);
         }
         Ok(lacking)
+    }
+
+    fn advance(&self, stage: Stage, work: &Shutdown) {
+        *self.stage.lock() = stage;
+        work.background("save the progress of refilling", self.clone().save());
     }
 
     async fn save(self) {
@@ -115,90 +178,44 @@ impl Refill {
     }
 }
 
-/// Counts the predecessors' blobs that have too few reachable copies. After the predecessors have been removed, their
-/// blobs can no longer be identified, so every blob with too few reachable copies counts.
-fn count_lacking(
-    topology: Topology,
-    groups: &[BlobGroup],
-    predecessors: &[NodeId],
-    is_reachable: impl Fn(NodeId) -> bool,
-) -> u64 {
-    let topology = predecessors
-        .iter()
-        .copied()
-        .fold(topology, Topology::leaving);
-    let is_lacking = |group: &&BlobGroup| {
-        let mut others = group.holders.clone();
-        others.retain(|node| !predecessors.contains(node));
-        let is_inherited = predecessors.is_empty() || others.len() < group.holders.len();
-        // A blob without other holders is lost or still being restored, so repair cannot make a copy of it.
-        if !is_inherited || others.is_empty() || others.contains(&NodeId::BUCKET) {
-            return false;
-        }
-        let reachable = others.iter().filter(|node| is_reachable(**node)).count();
-        reachable < attainable_copies(&topology, group).min(SAFE_COPIES)
-    };
-    groups
-        .iter()
-        .filter(is_lacking)
-        .map(|group| group.held.blobs)
-        .sum()
-}
-
-/// Returns the number of copies that the group's blobs will have once repair has finished.
-pub(super) fn attainable_copies(topology: &Topology, group: &BlobGroup) -> usize {
-    let missing = topology.missing(&group.rules, &group.holders);
-    topology.lasting(&group.rules, &group.holders).len() + missing as usize
-}
-
 #[cfg(test)]
-pub(super) mod tests {
-    use metadata::placement::Standing;
-    use metadata::record::BlobGroupRecord;
-    use oci::RepositoryName;
+mod tests {
+    use storage::blob::MemoryBlobs;
 
+    use super::Stage::{Copied, Emptied, New, Passed, Refilling};
     use super::*;
 
-    /// Returns a cluster of four holders, and a group of seven blobs on `holders`.
-    pub(in crate::services) fn cluster(copies: u32, holders: &[u64]) -> (Topology, BlobGroup) {
-        let mut topology = Topology::default();
-        (topology.copies, topology.write_copies) = (copies, 1);
-        topology
-            .nodes
-            .extend((1..=4).map(|node| (NodeId(node), Standing::default())));
-        let group = BlobGroup {
-            rules: vec![topology.rule_of(&RepositoryName::parse("app").unwrap())],
-            holders: holders.iter().copied().map(NodeId).collect(),
-            held: BlobGroupRecord { blobs: 7, bytes: 7 },
-        };
-        (topology, group)
+    fn start(words: &str) -> Start {
+        Start {
+            is_holder: !words.contains("edge"),
+            is_pod: words.contains("pod"),
+            is_new: words.contains("new"),
+            is_copy: words.contains("copy"),
+            has_lost_files: words.contains("emptied"),
+        }
     }
 
-    #[test]
-    fn a_node_waits_for_the_inherited_blobs_that_one_more_stop_would_put_out_of_reach() {
-        // Node 4 has replaced node 3.
-        for (why, copies, holders, silent, expected) in [
-            ("two other copies", 3, &[1, 2, 3][..], 0, 0),
-            ("one of them is out of reach", 3, &[1, 2, 3], 2, 7),
-            ("one other copy", 2, &[1, 3], 0, 7),
-            ("repair has made the second", 3, &[1, 3, 4], 0, 0),
-            ("the target is one", 1, &[1, 3], 0, 0),
-            ("lost", 2, &[3], 0, 0),
-            ("being restored", 2, &[], 0, 0),
-            (
-                "in the bucket",
-                2,
-                &[NodeId::BUCKET.0, 3],
-                NodeId::BUCKET.0,
-                0,
-            ),
-            ("never on the predecessor", 2, &[1], 0, 0),
+    #[tokio::test]
+    async fn a_start_decides_the_stage_and_a_restart_keeps_it() {
+        for (starts, expected) in [
+            (&["ordinary"][..], Passed),
+            (&["ordinary pod"], Passed),
+            (&["new"], New),
+            (&["new pod"], Refilling),
+            (&["emptied"], Emptied),
+            (&["copy"], Copied),
+            (&["emptied copy"], Emptied),
+            (&["new pod", "copy"], Emptied),
+            (&["emptied", "copy"], Emptied),
+            (&["new edge pod"], Passed),
+            (&["emptied edge copy"], Passed),
         ] {
-            let (topology, group) = cluster(copies, holders);
-            let lacking = count_lacking(topology, &[group], &[NodeId(3)], |node| node.0 != silent);
-            assert_eq!(lacking, expected, "{why}");
+            let blobs: Arc<dyn BlobStore> = Arc::new(MemoryBlobs::new());
+            for words in starts {
+                Refill::open(blobs.clone(), start(words)).await.unwrap();
+            }
+            let restarted = Refill::open(blobs, start("ordinary")).await.unwrap();
+            assert_eq!(*restarted.stage.lock(), expected, "{starts:?}");
         }
-        let (topology, group) = cluster(2, &[1]);
-        assert_eq!(count_lacking(topology, &[group], &[], |_| true), 7);
     }
 }

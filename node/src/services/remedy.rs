@@ -194,7 +194,11 @@ fn accept_copy(data: &Path, is_copy: bool) -> Vec<String> {
 fn copy_identity(good: &Path, bad: &Path) -> Vec<String> {
     vec![
         format!("rm -rf {}", quoted(bad)),
-        format!("cp {} {}", quoted(good), quoted(bad)),
+        format!(
+            "cp {} {}    # only if the right disk is mounted; the node fetches any blobs that it lacks",
+            quoted(good),
+            quoted(bad)
+        ),
     ]
 }
 

@@ -52,7 +52,11 @@ fn successor(raft: &RaftNode, replication: &Replication) -> Option<NodeId> {
         let causes = replication.obstacles_of(voter)?.of_pushes;
         let is_unfit = |cause: &Cause| {
             cause.hinders_leading()
-                || matches!(cause, Cause::Consensus | Cause::VoteWithheld | Cause::Other)
+                || cause.is_departure()
+                || matches!(
+                    cause,
+                    Cause::Consensus | Cause::VoteWithheld | Cause::Untested | Cause::Other
+                )
         };
         (holders.contains(&voter) && !causes.iter().any(is_unfit)).then_some((causes.len(), voter))
     });

@@ -31,7 +31,7 @@ pub mod unfinished;
 
 pub use self::check::check;
 use self::check::check_owner;
-pub use self::copies::{accept_copy, accept_older_copy};
+pub use self::copies::{accept_copy, accept_older_copy, forget_new_copy, is_new_copy};
 use crate::durable;
 use crate::error::StorageError;
 use crate::identity::{self, Identity};

@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::facts::{Facts, Member};
 use crate::ledger::Fate;
 use crate::lock;
-use crate::plan::{Role, TEAMS};
+use crate::plan::{Replacement, Role, TEAMS};
 use crate::stock::Stock;
 
 /// The chance, in percent, that a `Corrupt` step damages one blob of each live image.
@@ -50,25 +50,39 @@ impl Cluster {
         std::mem::take(&mut lock(&self.history).may_lose_disk)
     }
 
-    /// Empties the machine's disks, and records which copies the plan has thereby destroyed.
-    pub(crate) async fn erase(&self, machine: usize) -> anyhow::Result<()> {
-        let blobs = self.blobs(machine).list(None, usize::MAX).await?;
-        let copies = blobs.into_iter().map(|blob| (machine, blob.digest));
+    /// Switches the machine off, empties its disks, and records which copies the plan has thereby destroyed.
+    pub(crate) async fn replace(
+        &self,
+        index: usize,
+        replacement: Replacement,
+    ) -> anyhow::Result<()> {
+        let blobs = self.blobs(index).list(None, usize::MAX).await?;
+        let copies = blobs.into_iter().map(|blob| (index, blob.digest));
         lock(&self.losses).destroyed.extend(copies);
-        self.machines[machine].wipe()
+        let machine = &self.machines[index];
+        if replacement == Replacement::BlobDisk {
+            machine.crash(false)?;
+            machine.parts().blobs.lose_files();
+            return Ok(());
+        }
+        // The machine may join again under a new ID, so it must keep running when its old ID is removed.
+        lock(&self.history).removed.remove(&index);
+        machine.wipe()
     }
 
     /// Restarts the machine with empty disks. Returns false if the failure model does not allow that now.
-    pub(crate) async fn wipe(&self, index: usize) -> anyhow::Result<bool> {
+    pub(crate) async fn lose(
+        &self,
+        index: usize,
+        replacement: Replacement,
+    ) -> anyhow::Result<bool> {
         let machine = &self.machines[index];
         let exists = machine.parts().exists;
         // An edge has no copy or vote that counts.
         let is_allowed = exists && (machine.role == Role::Edge || self.take_allowed_loss());
         if is_allowed {
             self.count("wipes");
-            // The machine joins again under a new ID, so it must keep running when its old ID is removed.
-            lock(&self.history).removed.remove(&index);
-            self.erase(index).await?;
+            self.replace(index, replacement).await?;
             machine.start()?;
         }
         Ok(is_allowed)

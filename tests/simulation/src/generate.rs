@@ -2,7 +2,9 @@
 
 use ::tests::rng::Rng;
 
-use crate::plan::{Action, Goal, LinkFault, Plan, Role, Rule, Side, Spec, Step, ZONES};
+use crate::plan::{
+    Action, Goal, LinkFault, Plan, Replacement, Role, Rule, Side, Spec, Step, ZONES,
+};
 
 const MACHINES_MAX: usize = 7;
 const EPISODES: usize = 6;
@@ -82,6 +84,7 @@ fn machines(rng: &mut Rng, regions: usize, has_zones: bool) -> Vec<Spec> {
         regions + extra().max(extra())
     };
     let has_witness = regions >= 3 && count > regions && rng.percent(35);
+    let starts_alone = regions == 1 && rng.percent(25);
     let mut machines = Vec::new();
     for index in 0..count {
         let is_first = index < regions;
@@ -102,7 +105,7 @@ fn machines(rng: &mut Rng, regions: usize, has_zones: bool) -> Vec<Spec> {
             region,
             zone: (has_zones && rng.percent(90)).then(|| rng.index(2)),
             role,
-            joins_later: index > 0 && rng.percent(10),
+            joins_later: index > 0 && (starts_alone || rng.percent(10)),
         });
     }
     machines
@@ -124,6 +127,8 @@ enum Kind {
     Crash,
     Restart,
     Wipe,
+    BlobDisk,
+    Maintenance,
     Corrupt,
     FullDisk,
     HungDisk,
@@ -138,11 +143,15 @@ enum Kind {
     Burst,
 }
 
-const KINDS: [Kind; 23] = [
+const KINDS: [Kind; 27] = [
     Kind::Crash,
     Kind::Crash,
     Kind::Restart,
     Kind::Wipe,
+    Kind::BlobDisk,
+    Kind::Maintenance,
+    Kind::Maintenance,
+    Kind::Maintenance,
     Kind::Corrupt,
     Kind::Zone,
     Kind::Zone,
@@ -227,6 +236,8 @@ impl Generator {
             // Losing the only region stops every machine, which leaves little to judge.
             Kind::Region if self.regions == 1 && rng.percent(70) => zone_outage,
             Kind::Wipe => (Action::Wipe(machine), None),
+            Kind::BlobDisk => (Action::LoseBlobDisk(machine), None),
+            Kind::Maintenance => return self.maintenance(machine),
             Kind::Corrupt => (Action::Corrupt(machine), Some(Action::Scrub(machine))),
             Kind::Zone => zone_outage,
             Kind::FullDisk => (Action::FillDisk(machine), Some(Action::FreeDisk(machine))),
@@ -261,6 +272,24 @@ impl Generator {
         };
         self.push(action);
         self.remedies.extend(remedy);
+    }
+
+    /// Maintains a few machines in turn without a pause, sometimes just after the cluster has grown.
+    fn maintenance(&mut self, first: usize) {
+        let count = self.machines.len();
+        if self.rng.percent(50) {
+            let later = (0..count).filter(|index| self.machines[*index].joins_later);
+            self.steps
+                .extend(later.map(|index| Step(0, Action::Join(index))));
+        }
+        let replacement = *self.rng.pick(&[
+            Replacement::Nothing,
+            Replacement::BlobDisk,
+            Replacement::AllDisks,
+        ]);
+        let machines = (0..count).cycle().skip(first).take(count.min(3));
+        self.steps
+            .extend(machines.map(|index| Step(0, Action::Maintain(index, replacement))));
     }
 
     fn sides(&mut self, machine: usize, region: usize) -> (Side, Side) {
@@ -334,6 +363,6 @@ mod tests {
             }));
         }
         assert_eq!(sizes, (1..=MACHINES_MAX).collect());
-        assert_eq!(actions.len(), 26, "{actions:?}");
+        assert_eq!(actions.len(), 28, "{actions:?}");
     }
 }

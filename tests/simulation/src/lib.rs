@@ -13,6 +13,7 @@ pub mod images;
 mod ledger;
 mod load;
 mod machine;
+mod maintenance;
 pub mod mutants;
 mod network;
 pub mod operator;

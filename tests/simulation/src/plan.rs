@@ -120,6 +120,18 @@ pub enum LinkFault {
     SmallOnly,
 }
 
+/// What a machine gets in an empty state while it is off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Replacement {
+    /// The machine keeps its data.
+    Nothing,
+    /// The machine loses its blobs, and keeps its node ID and its metadata.
+    BlobDisk,
+    /// The machine loses all its data, and rejoins under a new node ID.
+    AllDisks,
+}
+
 /// A fault, its end, an operator's command, or a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -134,6 +146,10 @@ pub enum Action {
     Start(usize),
     /// Restarts it with an empty disk, if the failure model allows a loss now.
     Wipe(usize),
+    /// Restarts it with an empty blob disk, if the failure model allows a loss now.
+    LoseBlobDisk(usize),
+    /// Runs `health --wait`. If that passes, it stops the machine, replaces this part of it, and starts it.
+    Maintain(usize, Replacement),
     /// Flips a bit in some of its blobs, if the failure model allows a loss now.
     Corrupt(usize),
     /// Runs `scrub start` on it.
@@ -326,6 +342,8 @@ impl Action {
             | Action::Stop(machine)
             | Action::Start(machine)
             | Action::Wipe(machine)
+            | Action::LoseBlobDisk(machine)
+            | Action::Maintain(machine, _)
             | Action::Corrupt(machine)
             | Action::Scrub(machine)
             | Action::FillDisk(machine)

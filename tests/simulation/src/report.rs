@@ -57,6 +57,9 @@ pub enum Rule {
     /// `health` passes despite a fault that it must report, or a request fails that none of its warnings describes.
     #[serde(rename = "truth/health")]
     Health,
+    /// `health --wait` passed, although the cluster needed a node's vote or its copy of a blob.
+    #[serde(rename = "truth/may-stop")]
+    MayStop,
     /// `health` said that any region can be lost, and one could not.
     #[serde(rename = "truth/region")]
     Region,

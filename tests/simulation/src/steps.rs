@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::cluster::{Cluster, until};
 use crate::facts::Facts;
-use crate::plan::{Action, LinkFault, Rule, Side};
+use crate::plan::{Action, LinkFault, Replacement, Rule, Side};
 use crate::report::FaultKind;
 use crate::stock::Stock;
 use crate::{load, lock};
@@ -19,6 +19,8 @@ const COMMAND_TIME: Duration = Duration::from_secs(10);
 /// What the steps so far have left behind.
 pub(crate) struct History {
     pub(crate) last_fault: Instant,
+    /// The time by which the nodes must have noticed every damaged link.
+    pub(crate) links_are_known: Instant,
     /// The cluster was fully redundant after its last loss, and has had spare copies ever since.
     pub(crate) may_lose_disk: bool,
     /// Every set of rules that was sent, since a command that failed may still have been applied.
@@ -34,6 +36,7 @@ impl History {
     pub(crate) fn new() -> History {
         History {
             last_fault: Instant::now(),
+            links_are_known: Instant::now(),
             may_lose_disk: false,
             rules: Vec::new(),
             drained: BTreeMap::new(),
@@ -81,7 +84,9 @@ impl Cluster {
                 Ok(was_running)
             }
             Action::Start(machine) => self.power(Side::Machine(machine), true),
-            Action::Wipe(machine) => self.wipe(machine).await,
+            Action::Wipe(machine) => self.lose(machine, Replacement::AllDisks).await,
+            Action::LoseBlobDisk(machine) => self.lose(machine, Replacement::BlobDisk).await,
+            Action::Maintain(machine, replacement) => self.maintain(machine, replacement).await,
             Action::Corrupt(machine) => Ok(self.corrupt(machine)),
             Action::Scrub(machine) => Ok(self.operator(machine).start_scrub().await.is_ok()),
             Action::FillDisk(machine) | Action::FreeDisk(machine) => {
@@ -163,7 +168,7 @@ impl Cluster {
                     .state
                     .look(|view| query::is_removed(view, NodeId(id)))?
             {
-                self.erase(machine).await?;
+                self.replace(machine, Replacement::AllDisks).await?;
                 self.machines[machine].parts().exists = false;
                 self.count("removals");
             }
@@ -183,6 +188,15 @@ impl Cluster {
 
     /// Whether there was any link between the sides.
     fn damage(&self, one: Side, other: Side, fault: LinkFault) -> bool {
+        let seconds = if fault == LinkFault::SmallOnly {
+            60
+        } else {
+            10
+        };
+        {
+            let known = &mut lock(&self.history).links_are_known;
+            *known = (*known).max(Instant::now() + Duration::from_secs(seconds));
+        }
         let (mut first, mut second) = (self.of(one), self.of(other));
         if one == Side::Rest {
             first.retain(|machine| !second.contains(machine));

@@ -7,7 +7,7 @@ use input::counted;
 use metadata::ids::NodeId;
 use metadata::query::{self, Unfilled};
 use metadata::view::MetadataView;
-use proto::admin::{Findings, JobStatus, SkippedImages};
+use proto::admin::{Findings, JobStatus, SkippedImages, StopCheck};
 use registry::Registry;
 use registry::fill::RESTORE_JOB;
 use registry::heal::{LossKind, LossPage};
@@ -28,6 +28,10 @@ impl Admin {
         findings
             .cluster_warnings
             .extend(self.drain_warning(registry).await?);
+        findings.stop_check = Some(StopCheck {
+            warnings: self.stop_warnings(registry).await?,
+            ..stop_check_of_loss(&loss)
+        });
         blocking(move || {
             let jobs = admin.work.jobs().list().into_iter();
             findings.jobs = jobs
@@ -131,6 +135,20 @@ fn note_restore(view: &dyn MetadataView, findings: &mut Findings) -> Result<()> 
         counted(unfilled.blobs, "blob")
     ));
     Ok(())
+}
+
+/// Refuses every stop while an image needs a blob that is lost. The node adds its checks of votes and copies.
+fn stop_check_of_loss(loss: &LossPage) -> StopCheck {
+    let is_lost = loss.blobs.iter().any(|blob| {
+        matches!(blob.kind, LossKind::Lost | LossKind::Damaged) && !blob.images.is_empty()
+    });
+    let reason = "images need blobs that are lost; see deploy/docs/recovery.md, Lost blobs";
+    StopCheck {
+        may_stop: !is_lost,
+        is_permanent: is_lost,
+        reasons: Vec::from_iter(is_lost.then(|| reason.to_owned())),
+        warnings: Vec::new(),
+    }
 }
 
 fn note_loss(findings: &mut Findings, loss: &LossPage) {

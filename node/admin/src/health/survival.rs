@@ -68,6 +68,12 @@ impl Admin {
         Ok(warning.await?.flatten())
     }
 
+    /// Returns a warning for each set of repositories whose pushes fail while a single node is stopped.
+    pub(super) async fn stop_warnings(&self, registry: &Registry) -> Result<Vec<String>> {
+        let warnings = self.assess(registry, &[], |_| true, |layout| layout.stop_warnings());
+        Ok(warnings.await?.unwrap_or_default())
+    }
+
     /// Calls `report` with the cluster's layout as this node sees it. Returns `None` if `is_relevant` is false for the
     /// topology.
     async fn assess<T>(

@@ -88,7 +88,7 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
         edges: edges::summary(own, &all),
         survival: speaker.survival.clone(),
         zone_survival: speaker.zone_survival.clone(),
-        stop_check: stop_check(own, problems.is_empty()),
+        stop_check: Some(stop_check(own, others, problems.is_empty())),
         healthy: problems.is_empty(),
         has_quorum,
         problems,
@@ -106,14 +106,23 @@ fn missing_copies(speaker: &StatusReply, jobs: &[JobStatus]) -> Option<String> {
     (missing > 0).then(|| format!("{copies} missing and waiting to be replicated{estimate}"))
 }
 
-/// Returns this node's assessment of whether the cluster can tolerate stopping a node. The assessment assumes that
-/// every node is ready, so `may_stop` is set to false unless the cluster is healthy.
-fn stop_check(own: &StatusReply, is_healthy: bool) -> Option<StopCheck> {
-    let check = own.findings.as_ref()?.stop_check.clone()?;
-    Some(StopCheck {
-        may_stop: check.may_stop && is_healthy,
-        ..check
-    })
+/// Combines the checks of the voters and spares. A node may stop only if the cluster is healthy and all of them agree,
+/// because each one has the newest facts about its own disk and links.
+fn stop_check(own: &StatusReply, others: &[StatusReply], is_healthy: bool) -> StopCheck {
+    let statuses = same_cluster(own, others).filter(|status| !is_edge(own, status.node_id));
+    let checks = statuses.filter_map(|status| {
+        let mut check = status.findings.as_ref()?.stop_check.clone()?;
+        // A node without a quorum, or one that is catching up, may have an outdated list of members.
+        check.is_permanent &= status.reaches_quorum() && status.applied_index > 0;
+        Some((
+            (!check.may_stop, check.is_permanent, authority(status)),
+            check,
+        ))
+    });
+    let gravest = checks.max_by_key(|(gravity, _)| *gravity);
+    let mut check = gravest.map(|(_, check)| check).unwrap_or_default();
+    check.may_stop &= is_healthy;
+    check
 }
 
 /// Adds a warning for each job that is retrying, and a problem for each job that counts as failing.

@@ -40,6 +40,7 @@ pub(crate) fn cluster(words: &str) -> Cluster {
                 Reach::Same
             },
             cannot_lead: has('%'),
+            is_terminating: has('T'),
             is_heard: has('h'),
             is_voter: has('V'),
             is_draining: has('d') || has('D'),
@@ -120,6 +121,8 @@ fn clusters_settle_as_the_manual_says() {
     for (words, voters, leader, members) in [
         ("V s", "1", 1, 2),
         ("V s s~", "1", 1, 3),
+        ("V s sT", "1", 1, 3),
+        ("VT s s", "1, 2, 3", 1, 3),
         ("V s s s", "1, 2, 3", 1, 4),
         ("V s s s s s s", "1, 2, 3, 4, 5", 1, 7),
         ("V V", "1, 2", 1, 2),

@@ -178,7 +178,8 @@ pub(crate) fn has_spare(cluster: &Cluster) -> bool {
 }
 
 fn choose(cluster: &Cluster, is_scaling_down: bool) -> Vec<&Node> {
-    let is_spare = |node: &Node| node.health == Health::Stable && is_eligible(node);
+    let is_spare =
+        |node: &Node| node.health == Health::Stable && is_eligible(node) && !node.is_terminating;
     let goes =
         |node: &Node| node.is_leaving || (is_scaling_down && node.health == Health::Replaced);
     let candidates = Vec::from_iter(

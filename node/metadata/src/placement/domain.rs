@@ -207,7 +207,7 @@ impl Topology {
     }
 
     /// Returns all nodes except edges, whether they are up or down.
-    pub(crate) fn voters_and_spares(&self) -> impl Iterator<Item = (&NodeId, &Standing)> {
+    pub fn voters_and_spares(&self) -> impl Iterator<Item = (&NodeId, &Standing)> {
         let nodes = self.nodes.iter();
         nodes.filter(|(_, node)| node.profile.blobs != BlobDuty::Cache)
     }

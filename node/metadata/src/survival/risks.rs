@@ -1,6 +1,6 @@
 //! Describes why a cluster would not survive the loss of a region or a zone, and what the operator can do about it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Layout, Risk};
 use crate::ids::{NodeId, RuleId};
@@ -145,6 +145,31 @@ impl Layout<'_> {
                 self.names(&rules)
             )
         })
+    }
+
+    /// Returns a warning for each set of repositories whose pushes fail while a single node is stopped.
+    pub fn stop_warnings(&self) -> Vec<String> {
+        // The stored blobs do not affect whether pushes stop.
+        let layout = Layout {
+            groups: &[],
+            ..*self
+        };
+        let mut nodes = BTreeMap::<_, Vec<_>>::new();
+        for node in layout.members() {
+            let rules = layout.impact(Domain::Node(node)).stops_pushes;
+            if !rules.is_empty() {
+                nodes.entry(rules).or_default().push(node.to_string());
+            }
+        }
+        let warnings = nodes.into_iter().map(|(rules, nodes)| {
+            format!(
+                "pushes to {} fail while node {} is stopped, because too few other nodes can store \
+                 their blobs",
+                self.names(&rules),
+                nodes.join(" or ")
+            )
+        });
+        warnings.collect()
     }
 
     fn failing_pushes(&self) -> Option<Risk> {

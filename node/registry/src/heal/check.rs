@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use metadata::query;
 use oci::Digest;
 use storage::blob::BlobStat;
 
-use crate::error::not_stored;
+use crate::error::{RegistryError, not_stored};
 use crate::{HealOptions, Registry, Result};
 
 /// Placements compared at once.
@@ -51,45 +52,74 @@ impl Registry {
         Ok(())
     }
 
-    async fn compare_placements(self: &Arc<Self>) -> Result<()> {
-        let me = self.log.node_id();
-        let mut after: Option<Digest> = None;
+    /// Compares the disk with the metadata, and reports every recorded copy that the disk lacks as lost. After a
+    /// success, this node has each copy that the metadata records on it. `note_loss` is called if a copy is missing.
+    ///
+    /// # Errors
+    /// Fails without a quorum, or if a missing copy is still recorded afterwards.
+    pub async fn verify_copies(self: &Arc<Self>, note_loss: impl Fn()) -> Result<()> {
+        self.barrier(runtime::now() + CATCH_UP_TIME).await?;
+        let mut after = None;
         loop {
-            let (expected, next) = self
-                .look(|view| {
-                    let page = query::blobs_of_node(view, me, after.as_ref(), PAGE)?;
-                    let next = page.last().copied().filter(|_| page.len() == PAGE);
-                    let mut expected = Vec::with_capacity(page.len());
-                    for digest in page {
-                        let blob = query::blob(view, &digest)?;
-                        expected.extend(blob.map(|blob| BlobStat {
-                            digest,
-                            size_bytes: blob.size_bytes,
-                        }));
-                    }
-                    Ok((expected, next))
-                })?
-                .value;
-            let compared = self
-                .blobs
-                .compare(after.as_ref(), next.as_ref(), &expected, EXTRAS)
-                .await
-                .map_err(not_stored)?;
-            for digest in compared.missing.iter().chain(&compared.wrong_size) {
-                // Read again before it is believed: it may have been committed or dropped since the view.
-                if let Some(inspection) = self.suspect_copy(*digest) {
-                    // A panic in there is logged where it happens.
-                    let _ = inspection.await;
+            let (missing, next) = self.compare_page(after).await?;
+            if missing > 0 {
+                note_loss();
+                // An inspection only logs its failure, so the page is compared again.
+                if self.compare_page(after).await?.0 > 0 {
+                    let why = "the metadata still records copies that this node lacks";
+                    return Err(RegistryError::Internal(why.to_owned()));
                 }
             }
-            for extra in compared.extra {
-                self.unlink(&extra.digest).await;
-            }
-            match next {
-                Some(next) => after = Some(next),
-                None => return Ok(()),
+            after = next;
+            if after.is_none() {
+                return Ok(());
             }
         }
+    }
+
+    async fn compare_placements(self: &Arc<Self>) -> Result<()> {
+        let mut after = None;
+        while let (_, next @ Some(_)) = self.compare_page(after).await? {
+            after = next;
+        }
+        Ok(())
+    }
+
+    /// Compares the placements that follow `after`, and acts on the differences. Returns the number of missing copies,
+    /// and the end of the page unless it was the last one.
+    async fn compare_page(
+        self: &Arc<Self>,
+        after: Option<Digest>,
+    ) -> Result<(usize, Option<Digest>)> {
+        let me = self.log.node_id();
+        let (expected, next) = self
+            .look(|view| {
+                let page = query::blobs_of_node(view, me, after.as_ref(), PAGE)?;
+                let next = page.last().copied().filter(|_| page.len() == PAGE);
+                let mut expected = Vec::with_capacity(page.len());
+                for digest in page {
+                    let blob = query::blob(view, &digest)?;
+                    expected.extend(blob.map(|blob| BlobStat {
+                        digest,
+                        size_bytes: blob.size_bytes,
+                    }));
+                }
+                Ok((expected, next))
+            })?
+            .value;
+        let compared = self
+            .blobs
+            .compare(after.as_ref(), next.as_ref(), &expected, EXTRAS)
+            .await
+            .map_err(not_stored)?;
+        // Read again before it is believed: it may have been committed or dropped since the view.
+        let suspects = compared.missing.iter().chain(&compared.wrong_size);
+        // A panic in there is logged where it happens.
+        join_all(suspects.filter_map(|digest| self.suspect_copy(*digest))).await;
+        for extra in compared.extra {
+            self.unlink(&extra.digest).await;
+        }
+        Ok((compared.missing.len(), next))
     }
 }
 

@@ -61,6 +61,9 @@ impl Surplus {
 impl Registry {
     /// Drops the copies of this node that were too many for long enough.
     pub(crate) async fn trim_surplus(self: &Arc<Self>) -> crate::Result<()> {
+        if self.replication.is_any_comparing() {
+            return Ok(());
+        }
         let trimmed = async { self.drop_copies(self.due_surplus()?).await }.await;
         trimmed.and(self.give_up_displaced().await)
     }

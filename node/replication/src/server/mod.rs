@@ -8,6 +8,7 @@ mod tests;
 mod upload;
 
 use std::collections::HashMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -178,13 +179,19 @@ impl Shared {
         let mut awaits_offer = true;
         loop {
             let report = async {
-                let contacts = self
-                    .replication()
-                    .and_then(|own| own.connectivity().0.remove(&own.log.node_id()));
-                self.report().contacts = contacts.as_ref().map(convert::contacts_to_wire);
                 // It never becomes true while the node runs.
                 awaits_offer = awaits_offer && self.blobs.awaits_offer().await.unwrap_or(false);
                 self.report().awaits_offer = awaits_offer;
+                let Some(own) = self.replication() else {
+                    return;
+                };
+                own.awaits_offer.store(awaits_offer, Ordering::Relaxed);
+                let contacts = own.connectivity().0.remove(&own.log.node_id());
+                let contacts =
+                    contacts.map(|all| convert::contacts_to_wire(&all, &own.heard_nodes()));
+                self.report().contacts = contacts;
+                let corrupt_last_copies = own.count_corrupt_last_copies().await;
+                self.report().corrupt_last_copies = corrupt_last_copies;
             };
             job.observe(report).await;
         }

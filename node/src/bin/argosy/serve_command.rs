@@ -154,7 +154,17 @@ async fn run(config: &Config, signals: &mut Signals) -> Result<(), StartupError>
     signals.interrupt(Box::pin(node.run())).await.transpose()?;
     tracing::info!("stopping");
     // A second signal skips the graceful shutdown. That is safe, because acknowledged writes are already durable.
-    if signals.interrupt(Box::pin(node.stop())).await.is_none() {
+    let stop = Box::pin(node.stop());
+    let stopped = if config.is_pod() {
+        // A container runtime repeats SIGTERM after its own restart, which must not skip the handover.
+        tokio::select! {
+            () = stop => Some(()),
+            _ = signals.1.recv() => None,
+        }
+    } else {
+        signals.interrupt(stop).await
+    };
+    if stopped.is_none() {
         tracing::warn!("forced shutdown");
     }
     Ok(())

@@ -295,6 +295,14 @@ impl BlobStore for DirectoryBlobs {
         self.ask(|shelf| shelf.disk.health()).await
     }
 
+    fn is_probed(&self) -> bool {
+        self.prober.has_finished()
+    }
+
+    async fn has_lost_files(&self) -> Result<bool, BlobError> {
+        self.blocking(Shelf::has_lost_files).await
+    }
+
     fn probe(&self) {
         for (_, stalls) in self.shelf.disk.file_systems() {
             stalls.sample_device();

@@ -199,6 +199,21 @@ impl LocalIndex {
         Ok(found)
     }
 
+    /// Returns the first `limit` blobs that are recorded as files.
+    pub(super) fn first_files(&self, limit: usize) -> Result<Vec<Digest>, StorageError> {
+        let mut found = Vec::new();
+        self.scan(Family::Blobs, &[], &[], &mut |key, value| {
+            let is_file = Record::decode(value).is_some_and(|record| record.place == Place::File);
+            found.extend(Digest::from_key(key).filter(|_| is_file));
+            Ok(if found.len() < limit {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            })
+        })?;
+        Ok(found)
+    }
+
     /// Digests under which a file may lie that no record knows.
     pub(super) fn strays(&self) -> Result<Vec<Digest>, StorageError> {
         let mut strays = Vec::new();

@@ -41,6 +41,7 @@ struct Contents {
     disk: Option<(u64, u64)>,
     /// The time since which reads and writes of blobs hang.
     hung_since: Option<Instant>,
+    has_lost_files: bool,
 }
 
 /// How long a removed blob can be adopted again.
@@ -85,6 +86,15 @@ impl MemoryBlobs {
         bytes[offset] ^= 1;
         blob.bytes = bytes.into();
         true
+    }
+
+    /// Drops every blob and keeps the notes, as when a node gets an empty blob disk.
+    pub fn lose_files(&self) {
+        let mut contents = self.lock();
+        contents.has_lost_files |= !contents.blobs.is_empty();
+        contents.blobs.clear();
+        contents.trash.clear();
+        contents.quarantine.clear();
     }
 
     /// From now on these blobs take up a disk of so many bytes, of which uploads must leave `min_free_bytes`.
@@ -166,6 +176,10 @@ fn usage_of<'a>(blobs: impl Iterator<Item = &'a StoredBlob>) -> (u64, u64) {
 
 #[async_trait]
 impl BlobStore for MemoryBlobs {
+    async fn has_lost_files(&self) -> Result<bool, BlobError> {
+        Ok(std::mem::take(&mut self.lock().has_lost_files))
+    }
+
     async fn stage(&self, _name: &str) -> Result<StagedBlob, BlobError> {
         self.wait_while_hung().await;
         self.lock().check_room()?;

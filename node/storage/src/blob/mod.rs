@@ -174,6 +174,16 @@ pub trait BlobStore: Send + Sync + 'static {
     /// Keeps testing the disk in the background. Call this about once a second. It never waits for the disk.
     fn probe(&self) {}
 
+    /// Returns true once the first test of [`BlobStore::probe`] has ended. It never waits for the disk.
+    fn is_probed(&self) -> bool {
+        true
+    }
+
+    /// Returns true if most of a small sample of the recorded files is gone, as on a blob disk that was replaced.
+    async fn has_lost_files(&self) -> Result<bool, BlobError> {
+        Ok(false)
+    }
+
     /// Returns the directory whose disk hangs, if there is one. It never waits for the disk.
     fn stalled_directory(&self) -> Option<PathBuf> {
         None

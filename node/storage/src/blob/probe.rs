@@ -4,6 +4,7 @@
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -19,12 +20,15 @@ const BLOCK: [u8; 4096] = [0x5a; 4096];
 
 /// Runs at most one probe at a time, so a hung disk blocks only one thread.
 #[derive(Default)]
-pub(super) struct Prober(Mutex<Option<(Instant, Arc<()>)>>);
+pub(super) struct Prober {
+    latest: Mutex<Option<(Instant, Arc<()>)>>,
+    has_finished: Arc<AtomicBool>,
+}
 
 impl Prober {
     /// Starts a probe on a blocking thread if one is due. It does not wait for the result.
     pub(super) fn start_if_due(&self, disk: &Arc<Disk>) {
-        let mut latest = self.0.lock();
+        let mut latest = self.latest.lock();
         let is_due = latest.as_ref().is_none_or(|(started, running)| {
             started.age() >= INTERVAL && Arc::strong_count(running) == 1
         });
@@ -33,6 +37,7 @@ impl Prober {
         }
         let (disk, running) = (Arc::clone(disk), Arc::new(()));
         *latest = Some((runtime::now(), Arc::clone(&running)));
+        let has_finished = Arc::clone(&self.has_finished);
         // Do not run the probe on the blob store's own threads, because hung requests may occupy all of them.
         drop(runtime::blocking(move || {
             for (directory, stalls) in disk.file_systems() {
@@ -41,8 +46,14 @@ impl Prober {
                     drop(disk.write_failed("probe", directory, error));
                 }
             }
+            has_finished.store(true, Ordering::Relaxed);
             drop(running);
         }));
+    }
+
+    /// Returns true once a probe has ended, whatever its result.
+    pub(super) fn has_finished(&self) -> bool {
+        self.has_finished.load(Ordering::Relaxed)
     }
 }
 

@@ -14,6 +14,8 @@ use crate::failpoints;
 
 /// Records read at a time.
 const PAGE: usize = 1000;
+/// The number of files that a start looks for. Digests are spread evenly, so the first ones are a fair sample.
+const SAMPLE: usize = 8;
 
 impl Shelf {
     /// Makes a blob of a file that is here already. Same order as a commit: pin and stray mark, bytes, place, record.
@@ -171,6 +173,12 @@ impl Shelf {
             }
         };
         care::compare(expected, &mut next, limit)
+    }
+
+    pub(super) fn has_lost_files(&self) -> Result<bool, BlobError> {
+        let sample = self.index.first_files(SAMPLE)?;
+        let is_gone = |digest: &&Digest| !self.files.blob(digest).exists();
+        Ok(2 * sample.iter().filter(is_gone).count() > sample.len())
     }
 
     /// The length that is really there; `None` when the file is not.

@@ -6,8 +6,22 @@ use std::path::Path;
 use metadata::ids::NodeId;
 
 use super::{FORMAT_FILE, RAFT, inspect, lock_existing, rollback};
+use crate::durable;
 use crate::error::StorageError;
 use crate::place::{Place, Placed};
+
+/// The file that marks an accepted copy until a node has started from it.
+pub(super) const NEW_COPY: &str = "new-copy";
+
+/// Returns true if the directory is an accepted copy, and [`forget_new_copy`] has not been called since.
+pub fn is_new_copy(root: &Path) -> bool {
+    root.join(NEW_COPY).exists()
+}
+
+/// Removes the mark of an accepted copy. Call it once the node has saved that it must compare its blobs.
+pub fn forget_new_copy(root: &Path) -> Result<(), StorageError> {
+    durable::remove_file(&root.join(NEW_COPY))
+}
 
 /// Accepts a copy of a data directory in place of the original, and returns its node ID. The caller guarantees that the
 /// original has not run since the copy was made, and will never run again.
@@ -48,6 +62,7 @@ fn accept(root: &Path, is_current: bool) -> Result<NodeId, StorageError> {
     } else {
         rollback::mark(root)?;
     }
+    durable::write_file(&root.join(NEW_COPY), b"")?;
     Place::save(&raft, root)?;
     Ok(identity.node_id)
 }

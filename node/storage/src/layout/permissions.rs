@@ -82,7 +82,7 @@ pub fn return_to_owner(root: &Path) -> Result<(), StorageError> {
         return_entries(directory.as_fd(), &owner, &|name| match name.to_str() {
             Ok(RAFT | STATE | LOCAL | SNAPSHOTS) => Some(DEPTH_MAX),
             Ok(BLOBS) => Some(1),
-            Ok(LOCK | FORMAT_FILE | rollback::MARK) => Some(0),
+            Ok(LOCK | FORMAT_FILE | rollback::MARK | super::copies::NEW_COPY) => Some(0),
             _ => None,
         })
     });

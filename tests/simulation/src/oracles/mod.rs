@@ -4,6 +4,7 @@ pub(crate) mod acknowledgement;
 mod availability;
 pub(crate) mod convergence;
 mod health;
+pub(crate) mod may_stop;
 mod ready;
 pub(crate) mod safety;
 pub(crate) mod stall;

@@ -312,3 +312,34 @@ fn no_node_may_stop_while_another_is_away() {
     };
     assert!(may_stop(&[status(2, Findings::default())]) && !may_stop(&[]));
 }
+
+#[test]
+fn a_node_may_stop_only_if_every_node_agrees() {
+    let checked = |id, may_stop, is_permanent| {
+        let stop_check = Some(StopCheck {
+            may_stop,
+            is_permanent,
+            ..StopCheck::default()
+        });
+        let findings = Findings {
+            stop_check,
+            ..Findings::default()
+        };
+        StatusReply {
+            applied_index: 9,
+            ..status(id, findings)
+        }
+    };
+    let combined = |other| {
+        let check = verdict(&checked(1, true, false), &[other]).stop_check;
+        check.map(|check| (check.may_stop, check.is_permanent))
+    };
+    assert_eq!(combined(checked(2, true, false)), Some((true, false)));
+    assert_eq!(combined(checked(2, false, false)), Some((false, false)));
+    assert_eq!(combined(checked(2, false, true)), Some((false, true)));
+    let catching_up = StatusReply {
+        applied_index: 0,
+        ..checked(2, false, true)
+    };
+    assert_eq!(combined(catching_up), Some((false, false)));
+}
