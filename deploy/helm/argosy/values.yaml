@@ -110,7 +110,7 @@ shutdown:
   noticeSeconds: 5
   # It then waits this long for transfers in flight.
   drainSeconds: 20
-  # The pod may also keep running for this long while the cluster needs its vote or its blobs.
+  # The pod may also keep running for this long while the cluster needs its vote or its blobs, or no other pod is ready.
   handoverSeconds: 3600
 
 # Do not form a new cluster, but wait for `clusterctl backup restore` or `bucket restore`. Needs `replicas: 1`.
