@@ -19,4 +19,4 @@ pub use assemble::{enroll, host, preflight};
 pub use node_http as http;
 pub use node_http::telemetry;
 pub use offline::{fsck, recover, salvage, setup};
-pub use services::{credentials, hangup, kubernetes, readiness, remedy, sandbox};
+pub use services::{credentials, hangup, kubernetes, memory, readiness, remedy, sandbox};

@@ -12,7 +12,7 @@ from rolling import Load, restart
 from scenarios import scenario
 
 # The feature level of the program under test.
-LEVEL = 7
+LEVEL = 8
 OLD_LEVEL = LEVEL - 1
 OLD = {"FAILPOINTS_FEATURE_LEVEL": str(OLD_LEVEL)}
 

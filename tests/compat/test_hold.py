@@ -5,10 +5,14 @@ import pytest
 from compat.content import admin, stopped_cluster
 from faults import whole
 from harness.cluster import Cluster, wait_for
+from harness.governance import denied
 from harness.probes import attempt
+from harness.registry import sha256
 from harness.releases import FEATURE_LEVEL, binaries
 from harness.shell import run
 from versions import LEVEL
+
+THIRD = sha256(bytes(1024)), bytes(1024)
 
 
 @pytest.mark.full
@@ -39,6 +43,10 @@ def test_a_held_cluster_and_its_backup_go_back_to_the_release(tmp_path):
         roll(None, others)
         admin(first, "retention", "add", "app", "--pushed-within=30d")
         admin(first, "retention", "run")
+        # Level 8 refuses the third upload, and the release would not.
+        admin(first, "quota", "set", "small", "1500")
+        for _ in range(3):
+            first.registry().push_blob("small")
         backup = admin(first, "backup", "create", "--to", tmp_path)["id"]
         assert f"held at feature level {level}" in attempt(first, "health").stdout
 
@@ -57,6 +65,9 @@ def test_a_held_cluster_and_its_backup_go_back_to_the_release(tmp_path):
             assert admin(first, "status")["feature_level"] == level
         assert admin(first, "upgrade", "finalize")["feature_level"] == LEVEL
         assert "does not allow a rollback now" in attempt(first, "upgrade", "hold").stderr
+        for _ in range(2):
+            first.registry().push_blob("small")
+        assert "without a manifest" in denied(first.registry().finish(first.registry().start("small"), *THIRD))
         first.stop()
         refused = run(old / "argosy", "serve", "--config", first.directory / "config.toml", check=False, seconds=60)
         assert f"the cluster uses {LEVEL}" in refused.stderr

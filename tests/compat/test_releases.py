@@ -118,7 +118,8 @@ def assert_rules_act(node, facts):
     assert admin(node, "signature", "verify", "signed/app:good")[0]["format"] == "cosign"
     # No scanner is configured: these are the recorded results.
     assert governed.CVE in denied(root.manifest("scanned/app", "bad"))
-    assert [one["tags"] for one in admin(node, "scan", "find", governed.CVE)] == [["bad"]]
+    affected = [["bad"], ["v1"]] if "level7" in facts else [["bad"]]
+    assert sorted(one["tags"] for one in admin(node, "scan", "find", governed.CVE)) == affected
     admin(node, "retention", "run")
     assert root.tag_names("ci/app") == ["pr-1", "pr-3"]
     admin(node, "release", "rollback", "shop-1")

@@ -27,8 +27,8 @@ use crate::throttle::{self, EqualLogins, FailedLogins, Limiter, Pool};
 use crate::vault::Vault;
 use crate::{jwt, password};
 
-const IDENTITIES_BYTES: u64 = 16 << 20;
-const PERMISSIONS_BYTES: u64 = 32 << 20;
+const IDENTITIES_BYTES: usize = 16 << 20;
+const PERMISSIONS_BYTES: usize = 32 << 20;
 const ACCEPTED_MAX: usize = 20_000;
 const REFUSED_MAX: usize = 1000;
 /// The maximum number of passwords that are hashed at once. Each Argon2 hash takes 19 MiB of memory.
@@ -145,6 +145,7 @@ impl Access {
         options: AccessOptions,
         clock: Clock,
     ) -> Result<Access, SourceError> {
+        let limit = runtime::MemoryLimit::current();
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let rate = options.requests_per_second;
         Ok(Access {
@@ -153,14 +154,14 @@ impl Access {
             clock,
             has_sources: !options.sources().is_empty(),
             sources: RwLock::new(Arc::new(Sources::load(&options)?)),
-            identities: cache::of_bytes(IDENTITIES_BYTES),
-            permissions: cache::of_bytes(PERMISSIONS_BYTES),
+            identities: cache::of_bytes(limit.scale(IDENTITIES_BYTES) as u64),
+            permissions: cache::of_bytes(limit.scale(PERMISSIONS_BYTES) as u64),
             accepted: Cache::new(ACCEPTED_MAX),
             refused: Cache::new(REFUSED_MAX),
             salt: rand::random(),
             equal_logins: EqualLogins::default(),
             // Hash passwords on at most half of the cores, so that a flood of logins cannot starve pulls.
-            hashers: Pool::new((cores / 2).clamp(1, HASHERS_MAX)),
+            hashers: Pool::new((cores / 2).clamp(1, limit.scale(HASHERS_MAX))),
             ldap_connections: Pool::new(LDAP_CONNECTIONS),
             failed_logins: FailedLogins::new(),
             token_uses: Mutex::default(),

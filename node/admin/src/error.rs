@@ -132,9 +132,9 @@ impl From<Rejection> for AdminError {
     fn from(rejection: Rejection) -> AdminError {
         let message = registry::error::describe(&rejection);
         match rejection {
-            Rejection::Immutable { .. } | Rejection::QuotaExceeded { .. } => {
-                AdminError::Forbidden(message)
-            }
+            Rejection::Immutable { .. }
+            | Rejection::QuotaExceeded { .. }
+            | Rejection::UploadsExceedQuota { .. } => AdminError::Forbidden(message),
             Rejection::LoginRequired => AdminError::LoginRequired,
             _ => AdminError::Precondition(message),
         }

@@ -346,7 +346,7 @@ impl Bucket {
             replacing: runtime::Turns::default(),
             scrub_requests: AtomicU64::new(0),
             wants_walk: AtomicBool::new(false),
-            memory: Semaphore::new(upload::MEMORY_BYTES),
+            memory: Semaphore::new(upload::memory_bytes()),
         })
     }
 

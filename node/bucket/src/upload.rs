@@ -18,10 +18,14 @@ use tokio::sync::SemaphorePermit;
 use crate::failures::Folder;
 use crate::{Bucket, BucketError, Result, keys};
 
-pub(crate) const MEMORY_BYTES: usize = 64 << 20;
 /// The size of each part of a multipart upload. S3 requires parts of at least 5 MiB, and allows at most 10,000 parts.
 pub(crate) const PART_BYTES: u64 = 8 << 20;
 pub(crate) const PARTS_MAX: u64 = 9000;
+
+/// Returns the memory for the parts of all uploads. A part that is larger than this is sent alone.
+pub(crate) fn memory_bytes() -> usize {
+    runtime::MemoryLimit::current().scale(64 << 20)
+}
 const PARTS_AT_ONCE: usize = 4;
 
 /// The records of multipart uploads in progress, by object key. They are kept in the replicated state because not every
@@ -168,7 +172,7 @@ impl Bucket {
         Range { mut start, end }: Range<u64>,
         read_at: impl Fn(u64, usize) -> F,
     ) -> Result<Part<'_>> {
-        let needed = u32::try_from((end - start).min(MEMORY_BYTES as u64)).unwrap_or(0);
+        let needed = u32::try_from((end - start).min(memory_bytes() as u64)).unwrap_or(0);
         let (memory, mut chunks) = (
             self.memory.acquire_many(needed).await.ok(),
             Vec::<Bytes>::new(),

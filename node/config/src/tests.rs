@@ -272,7 +272,12 @@ fn duties_fit_their_cluster() {
     }
 }
 
-const ADAPTIVE_KEYS: [&str; 4] = [
+const ADAPTIVE_KEYS: [&str; 9] = [
+    "limits.connections_max",
+    "limits.list_cache_bytes",
+    "limits.request_memory_bytes",
+    "replication.stripe_memory_bytes",
+    "storage.inline_memory_bytes",
     "storage.state_cache_bytes",
     "scrub.bytes_per_second",
     "repair.busy_bytes_per_second",
@@ -290,7 +295,7 @@ fn the_example_shows_every_key_with_its_default() {
         let (_, name) = key.split_once('.').unwrap();
         text = text.replace(&format!("\n# {name} = "), &format!("\n{name} = "));
         let is_set = |flags| load(Some(&path), [], flags).unwrap().config.is_set(key);
-        let flags = [("flag", key, "1MiB".to_owned())];
+        let flags = [("flag", key, "16777216".to_owned())];
         assert_eq!(
             (is_set(&flags[..0]), is_set(&flags)),
             (false, true),

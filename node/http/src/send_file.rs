@@ -219,6 +219,7 @@ mod tests {
     const OPTIONS: ServeOptions = ServeOptions {
         read_buffers_bytes: 1 << 20,
         connections_max: 8,
+        multiplexing_bytes: 16 << 20,
         header_max_bytes: 8192,
         header_timeout: Duration::from_secs(60),
         drain: Duration::from_secs(60),

@@ -37,6 +37,9 @@ pub struct ServeOptions {
     pub connections_max: usize,
     /// The total memory, in bytes, that all connections may use for large read buffers.
     pub read_buffers_bytes: usize,
+    /// The total memory, in bytes, for HTTP/2 connections with a large window and many streams. Further connections
+    /// get a small window and few streams.
+    pub multiplexing_bytes: usize,
     /// The maximum size of a request's head (its request line and headers), in bytes.
     pub header_max_bytes: usize,
     /// How long a client may take to send all headers of a request. For the first request on a connection, the time is
@@ -52,6 +55,11 @@ const HEADERS_MAX: usize = 128;
 const READ_BUFFER_BYTES: usize = 512 * 1024;
 /// The maximum number of concurrent requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 128;
+/// The memory that such a connection may take for its requests and their unread bodies.
+const MULTIPLEXING_BYTES: usize = 2 << 20;
+/// The limits of an HTTP/2 connection for which that memory is not available.
+const FRUGAL_STREAMS_MAX: u32 = 8;
+const FRUGAL_WINDOW_BYTES: u32 = 65_535;
 /// A connection is closed if its client accepts no response data for this many milliseconds (`TCP_USER_TIMEOUT`). The
 /// client is then assumed to be gone, even if its machine still responds at the TCP level.
 const STALL_MS: u32 = 600_000;
@@ -118,6 +126,10 @@ pub(crate) async fn serve_behind(
     );
     let server = Arc::new(Server {
         builder: connection_builder(options),
+        frugal_builder: frugal(connection_builder(options)),
+        multiplexing: Arc::new(Semaphore::new(
+            options.multiplexing_bytes / MULTIPLEXING_BYTES,
+        )),
         buffers: ReadBuffers::new(options.read_buffers_bytes),
         header_timeout: options.header_timeout,
         router,
@@ -180,9 +192,19 @@ fn connection_builder(options: ServeOptions) -> Builder<TokioExecutor> {
     builder
 }
 
+fn frugal(mut builder: Builder<TokioExecutor>) -> Builder<TokioExecutor> {
+    builder
+        .http2()
+        .max_concurrent_streams(FRUGAL_STREAMS_MAX)
+        .initial_connection_window_size(FRUGAL_WINDOW_BYTES);
+    builder
+}
+
 /// The settings and state that all connections of one listener share.
 struct Server {
     builder: Builder<TokioExecutor>,
+    frugal_builder: Builder<TokioExecutor>,
+    multiplexing: Arc<Semaphore>,
     buffers: ReadBuffers,
     header_timeout: Duration,
     router: Routes,
@@ -274,7 +296,16 @@ impl Server {
     ) -> Result<(), BoxError> {
         let activity = Activity::new();
         let (router, requests) = (router.clone(), activity.clone());
+        // The window is set before the protocol is known, so an HTTP/1 connection returns its permit at its first request.
+        let permit = self.multiplexing.clone().try_acquire_owned().ok();
+        let builder = permit
+            .as_ref()
+            .map_or(&self.frugal_builder, |_| &self.builder);
+        let permit = parking_lot::Mutex::new(permit);
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+            if request.version() != http::Version::HTTP_2 {
+                permit.lock().take();
+            }
             let busy = requests.begin(request.version());
             let mut request = request.map(Body::new);
             request.extensions_mut().insert(peer.clone());
@@ -288,7 +319,7 @@ impl Server {
                 })
             })
         });
-        let connection = self.builder.serve_connection(TokioIo::new(stream), service);
+        let connection = builder.serve_connection(TokioIo::new(stream), service);
         let mut connection = pin!(connection.into_owned());
         // Use a child cancellation token, so that connections do not contend for the lock inside the server's token.
         let stop = self.stop.child_token();
@@ -318,6 +349,7 @@ mod tests {
     async fn a_connection_that_asks_nothing_is_closed() {
         let options = ServeOptions {
             connections_max: 8,
+            multiplexing_bytes: 16 << 20,
             read_buffers_bytes: 0,
             header_max_bytes: 8192,
             header_timeout: Duration::from_millis(50),

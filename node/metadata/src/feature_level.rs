@@ -102,6 +102,9 @@ pub const REFUSAL_EVENTS_LEVEL: u32 = 7;
 /// From this level on, a client with the role `create` may move the tags of signatures and other attachments.
 pub(crate) const ATTACHMENT_TAGS_LEVEL: u32 = 7;
 
+/// From this level on, `apply` limits the blobs that are uploaded under a quota and that no manifest references.
+pub(crate) const QUOTA_UPLOADS_LEVEL: u32 = 8;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",

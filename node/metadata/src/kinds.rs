@@ -177,6 +177,7 @@ pub const KINDS: &[Declaration] = &[
     kind("backup-progress", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of sync rules and scheduled backups"),
     kind("pending-fill", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of an earlier restore"),
     kind("absent-from-store", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of an earlier restore"),
+    kind("scan-attempt", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
     kind("pulls-since", Backup::No, Restore::Dropped, Readers::Cluster, "since when pulls are recorded"),
     kind("logout", Backup::No, Restore::Dropped, Readers::AuditLog, "records of ended logins"),
     kind("user-removal", Backup::No, Restore::Dropped, Readers::AuditLog, "records of ended logins"),

@@ -6,7 +6,7 @@ use std::fmt;
 pub const MAX_PLACE_BYTES: usize = 64;
 
 /// The newest commands and records that this program knows. Raised with the first of them after a release.
-pub const FEATURE_LEVEL: u32 = 7;
+pub const FEATURE_LEVEL: u32 = 8;
 
 /// Where a node stands, and what it does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

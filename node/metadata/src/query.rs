@@ -3,6 +3,8 @@
 //! Pages are `after` (exclusive) and `limit`; lists of names are in plain byte order. A repository that does not
 //! exist answers `None`, or an empty page where the specification asks for that.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use oci::{Digest, MediaType, RepositoryName, Tag};
 
@@ -340,36 +342,36 @@ pub fn manifest_body(
     Ok(body.map(Bytes::from))
 }
 
-/// Manifests of the repository whose subject is `subject`, by digest, after `after`. With an artifact type only
-/// those that have it: a page is full unless it is the last. An unknown repository or subject has none.
+/// Passes the repository's manifests whose subject is `subject` to `visit`, by digest and after `after`, for as long as
+/// it returns true. An artifact type selects only the manifests that have it. Only one is in memory at a time, because
+/// the annotations of each may take megabytes.
 ///
 /// # Errors
 /// [`ViewError`].
-pub fn referrers(
+pub fn visit_referrers(
     view: &dyn MetadataView,
     name: &RepositoryName,
     subject: &Digest,
     artifact_type: Option<&MediaType>,
     after: Option<&Digest>,
-    limit: usize,
-) -> Result<Vec<Referrer>, ViewError> {
+    mut visit: impl FnMut(Referrer) -> Result<bool, ViewError>,
+) -> Result<(), ViewError> {
     let Some(repository) = repository(view, name)? else {
-        return Ok(Vec::new());
+        return Ok(());
     };
     let after = after.map(|after| key::referrer(repository, subject, after));
-    scan::page(
-        view,
-        &key::referrers(repository, subject),
-        after.as_deref(),
-        limit,
-        |key, value| {
-            let referrer = <Referrer as codec::Record>::decode(key, value)?;
-            let own = referrer.artifact_type.as_ref();
-            let wanted = artifact_type
-                .is_none_or(|filter| own.is_some_and(|own| own.is_selected_by(filter)));
-            Ok(wanted.then_some(referrer))
-        },
-    )
+    let prefix = key::referrers(repository, subject);
+    scan::visit(view, &prefix, after.as_deref(), &mut |key, value| {
+        let referrer = <Referrer as codec::Record>::decode(key, value)?;
+        let own = referrer.artifact_type.as_ref();
+        let is_wanted =
+            artifact_type.is_none_or(|filter| own.is_some_and(|own| own.is_selected_by(filter)));
+        Ok(if is_wanted && !visit(referrer)? {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        })
+    })
 }
 
 /// A blob as seen from a repository that links it.

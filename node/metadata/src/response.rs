@@ -243,6 +243,16 @@ pub enum Rejection {
         /// Of the blobs that the quota has not counted.
         needed_bytes: u64,
     },
+    /// The blobs that no manifest has referenced yet would take too much besides a quota's images.
+    #[error(
+        "the quota of {rule} is exceeded: {uploaded_bytes} bytes were uploaded without a manifest"
+    )]
+    UploadsExceedQuota {
+        /// The quota's repository pattern.
+        rule: String,
+        /// The size of those blobs before the command.
+        uploaded_bytes: u64,
+    },
 }
 
 /// A response and the log index that decided it: the revision clients see.

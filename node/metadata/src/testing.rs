@@ -375,3 +375,21 @@ impl World {
         record.map(|record| record.digest)
     }
 }
+
+/// Returns a page of what [`query::visit_referrers`](crate::query::visit_referrers) visits.
+#[cfg(test)]
+pub(crate) fn referrers(
+    view: &dyn crate::view::MetadataView,
+    name: &RepositoryName,
+    subject: &Digest,
+    artifact_type: Option<&MediaType>,
+    after: Option<&Digest>,
+    limit: usize,
+) -> Result<Vec<crate::query::Referrer>, crate::view::ViewError> {
+    let mut found = Vec::new();
+    crate::query::visit_referrers(view, name, subject, artifact_type, after, |referrer| {
+        found.push(referrer);
+        Ok(found.len() < limit)
+    })?;
+    Ok(found)
+}

@@ -121,6 +121,11 @@ impl Manifest {
             .filter(move |entry| kind == ManifestKind::Index && is_child_manifest(entry))
     }
 
+    /// Returns every descriptor in the manifest, including the config and the subject.
+    pub fn descriptors(&self) -> impl Iterator<Item = &Descriptor> {
+        self.config.iter().chain(&self.entries).chain(&self.subject)
+    }
+
     /// The config of an image; none for an index.
     pub fn config(&self) -> Option<&Descriptor> {
         self.config.as_ref()

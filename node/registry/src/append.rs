@@ -4,6 +4,7 @@ use futures::StreamExt as _;
 use oci::Algorithm;
 use storage::error::BlobError;
 
+use crate::buffering::IDLE_AFTER;
 use crate::error::{RegistryError, not_stored};
 use crate::sessions::{Receiving, Session, Writer};
 use crate::uploads::Chunk;
@@ -17,7 +18,9 @@ impl Registry {
         let outcome = self.take_chunk(session, &mut writer, chunk).await;
         match &outcome {
             Err(RegistryError::UploadUnknown) => self.forget(session, &mut writer).await,
-            Err(RegistryError::BlobTooLarge { .. }) => self.give_up(session, &mut writer).await,
+            Err(RegistryError::BlobTooLarge { .. } | RegistryError::Denied(_)) => {
+                self.give_up(session, &mut writer).await
+            }
             _ => {}
         }
         // Also what arrived before the body broke off is worth keeping.
@@ -67,11 +70,7 @@ impl Registry {
                 .await
                 .map_err(not_stored)?;
             session.advance_to(staged.len_bytes());
-            *writer = Writer::Receiving(Receiving {
-                staged,
-                algorithm: Algorithm::Sha256,
-                spread: None,
-            });
+            *writer = Writer::Receiving(Receiving::new(staged, Algorithm::Sha256));
         }
         match writer {
             Writer::Receiving(receiving) => Ok(receiving),
@@ -111,7 +110,19 @@ impl Registry {
         room: Room,
     ) -> std::result::Result<(), Stop> {
         let mut taken_bytes = 0;
-        while let Some(frame) = chunk.body.next().await {
+        loop {
+            let mut next = chunk.body.next();
+            let frame = tokio::select! {
+                biased;
+                frame = &mut next => frame,
+                () = tokio::time::sleep(IDLE_AFTER), if receiving.memory.is_some() => {
+                    receiving.rest().await.map_err(Stop::Store)?;
+                    next.await
+                }
+            };
+            let Some(frame) = frame else {
+                break;
+            };
             let bytes = frame.map_err(|error| {
                 tracing::debug!(error = %error, "upload interrupted");
                 Stop::Client(RegistryError::BodyInterrupted)
@@ -121,13 +132,17 @@ impl Registry {
             }
             taken_bytes += bytes.len() as u64;
             room.admit(taken_bytes, session).map_err(Stop::Client)?;
+            self.require_quota_for(session, bytes.len())
+                .map_err(Stop::Client)?;
             self.replication
                 .cache()
                 .make_room_to_append(receiving.staged.len_bytes(), bytes.len())
                 .await;
             receiving.staged.append(bytes).await.map_err(Stop::Store)?;
             session.advance_to(receiving.staged.len_bytes());
-            self.spread_when_large(session, receiving);
+            self.buffer_or_write(session, receiving)
+                .await
+                .map_err(Stop::Store)?;
             self.stream_to_bucket(session, receiving).await;
         }
         match room {
@@ -135,27 +150,6 @@ impl Registry {
                 Err(Stop::Client(RegistryError::BodyInterrupted))
             }
             _ => Ok(()),
-        }
-    }
-
-    /// Copies follow the bytes as soon as these have outgrown memory; smaller blobs travel whole at the end.
-    fn spread_when_large(&self, session: &Session, receiving: &mut Receiving) {
-        if receiving.spread.is_some()
-            || receiving.staged.in_memory().is_some()
-            || self.goes_to_bucket(&session.repository).unwrap_or(false)
-        {
-            return;
-        }
-        let reader = receiving.staged.reader();
-        match self.replication.start_spread(
-            reader,
-            receiving.algorithm,
-            &session.repository,
-            &session.id.random,
-        ) {
-            Ok(spread) => receiving.spread = Some(spread),
-            // Tried again at the end, where it matters.
-            Err(error) => tracing::warn!(error = %error, "failed to start blob replication"),
         }
     }
 }

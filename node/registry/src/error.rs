@@ -183,7 +183,7 @@ pub(crate) fn refused(rejection: Rejection, about: &About<'_>) -> RegistryError 
         Rejection::BlobReferenced { manifest } => RegistryError::BlobReferenced { manifest },
         Rejection::PreconditionFailed { current } => RegistryError::PreconditionFailed { current },
         Rejection::OverwriteDenied(tag) => RegistryError::OverwriteDenied(tag),
-        Rejection::Kept(_) | Rejection::Immutable { .. } | Rejection::QuotaExceeded { .. } => RegistryError::Denied(describe(&rejection)),
+        Rejection::Kept(_) | Rejection::Immutable { .. } | Rejection::QuotaExceeded { .. } | Rejection::UploadsExceedQuota { .. } => RegistryError::Denied(describe(&rejection)),
         Rejection::LoginRequired => RegistryError::LoginRequired,
         Rejection::TicketClosed(_) => RegistryError::UploadUnknown,
         Rejection::TooFewCopies { reached, wanted } => {
@@ -218,20 +218,30 @@ pub(crate) fn refused(rejection: Rejection, about: &About<'_>) -> RegistryError 
 
 /// The rejection's own text, with sizes as people read them.
 pub fn describe(rejection: &Rejection) -> String {
-    let Rejection::QuotaExceeded {
-        rule,
-        used_bytes,
-        limit_bytes,
-        needed_bytes,
-    } = rejection
-    else {
-        return rejection.to_string();
-    };
-    let [used, limit, needed] = [used_bytes, limit_bytes, needed_bytes]
-        .map(|bytes| bytesize::ByteSize(*bytes).display().iec());
-    format!(
-        "the quota of {rule} is exceeded: {used} of {limit} are used, and this needs {needed} more"
-    )
+    let size = |bytes: &u64| bytesize::ByteSize(*bytes).display().iec();
+    match rejection {
+        Rejection::QuotaExceeded {
+            rule,
+            used_bytes,
+            limit_bytes,
+            needed_bytes,
+        } => format!(
+            "the quota of {rule} is exceeded: {} of {} are used, and this needs {} more",
+            size(used_bytes),
+            size(limit_bytes),
+            size(needed_bytes)
+        ),
+        Rejection::UploadsExceedQuota {
+            rule,
+            uploaded_bytes,
+        } => format!(
+            "the quota of {rule} is exceeded: {} were uploaded without a manifest. Delete images, \
+             wait for garbage collection, or ask an administrator to run `clusterctl gc run --now \
+             --abandon-pushes`",
+            size(uploaded_bytes)
+        ),
+        other => other.to_string(),
+    }
 }
 
 fn listed(nodes: &[NodeId]) -> String {

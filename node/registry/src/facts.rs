@@ -16,6 +16,11 @@ use crate::{Caller, Registry, Result};
 
 /// A DNS name and a port.
 const HOST_MAX_BYTES: usize = 260;
+/// The maximum number of a pushed manifest's own annotations. Every list of referrers repeats them.
+const ANNOTATIONS_MAX: usize = 1024;
+/// The maximum number of annotations, URLs and OS features in all descriptors of a pushed manifest. A build cache has
+/// about three for each layer.
+const DESCRIPTOR_ITEMS_MAX: usize = 65_536;
 
 /// A manifest ready to be proposed.
 #[derive(Debug)]
@@ -26,6 +31,38 @@ pub(crate) struct Parsed {
     /// Layers that clients may fetch from elsewhere, so that they need not be here.
     pub(crate) foreign: BTreeSet<Digest>,
     is_irregular: bool,
+    annotations: usize,
+    descriptor_items: usize,
+}
+
+impl Parsed {
+    /// Refuses a manifest that would take many times its size in memory whenever it is read. Only pushes are checked,
+    /// so that whatever is stored can still be copied and imported.
+    pub(crate) fn check_limits(&self) -> Result<()> {
+        let Parsed {
+            annotations,
+            descriptor_items,
+            ..
+        } = self;
+        let reason = if *annotations > ANNOTATIONS_MAX {
+            format!("it has {annotations} annotations, and the limit is {ANNOTATIONS_MAX}")
+        } else if *descriptor_items > DESCRIPTOR_ITEMS_MAX {
+            format!(
+                "its descriptors have {descriptor_items} annotations, URLs and OS features, and the \
+                 limit is {DESCRIPTOR_ITEMS_MAX}"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(RegistryError::ManifestInvalid(ParseError::Manifest {
+            reason,
+        }))
+    }
+}
+
+fn items_of(descriptor: &Descriptor) -> usize {
+    let features = descriptor.platform.iter().map(|one| one.os_features.len());
+    descriptor.annotations.len() + descriptor.urls.len() + features.sum::<usize>()
 }
 
 impl Registry {
@@ -133,6 +170,8 @@ pub(crate) fn parse(
         media_type: manifest.media_type().clone(),
         foreign: foreign_of(&manifest, &facts),
         is_irregular: manifest.is_irregular(),
+        annotations: manifest.annotations().len(),
+        descriptor_items: manifest.descriptors().map(items_of).sum(),
         facts,
     })
 }

@@ -111,6 +111,7 @@ impl Registry {
                 outcome => outcome,
             };
         }
+        let _memory = self.memory_for_copies(receiving).await?;
         let copies = self.store(session, writer, goal).await?;
         match self.commit_copies(session, writer, goal, copies).await {
             // Since they were made a node went down, or the cluster grew and asks for more.
@@ -236,6 +237,7 @@ impl Registry {
             staged,
             algorithm,
             spread,
+            ..
         }) = std::mem::replace(writer, Writer::Idle)
         else {
             return Err(RegistryError::UploadUnknown);
@@ -254,11 +256,7 @@ impl Registry {
         let mut spread = match spread {
             Ok(spread) => spread,
             Err(error) => {
-                *writer = Writer::Receiving(Receiving {
-                    staged,
-                    algorithm,
-                    spread: None,
-                });
+                *writer = Writer::Receiving(Receiving::new(staged, algorithm));
                 return Err(not_copied(error));
             }
         };
@@ -288,11 +286,7 @@ impl Registry {
             }
             Err((error, staged)) => {
                 if let Some(staged) = staged {
-                    *writer = Writer::Receiving(Receiving {
-                        staged,
-                        algorithm,
-                        spread: None,
-                    });
+                    *writer = Writer::Receiving(Receiving::new(staged, algorithm));
                 }
                 Err(keep(session, writer, error))
             }

@@ -43,6 +43,7 @@ mod absences;
 mod append;
 mod backup;
 pub mod blobs;
+mod buffering;
 mod confirmed;
 mod consistency;
 mod download;
@@ -208,7 +209,8 @@ impl Registry {
         let (gc, rounds) = Gc::new();
         let pages = Pages::new(options.list_cache_bytes);
         let heal = Heal::new(&options.heal);
-        let memory = MemoryBudget::new(options.request_memory_bytes);
+        let memory = MemoryBudget::new(options.request_memory_bytes)
+            .with_uploads(options.upload_memory_bytes);
         let registry = Arc::new(Registry {
             log,
             blobs,
@@ -234,6 +236,7 @@ impl Registry {
         let refused_uploads = Arc::<Registry>::downgrade(&registry);
         registry.replication.cache().displace(refused_uploads);
         tend::start(&registry);
+        buffering::start(&registry);
         confirmed::start(&registry);
         heal::start(&registry);
         fill::start(&registry);

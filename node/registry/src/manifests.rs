@@ -179,7 +179,7 @@ impl Registry {
             return Err(RegistryError::ManifestTooLarge { limit_bytes });
         }
         let queued_at = runtime::now();
-        let memory = self.memory.processing(body.len(), caller.deadline).await?;
+        let memory = self.memory.processing(&body, caller.deadline).await?;
         let tags = all_tags(reference, tags);
         let (registry, mut caller, repository) = (self.clone(), caller.clone(), repository.clone());
         // In a long queue, each push would otherwise get its turn just in time to end with an unknown outcome.
@@ -191,6 +191,7 @@ impl Registry {
             registry.require_room().await?;
             registry.catch_up(&caller).await?;
             let mut parsed = parse(reference.digest().copied(), content_type, body.clone()).await?;
+            parsed.check_limits()?;
             registry.fit_feature_level(&caller, &mut parsed).await?;
             registry
                 .need_foreign_layers(&caller, &repository, &mut parsed)

@@ -27,6 +27,11 @@ pub const SMALL_BODY_BYTES: usize = 64 << 10;
 
 /// The memory needed to parse, propose and apply a manifest is about this many times the manifest's size.
 const PROCESSING_FACTOR: usize = 4;
+/// Each JSON value of a manifest takes about this much more, however short it is.
+const VALUE_BYTES: usize = 256;
+
+/// The memory that an upload takes for its write batches and its streams to other nodes.
+const UPLOAD_BYTES: usize = 2 << 20;
 
 /// While a request waits for memory, one refusal is recorded each time this interval passes.
 const LONG_WAIT: Duration = Duration::from_secs(3);
@@ -131,6 +136,8 @@ pub struct MemoryBudget {
     documents: Pool,
     processing: Pool,
     transfers: Pool,
+    /// The pool for uploads that buffer their bytes or are being copied to other nodes. It has a size of its own.
+    uploads: Pool,
     /// The cache of verified blob chunks. Its memory comes from the `transfers` pool.
     chunks: Chunks,
     /// The large manifests that are currently being sent. All requests for the same manifest share one buffer.
@@ -150,8 +157,35 @@ impl MemoryBudget {
             processing: sixteenths(3),
             chunks: Chunks::new(transfers.clone()),
             transfers,
+            uploads: Pool::new(total_bytes, &refusals),
             shared: Mutex::default(),
         }
+    }
+
+    pub(crate) fn with_uploads(self, bytes: usize) -> MemoryBudget {
+        let uploads = Pool::new(bytes, self.refusals());
+        MemoryBudget { uploads, ..self }
+    }
+
+    /// Reserves the memory of an upload that is still arriving. A quarter of the pool is left to finished uploads, so
+    /// that slow clients cannot keep those from being copied.
+    pub(crate) fn try_stream_upload(&self) -> Option<OwnedSemaphorePermit> {
+        let wanted_kib = self.uploads.used_kib() + UPLOAD_BYTES / 1024;
+        let has_spare = wanted_kib <= self.uploads.total as usize / 4 * 3;
+        has_spare.then(|| self.uploads.try_reserve(UPLOAD_BYTES))?
+    }
+
+    /// Waits for the memory that is needed to copy a finished upload to other nodes.
+    pub(crate) async fn copy_upload(
+        &self,
+        size_bytes: u64,
+        deadline: Instant,
+    ) -> Result<OwnedSemaphorePermit> {
+        // Each of two streams holds the blob twice at most.
+        let bytes = usize::try_from(size_bytes.saturating_mul(4)).unwrap_or(usize::MAX);
+        self.uploads
+            .reserve(bytes.min(UPLOAD_BYTES), deadline)
+            .await
     }
 
     /// Returns the part of `total_bytes` that is set aside for the large read buffers of HTTP connections.
@@ -231,13 +265,15 @@ impl MemoryBudget {
     /// additional reservation.
     pub(crate) async fn processing(
         &self,
-        size_bytes: usize,
+        body: &[u8],
         deadline: Instant,
     ) -> Result<Option<OwnedSemaphorePermit>> {
-        if size_bytes <= SMALL_BODY_BYTES {
+        if body.len() <= SMALL_BODY_BYTES {
             return Ok(None);
         }
-        let bytes = size_bytes.saturating_mul(PROCESSING_FACTOR);
+        // Counting commas overestimates the values, and needs no parser.
+        let values = body.iter().filter(|byte| **byte == b',').count();
+        let bytes = body.len() * PROCESSING_FACTOR + values * VALUE_BYTES;
         self.processing.reserve(bytes, deadline).await.map(Some)
     }
 

@@ -76,11 +76,7 @@ impl Registry {
             }
             Err((error, staged)) => {
                 if let Some(staged) = staged {
-                    *writer = Writer::Receiving(Receiving {
-                        staged,
-                        algorithm,
-                        spread: None,
-                    });
+                    *writer = Writer::Receiving(Receiving::new(staged, algorithm));
                 }
                 Err(keep(session, writer, error))
             }

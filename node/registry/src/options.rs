@@ -16,6 +16,8 @@ pub struct RegistryOptions {
     pub list_cache_bytes: usize,
     /// Memory for everything that is buffered on behalf of requests, in bytes.
     pub request_memory_bytes: usize,
+    /// The memory for uploads that buffer their bytes or are being copied to other nodes, in bytes.
+    pub upload_memory_bytes: usize,
     /// How long an upload lives after its last byte, in milliseconds of log time. It may live up to a third longer.
     pub upload_ttl_ms: u64,
     /// How long a push may take to reach W durable copies once all its bytes have arrived.
@@ -161,6 +163,7 @@ impl Default for RegistryOptions {
             page_max: 1000,
             list_cache_bytes: 8 << 20,
             request_memory_bytes: 256 << 20,
+            upload_memory_bytes: 256 << 20,
             upload_ttl_ms: 60 * 60 * 1000,
             copies_timeout: Duration::from_secs(30),
             deletes_enabled: true,

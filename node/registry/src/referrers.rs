@@ -17,8 +17,8 @@ use crate::{Caller, Registry, Result, Seen};
 /// limit on manifests (4 MiB is common) can read it.
 const PAGE_BYTES: usize = 2 * 1024 * 1024;
 
-/// Referrers read from the state at once: few, because each can be long.
-const BATCH: usize = 16;
+/// Each annotation also counts this much, which is about what it takes in memory besides its text.
+const ANNOTATION_BYTES: usize = 64;
 
 /// What is asked of the list.
 struct Wanted<'a> {
@@ -66,34 +66,30 @@ fn native(
     view: &dyn MetadataView,
     wanted: &Wanted<'_>,
 ) -> std::result::Result<PageOf<Referrer>, ViewError> {
-    let mut page = Filling::new(wanted.limit);
-    let mut after = wanted.after.copied();
-    loop {
-        let Wanted {
-            repository,
-            subject,
-            artifact_type,
-            ..
-        } = wanted;
-        let batch = query::referrers(
-            view,
-            repository,
-            subject,
-            *artifact_type,
-            after.as_ref(),
-            BATCH,
-        )?;
-        let is_last = batch.len() < BATCH;
-        after = batch.last().map(|referrer| referrer.digest);
-        for referrer in batch {
-            if !page.push(referrer) {
-                return Ok(page.with_more());
-            }
-        }
-        if is_last {
-            return Ok(page.whole());
-        }
-    }
+    let (mut page, mut has_room) = (Filling::new(wanted.limit), true);
+    let Wanted {
+        repository,
+        subject,
+        artifact_type,
+        after,
+        ..
+    } = *wanted;
+    query::visit_referrers(
+        view,
+        repository,
+        subject,
+        artifact_type,
+        after,
+        |referrer| {
+            has_room = page.push(referrer);
+            Ok(has_room)
+        },
+    )?;
+    Ok(if has_room {
+        page.whole()
+    } else {
+        page.with_more()
+    })
 }
 
 /// What the index under the fallback tag lists after `wanted.after`, in order. Something else under that tag, or
@@ -204,7 +200,7 @@ impl Filling {
 
     /// Whether there was room. The first one always has: a page must get somewhere.
     fn push(&mut self, referrer: Referrer) -> bool {
-        let text = |(key, value): (&String, &String)| key.len() + value.len();
+        let text = |(key, value): (&String, &String)| key.len() + value.len() + ANNOTATION_BYTES;
         let bytes: usize = referrer.annotations.iter().map(text).sum();
         let is_full = self.items.len() >= self.limit || self.bytes + bytes > PAGE_BYTES;
         if is_full && !self.items.is_empty() {

@@ -15,7 +15,7 @@ use replication::Spread;
 use replication::objects::ObjectUpload;
 use runtime::Age as _;
 use storage::blob::StagedBlob;
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit};
 
 use crate::Result;
 use crate::error::RegistryError;
@@ -65,6 +65,22 @@ pub(crate) struct Receiving {
     pub(crate) algorithm: Algorithm,
     /// Their copies on other nodes, once they have outgrown memory.
     pub(crate) spread: Option<Spread>,
+    /// The reservation that lets the upload buffer its bytes and have a `spread`.
+    pub(crate) memory: Option<OwnedSemaphorePermit>,
+    /// How often the upload has given up its `spread`, because its client paused.
+    pub(crate) rests: u32,
+}
+
+impl Receiving {
+    pub(crate) fn new(staged: StagedBlob, algorithm: Algorithm) -> Receiving {
+        Receiving {
+            staged,
+            algorithm,
+            spread: None,
+            memory: None,
+            rests: 0,
+        }
+    }
 }
 
 /// Bytes that are durable on this node under their digest.

@@ -1,6 +1,9 @@
 //! Applies the disk space limits of `replication::cache` to uploads.
 
 use async_trait::async_trait;
+use bytesize::ByteSize;
+use metadata::policy::{self, Quotas};
+use oci::glob_matches;
 use replication::cache::RefusedUploads;
 use storage::blob::BlobHealth;
 
@@ -11,6 +14,11 @@ use crate::{Registry, Result};
 /// The minimum size of a chunk for which free space is checked in advance. Smaller chunks may take the free space below
 /// `storage.min_free_bytes`, and the node then reports its disk as full.
 const CHECKED_MIN_BYTES: u64 = 1 << 20;
+/// An upload is checked against the quotas at this size, and then each time that it has grown by a step.
+const QUOTA_FIRST_BYTES: u64 = 64 << 10;
+const QUOTA_STEP_BYTES: u64 = 1 << 20;
+/// Unfinished uploads may take this much under any quota, so that the scanner's reports are always stored.
+const QUOTA_SLACK_BYTES: u64 = 64 << 20;
 
 /// Returns true if the upload was refused and has data on disk. Discarding such an upload frees space, and no client is
 /// waiting for it.
@@ -56,6 +64,30 @@ impl Registry {
         } else {
             Err(RegistryError::NoSpace)
         }
+    }
+
+    /// Refuses to let an upload grow by `added_bytes` if this node's unfinished uploads under one quota have taken twice
+    /// that quota. The log checks a blob only at its end, which a client need never send.
+    pub(crate) fn require_quota_for(&self, session: &Session, added_bytes: usize) -> Result<()> {
+        let offset_bytes = session.offset_bytes();
+        let step = |bytes: u64| (bytes + QUOTA_STEP_BYTES - QUOTA_FIRST_BYTES) / QUOTA_STEP_BYTES;
+        if step(offset_bytes + added_bytes as u64) == step(offset_bytes) {
+            return Ok(());
+        }
+        let quotas = self.look(|view| policy::matching::<Quotas>(view, &session.repository))?;
+        for quota in quotas.value {
+            let uploads = self.upload_sizes().into_iter();
+            let covered = uploads.filter(|(name, _)| glob_matches(&quota.name, name.as_str()));
+            let open_bytes: u64 = covered.map(|(_, bytes)| bytes).sum();
+            if open_bytes.saturating_sub(QUOTA_SLACK_BYTES) / 2 > quota.body.limit_bytes {
+                return Err(RegistryError::Denied(format!(
+                    "the quota of {} is exceeded: unfinished uploads on this node take {}",
+                    quota.name,
+                    ByteSize(open_bytes).display().iec()
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the number of bytes that can be freed to make room for pushes, by deleting the trash, refused uploads

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use runtime::MemoryLimit;
+
 /// How long the log may take once the copies of an upload are made, should the client's own deadline have passed meanwhile.
 pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -66,8 +68,8 @@ impl Default for ReplicationOptions {
             peer_attempts: 4,
             retry_delay: Duration::from_millis(500),
             straggler_timeout: Duration::from_secs(180),
-            straggler_memory_bytes: 64 << 20,
-            fetches_max: 64,
+            straggler_memory_bytes: MemoryLimit::current().scale(64 << 20),
+            fetches_max: MemoryLimit::current().scale(64),
             fetch_answer_timeout: Duration::from_secs(3),
             fetch_stall_timeout: Duration::from_secs(10),
             fetch_rounds: 3,

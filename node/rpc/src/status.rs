@@ -206,7 +206,9 @@ pub fn of_rejection(rejection: &Rejection, message: String) -> Status {
         | Rejection::GcPaused
         | Rejection::BlobsHeld
         | Rejection::NodeOutsideRegions(_) => Status::failed_precondition(message),
-        Rejection::Immutable { .. } | Rejection::QuotaExceeded { .. } => {
+        Rejection::Immutable { .. }
+        | Rejection::QuotaExceeded { .. }
+        | Rejection::UploadsExceedQuota { .. } => {
             Status::failed_precondition(registry::error::describe(rejection))
         }
         Rejection::NodeRemoved(_) => with_code(

@@ -13,7 +13,7 @@ use replication::objects::ObjectHolder;
 use replication::peers::BlobPeers;
 use replication::server::{BlobServer, ServerOptions, UploadHandler};
 use replication::{Replication, ReplicationOptions};
-use runtime::{Clients, Job, Shutdown};
+use runtime::{Clients, Job, MemoryLimit, Shutdown};
 use storage::blob::BlobStore;
 use trust::Dialer;
 
@@ -218,6 +218,7 @@ fn registry_options(config: &Config) -> RegistryOptions {
         page_max: raw.limits.page_max,
         list_cache_bytes: raw.limits.list_cache_bytes,
         request_memory_bytes: raw.limits.request_memory_bytes,
+        upload_memory_bytes: MemoryLimit::current().pool_bytes(),
         upload_ttl_ms: raw.registry.upload_ttl_ms,
         copies_timeout: Duration::from_millis(raw.replication.copies_timeout_ms),
         deletes_enabled: raw.registry.deletes_enabled,

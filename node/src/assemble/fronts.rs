@@ -13,7 +13,7 @@ use metadata::ids::NodeId;
 use metadata::log::MetadataLog as _;
 use registry::{MemoryBudget, Registry};
 use replication::server::BlobServer;
-use runtime::{Clients, Shutdown};
+use runtime::{Clients, MemoryLimit, Shutdown};
 use storage::blob::BlobStore;
 use tokio_util::sync::CancellationToken;
 use trust::{Dialer, LiveCredentials};
@@ -31,8 +31,8 @@ use crate::http::{
 use crate::metrics::Collector;
 use crate::services::certificates::Keeper;
 use crate::services::checks::Checks;
-use crate::services::descriptors;
 use crate::services::disks::Disks;
+use crate::services::{descriptors, memory};
 
 /// The maximum number of connections to the metrics port.
 const SCRAPERS_MAX: usize = 64;
@@ -88,7 +88,9 @@ impl Parts<'_> {
             grpc_listen: self.config.raw.grpc.listen.clone(),
             proxies: self.proxies.clone(),
             tls_hosts: self.config.raw.tls.host_list(),
-            name_warning: self.remotes.name_warning.clone(),
+            config_warnings: (self.remotes.name_warning.clone().into_iter())
+                .chain(memory::warning(self.config, MemoryLimit::current()))
+                .collect(),
             pending: self.remotes.pending.clone(),
         }
     }
@@ -296,6 +298,7 @@ pub(crate) fn serve_options(config: &Config) -> ServeOptions {
     ServeOptions {
         connections_max: descriptors::connections_max(limits.connections_max, descriptors::limit()),
         read_buffers_bytes: MemoryBudget::read_buffer_bytes(limits.request_memory_bytes),
+        multiplexing_bytes: MemoryLimit::current().pool_bytes(),
         header_max_bytes: limits.header_max_bytes,
         header_timeout: Duration::from_millis(limits.header_timeout_ms),
         drain: Duration::from_millis(limits.drain_ms),

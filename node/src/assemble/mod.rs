@@ -25,7 +25,7 @@ use metadata::log::{self, LogError};
 use metadata::profile::NodeProfile;
 use metadata::query;
 use registry::Registry;
-use runtime::{Clients, Job, Shutdown};
+use runtime::{Clients, Job, MemoryLimit, Shutdown};
 use storage::blob::BlobStore;
 use storage::error::StorageError;
 use storage::layout::{DataDir, assigned, rollback};
@@ -133,6 +133,8 @@ pub(crate) fn raft_options(config: &Config, directory: &DataDir, dialer: &Dialer
     options.snapshot_resume = Duration::from_millis(raw.raft.snapshot_resume_ms);
     options.ready_lag_entries = raw.raft.ready_lag_entries;
     options.sync_max = Duration::from_millis(raw.raft.sync_max_ms);
+    options.proposals_in_flight_bytes =
+        MemoryLimit::current().scale(options.proposals_in_flight_bytes);
     options.tick = Duration::from_millis(raw.raft.tick_ms);
     options
 }

@@ -80,8 +80,8 @@ pub(crate) struct Checks {
     pub(crate) proxies: crate::http::Proxies,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) tls_hosts: String,
-    /// The warning to show if this node cannot determine the registry's host name.
-    pub(crate) name_warning: Option<String>,
+    /// The warnings about this node's configuration. Each continues a sentence that begins with the node's name.
+    pub(crate) config_warnings: Vec<String>,
     pub(crate) pending: Pending,
     /// This node's Raft timeouts as text, to be reported in [`proto::admin::StatusReply`].
     pub(crate) raft_timeouts: String,
@@ -216,7 +216,7 @@ impl Checks {
         findings.warnings.extend(disks);
         findings.stop_check = self.stop_check(findings.stop_check.unwrap_or_default());
         let (proxy, address) = (self.proxies.warning(), self.address_warning());
-        for text in proxy.iter().chain(&self.name_warning).chain(&address) {
+        for text in proxy.iter().chain(&self.config_warnings).chain(&address) {
             findings.warnings.push(format!("node {node} {text}"));
         }
         note_skew(&mut findings, node, self.raft.clock_skew_ms().unwrap_or(0));

@@ -32,6 +32,8 @@ pub(crate) struct Handover {
     monitor: Arc<Monitor>,
     autopilot: Arc<Autopilot>,
     stateful_set: Arc<StatefulSet>,
+    /// This pod's gRPC address.
+    address: String,
 }
 
 impl Handover {
@@ -42,6 +44,7 @@ impl Handover {
             monitor,
             autopilot: membership.autopilot.clone(),
             stateful_set: membership.stateful_set.clone()?,
+            address: membership.config.grpc_advertise.clone(),
         })
     }
 
@@ -60,7 +63,7 @@ impl Handover {
             () = self.until_not_needed(&mut needed_at) => {}
             () = self.until_dismissed() => tracing::info!(
                 "stopping without a handover, because the pod was deleted by force or the \
-                 StatefulSet keeps at most one pod"
+                 StatefulSet keeps no other pod"
             ),
         }
         self.announce(Cause::Stopping, "stopping").await;
@@ -110,15 +113,16 @@ impl Handover {
         }
     }
 
-    /// Returns once the StatefulSet is deleted or has at most one replica, or once the pod is deleted by force. The
+    /// Returns once the StatefulSet is deleted or keeps no other pod, or once the pod is deleted by force. The
     /// kubelet does not shorten a grace period that has begun, so the pod must detect a forced deletion itself. It can,
     /// because that deletion revokes the pod's API token.
     async fn until_dismissed(&self) {
-        while !matches!(
-            self.stateful_set.scale_while_stopping().await,
-            Scale::Replicas(0 | 1) | Scale::Refused(_)
-        ) {
-            tokio::time::sleep(API_INTERVAL).await;
+        loop {
+            match self.stateful_set.scale_while_stopping().await {
+                Scale::Replicas(0) | Scale::Refused(_) => return,
+                Scale::Replicas(1) if !self.stateful_set.is_surplus(&self.address, 1) => return,
+                _ => tokio::time::sleep(API_INTERVAL).await,
+            }
         }
     }
 

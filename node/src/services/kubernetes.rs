@@ -64,29 +64,35 @@ impl ApiError {
 /// What a stopping pod has learnt about its StatefulSet.
 #[derive(Debug)]
 pub(crate) enum Scale {
+    /// The latest number that the API has given. It outlasts failed requests, such as those with an expired token.
     Replicas(u64),
     /// The API has refused every request for [`REFUSALS_MAX`], so the pod or its StatefulSet is gone.
     Refused(ApiError),
-    /// The request has failed, and a later one may succeed.
+    /// No request has succeeded yet, and a later one may.
     Unknown(ApiError),
 }
 
-/// The time since which the API has refused every request.
+/// What the API has answered since the pod was told to stop.
 #[derive(Default)]
-struct Refusals(Option<Instant>);
+struct Answers {
+    replicas: Option<u64>,
+    /// The time since which the API has refused every request.
+    refused_since: Option<Instant>,
+}
 
-impl Refusals {
+impl Answers {
     /// Classifies a response. `is_expired` says that the request carried an expired token.
     fn judge(&mut self, replicas: Result<u64, ApiError>, is_expired: bool) -> Scale {
         // The kubelet does not renew a terminating pod's token, so its refusal says nothing about the pod.
         let is_refusal = !is_expired && replicas.as_ref().is_err_and(ApiError::is_refusal);
-        self.0 = is_refusal.then(|| self.0.unwrap_or_else(runtime::now));
+        let since = is_refusal.then(|| self.refused_since.unwrap_or_else(runtime::now));
+        self.refused_since = since;
         match replicas {
-            Ok(replicas) => Scale::Replicas(replicas),
-            Err(error) if self.0.is_some_and(|since| since.age() >= REFUSALS_MAX) => {
+            Ok(replicas) => Scale::Replicas(*self.replicas.insert(replicas)),
+            Err(error) if since.is_some_and(|since| since.age() >= REFUSALS_MAX) => {
                 Scale::Refused(error)
             }
-            Err(error) => Scale::Unknown(error),
+            Err(error) => self.replicas.map_or(Scale::Unknown(error), Scale::Replicas),
         }
     }
 }
@@ -193,7 +199,7 @@ pub(crate) struct StatefulSet {
     domain: String,
     api: OnceCell<Api>,
     clock: Clock,
-    refusals: Mutex<Refusals>,
+    answers: Mutex<Answers>,
 }
 
 impl StatefulSet {
@@ -211,7 +217,7 @@ impl StatefulSet {
             domain,
             api: OnceCell::new(),
             clock: clock.clone(),
-            refusals: Mutex::default(),
+            answers: Mutex::default(),
         })
     }
 
@@ -230,7 +236,7 @@ impl StatefulSet {
         let replicas = self.replicas().await;
         let token = account("token").await.unwrap_or_default();
         let is_expired = is_expired(&token, self.clock.unix_ms());
-        self.refusals.lock().judge(replicas, is_expired)
+        self.answers.lock().judge(replicas, is_expired)
     }
 
     /// Returns the ordinal of the pod at `address`, or `None` if no pod of this StatefulSet has that address.
@@ -328,14 +334,14 @@ mod tests {
 
     /// Makes one request every ten seconds, and returns which of them end the wait. Status 0 is no response.
     async fn dismissals(statuses: &[u16], is_expired: bool) -> Vec<bool> {
-        let (mut refusals, mut found) = (Refusals::default(), Vec::new());
+        let (mut answers, mut found) = (Answers::default(), Vec::new());
         for status in statuses {
             let replicas = match StatusCode::from_u16(*status) {
                 Ok(StatusCode::OK) => Ok(3),
                 Ok(status) => Err(ApiError::Refused(status, String::new())),
                 Err(_) => Err(ApiError::Unreachable(String::new())),
             };
-            let scale = refusals.judge(replicas, is_expired);
+            let scale = answers.judge(replicas, is_expired);
             found.push(matches!(scale, Scale::Refused(_)));
             tokio::time::advance(Duration::from_secs(10)).await;
         }
@@ -357,6 +363,15 @@ mod tests {
     }
 
     #[test]
+    fn a_scale_down_outlasts_the_token() {
+        let expired = || Err(ApiError::Refused(StatusCode::UNAUTHORIZED, String::new()));
+        let mut answers = Answers::default();
+        assert!(matches!(answers.judge(expired(), true), Scale::Unknown(_)));
+        answers.judge(Ok(3), false);
+        assert!(matches!(answers.judge(expired(), true), Scale::Replicas(3)));
+    }
+
+    #[test]
     fn a_token_counts_as_expired_from_a_minute_before_its_end() {
         let token = format!("a.{}.c", BASE64_URL_SAFE_NO_PAD.encode(r#"{"exp":1000}"#));
         assert!(!is_expired(&token, 939_000) && is_expired(&token, 940_000));
@@ -370,7 +385,7 @@ mod tests {
             domain: "peers:5100".into(),
             api: OnceCell::new(),
             clock: Clock::default(),
-            refusals: Mutex::default(),
+            answers: Mutex::default(),
         };
         assert!(set.is_surplus("my-argosy-3.peers:5100", 3));
         assert!(!set.is_surplus("my-argosy-3.peers:5100", 0));

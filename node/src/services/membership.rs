@@ -38,7 +38,7 @@ const SCALE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Membership {
     pub(crate) autopilot: Arc<Autopilot>,
     pub(crate) finding: watch::Receiver<Option<Finding>>,
-    config: Arc<Config>,
+    pub(crate) config: Arc<Config>,
     raft: Arc<RaftNode>,
     registry: Arc<Registry>,
     replication: Arc<Replication>,
@@ -222,7 +222,7 @@ impl Membership {
                 Scale::Refused(error) | Scale::Unknown(error @ ApiError::NoAccount(_)) => {
                     return tracing::warn!(%error, "failed to check for a scale-down");
                 }
-                Scale::Unknown(error) if !is_leaving && started.age() > SCALE_TIMEOUT => {
+                Scale::Unknown(error) if started.age() > SCALE_TIMEOUT => {
                     return tracing::warn!(%error, "failed to check for a scale-down");
                 }
                 Scale::Replicas(_) | Scale::Unknown(_) => {}

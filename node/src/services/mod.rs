@@ -14,6 +14,7 @@ pub(crate) mod journal;
 pub mod kubernetes;
 pub(crate) mod local_socket;
 pub(crate) mod membership;
+pub mod memory;
 pub(crate) mod monitor;
 pub mod readiness;
 pub(crate) mod refill;

@@ -53,15 +53,14 @@ impl StopRule {
             group.holders.contains(&node)
                 && !holders.any(|other| stays(*other) && survey.copies_count(*other))
         };
-        let count = |has_second| {
-            survey.count_blobs(|group| {
-                is_only_here(group) && survey.can_have_second_copy(group) == has_second
-            })
-        };
+        // A node does not say which of its last copies are corrupt. They are taken from the single copies first, so
+        // that they cannot hide a blob that waits for its second copy.
+        let single_copies =
+            survey.count_blobs(|group| is_only_here(group) && !survey.can_have_second_copy(group));
         Need {
             vote: survey.voter_sets.concat().contains(&node) && !self.has_quorum(stays),
-            last_copies: count(true),
-            single_copies: count(false),
+            last_copies: survey.count_blobs(is_only_here) - single_copies,
+            single_copies,
         }
     }
 

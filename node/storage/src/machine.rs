@@ -3,15 +3,22 @@
 use std::fs::read_to_string;
 use std::path::Path;
 
+use runtime::MemoryLimit;
+
 /// Returns the default limit of the state's block cache, which is an eighth of the memory that this process may use. The
 /// rest is left to requests and to the page cache.
 pub fn state_cache_limit_bytes() -> usize {
+    memory_limit().own_bytes / 8
+}
+
+/// Returns the limit of this process's cgroup, or the machine's memory if that is less.
+pub fn memory_limit() -> MemoryLimit {
     let machine = rustix::system::sysinfo();
     let machine_bytes = u128::from(machine.totalram) * u128::from(machine.mem_unit);
     let memberships = read_to_string("/proc/self/cgroup").unwrap_or_default();
     let cgroup_bytes = cgroup_limit_bytes(Path::new("/sys/fs/cgroup"), &memberships);
     let bytes = cgroup_bytes.map_or(machine_bytes, |bytes| machine_bytes.min(bytes.into()));
-    usize::try_from(bytes / 8).unwrap_or(usize::MAX)
+    MemoryLimit::new(usize::try_from(bytes).unwrap_or(usize::MAX))
 }
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors, in cgroup v1 or v2. `memberships` is the

@@ -36,7 +36,9 @@ def test_of_two_terminating_pods_one_stops_and_the_other_waits_for_its_return():
         terminate(second, third)
         wait_exit(third)
         wait_for(lambda: WAITS in attempt(first, "health").stdout, "health says why the pod waits", 30)
-        assert readyz(second, "?for=pull") == 503
+        # Kubernetes uses a terminating pod that passes its probe only while no pod is ready.
+        assert readyz(second, "?for=pull") == 200
+        terminate(second)
         image = first.registry().image("app", "v1")
         assert second.process.poll() is None
 

@@ -313,13 +313,7 @@ fn attachments(
     manifest: &Manifest,
 ) -> Result<Vec<Attachment>> {
     let (view, name) = (manifests.view, manifests.name);
-    let mut digests = Vec::new();
-    // Read one referrer at a time to limit memory use, because each includes its annotations, which may be large.
-    while digests.len() < LISTED_MAX
-        && let Some(referrer) = query::referrers(view, name, digest, None, digests.last(), 1)?.pop()
-    {
-        digests.push(referrer.digest);
-    }
+    let mut digests = query::referrer_digests(view, name, digest, LISTED_MAX)?;
     for suffix in Tag::COSIGN_SUFFIXES {
         digests.extend(
             query::tag(view, name, &Tag::attached(digest, suffix))?.map(|record| record.digest),

@@ -65,14 +65,7 @@ impl Admin {
                 .cluster_warnings
                 .extend(admin.look(|view| Ok(super::tokens::warnings(view, admin.now_ms())?))?);
             admin.look(|view| crate::imagesets::note_findings(view, &mut findings))?;
-            let upgrade = admin.look(crate::upgrade::status)?;
-            findings.cluster_warnings.extend(upgrade.is_held.then(|| {
-                format!(
-                    "the upgrade is held at feature level {}, so newer features stay off; run \
-                     `clusterctl upgrade finalize` to complete the upgrade",
-                    upgrade.feature_level
-                )
-            }));
+            findings.cluster_warnings.extend(admin.hold_warning()?);
             backups::note_overdue(&mut findings, &admin.look(backups::status)?, admin.now_ms());
             findings
                 .cluster_warnings
@@ -92,6 +85,17 @@ impl Admin {
             Ok(findings)
         })
         .await
+    }
+
+    fn hold_warning(&self) -> Result<Option<String>> {
+        let upgrade = self.look(crate::upgrade::status)?;
+        Ok(upgrade.is_held.then(|| {
+            format!(
+                "the upgrade is held at feature level {}, so newer features stay off; run \
+                 `clusterctl upgrade finalize` to complete the upgrade",
+                upgrade.feature_level
+            )
+        }))
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use oci::Digest;
 
-use super::{Refusal, Scope, index, keep, quota, review, ticket};
+use super::{ApplyError, Refusal, Scope, index, keep, quota, review, ticket};
 use crate::command::{CommitBlob, MountBlob, TicketKind, TouchBlob, UnlinkBlob};
 use crate::ids::{NodeId, RepositoryId, RuleId, TicketId};
 use crate::key;
@@ -39,12 +39,11 @@ pub(super) fn commit(
     if let Some(known) = &before {
         check_size(command, known)?;
     }
+    let mut uploaded = None;
     if !is_staged {
-        quota::check(
-            scope,
-            &command.repository,
-            [(command.digest, command.size_bytes)],
-        )?;
+        let (name, digest, size_bytes) = (&command.repository, command.digest, command.size_bytes);
+        quota::check(scope, name, [(digest, size_bytes)])?;
+        uploaded = Some(quota::Upload::check(scope, name, &digest, size_bytes)?);
     }
     let rule = topology.rule_of(&command.repository);
     let linked = before.iter().flat_map(|known| &known.rules);
@@ -75,6 +74,9 @@ pub(super) fn commit(
         review::link(scope, repository, rule, &command.digest, &mut after)?;
     }
     index::put_blob(scope, &command.digest, before.as_ref(), &after)?;
+    if let Some(uploaded) = uploaded {
+        uploaded.record(scope);
+    }
     if has_object {
         // It replaces an earlier object, which may be damaged.
         index::put_object(scope, &command.digest, command.ticket);
@@ -162,10 +164,21 @@ pub(super) fn unlink(scope: &mut Scope<'_, '_>, command: &UnlinkBlob) -> Result<
         keep::check_change(scope, &command.repository, manifest)?;
         return Err(Rejection::BlobReferenced { manifest }.into());
     }
-    index::put_link(scope, repository, &command.digest, Some(link), None);
-    review::link_removed(scope, &command.digest, link.rule)?;
-    review::repository_left(scope, repository)?;
+    remove_link(scope, repository, &command.digest, link)?;
     Ok(Response::Done)
+}
+
+/// Removes a link that no manifest needs.
+pub(super) fn remove_link(
+    scope: &mut Scope<'_, '_>,
+    repository: RepositoryId,
+    digest: &Digest,
+    link: LinkRecord,
+) -> Result<(), ApplyError> {
+    index::put_link(scope, repository, digest, Some(link), None);
+    quota::unlinked(scope, repository, digest)?;
+    review::link_removed(scope, digest, link.rule)?;
+    review::repository_left(scope, repository)
 }
 
 fn check_linked(

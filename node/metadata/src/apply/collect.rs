@@ -375,9 +375,7 @@ fn remove_link(
             law: "the list of unreferenced blob links contains a link that a manifest still needs",
         });
     }
-    index::put_link(scope, repository, &digest, Some(link), None);
-    review::link_removed(scope, &digest, link.rule)?;
-    review::repository_left(scope, repository)
+    super::blob::remove_link(scope, repository, &digest, link)
 }
 
 pub(super) fn remove_links(

@@ -4,11 +4,14 @@
 //! A marker is stored for each combination of quota, blob and repository, which makes counting idempotent. A new quota
 //! can therefore count the existing blobs in bounded steps while pushes and deletes continue.
 
+mod uploads;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use oci::{Digest, RepositoryName, glob_matches};
 use proto::resource::{Quota, QuotaBlob, QuotaUsage};
 
+pub(super) use self::uploads::{Upload, unlinked};
 use super::resource::save;
 use super::{ApplyError, Refusal, Scope};
 use crate::event::{self, Event};
@@ -145,25 +148,40 @@ pub(super) fn check_total(
     Ok(())
 }
 
+/// A repository's name, and the quotas that match it.
+type Matched = (RepositoryName, Vec<Stored<Quota>>);
+
+/// Returns `None` if the cluster has no quota at all, which saves looking up the name.
+fn quotas_of(
+    scope: &Scope<'_, '_>,
+    repository: RepositoryId,
+) -> Result<Option<Matched>, ApplyError> {
+    if scan::first_key(scope.state, &key::resource(Quotas::NAME, ""))?.is_none() {
+        return Ok(None);
+    }
+    let state: RepositoryStateRecord = scope.load_promised(
+        &key::repository_state(repository),
+        "a repository has no state record",
+    )?;
+    let quotas = policy::matching::<Quotas>(scope.state, &state.name)?;
+    Ok(Some((state.name, quotas)))
+}
+
 /// Updates the quota usage for `blobs`. Call it after adding or removing a manifest's references to them.
 pub(super) fn recount(
     scope: &mut Scope<'_, '_>,
     repository: RepositoryId,
     blobs: &[Digest],
 ) -> Result<(), ApplyError> {
-    if scan::first_key(scope.state, &key::resource(Quotas::NAME, ""))?.is_none() {
+    let Some((name, quotas)) = quotas_of(scope, repository)? else {
         return Ok(());
-    }
-    let state: RepositoryStateRecord = scope.load_promised(
-        &key::repository_state(repository),
-        "a repository has no state record",
-    )?;
-    for quota in policy::matching::<Quotas>(scope.state, &state.name)? {
+    };
+    for quota in quotas {
         let id = policy::quota_id(&quota);
         let mut counted = usage(scope.state, &id)?;
         for digest in blobs {
             let is_named = is_named_as_blob(scope, repository, digest)?;
-            count(scope, (&id, &mut counted), &state.name, digest, is_named)?;
+            count(scope, (&id, &mut counted), &name, digest, is_named)?;
         }
         warn_if_nearly_full(scope, &quota, &mut counted)?;
         save::<QuotaUsages>(scope, &id, &counted);
@@ -293,6 +311,7 @@ fn count(
                 size_bytes
             };
             save::<QuotaBlobs>(scope, &marker, &QuotaBlob { size_bytes });
+            uploads::referenced(scope, (id, counted), digest)?;
         }
         (Some(stored), false) => {
             scope.delete(key::resource(QuotaBlobs::NAME, &marker));

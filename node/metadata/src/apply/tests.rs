@@ -12,6 +12,7 @@ mod node_states;
 mod placements;
 mod policies;
 mod publish;
+mod quota_uploads;
 mod random;
 mod remember;
 mod resources;

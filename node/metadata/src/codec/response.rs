@@ -158,6 +158,16 @@ fn decode_collected(
     message.manifests.iter().map(decode).collect()
 }
 
+fn encode_immutable(tag: &oci::Tag, rule: &str) -> pb::rejection::Immutable {
+    let (tag, rule) = (tag.to_string(), rule.to_owned());
+    pb::rejection::Immutable { tag, rule }
+}
+
+fn encode_digests(list: &[oci::Digest]) -> Digests {
+    let digests = list.iter().map(digest_bytes).collect();
+    Digests { digests }
+}
+
 fn encode_rejection(rejection: &Rejection) -> Reason {
     match rejection {
         Rejection::AlreadyInitialized => Reason::AlreadyInitialized(Nothing {}),
@@ -166,9 +176,7 @@ fn encode_rejection(rejection: &Rejection) -> Reason {
         Rejection::BlobUnknown => Reason::BlobUnknown(Nothing {}),
         Rejection::ManifestUnknown => Reason::ManifestUnknown(Nothing {}),
         Rejection::TagUnknown => Reason::TagUnknown(Nothing {}),
-        Rejection::ReferencesUnknown(list) => Reason::ReferencesUnknown(Digests {
-            digests: list.iter().map(digest_bytes).collect(),
-        }),
+        Rejection::ReferencesUnknown(list) => Reason::ReferencesUnknown(encode_digests(list)),
         Rejection::SizeMismatch {
             digest,
             claimed_bytes,
@@ -208,10 +216,7 @@ fn encode_rejection(rejection: &Rejection) -> Reason {
         Rejection::LoginRequired => Reason::LoginRequired(Nothing {}),
         Rejection::OverwriteDenied(tag) => Reason::OverwriteDenied(tag.to_string()),
         Rejection::Kept(set) => Reason::Kept(set.clone()),
-        Rejection::Immutable { tag, rule } => Reason::Immutable(pb::rejection::Immutable {
-            tag: tag.to_string(),
-            rule: rule.clone(),
-        }),
+        Rejection::Immutable { tag, rule } => Reason::Immutable(encode_immutable(tag, rule)),
         Rejection::QuotaExceeded {
             rule,
             used_bytes,
@@ -222,6 +227,13 @@ fn encode_rejection(rejection: &Rejection) -> Reason {
             used_bytes: *used_bytes,
             limit_bytes: *limit_bytes,
             needed_bytes: *needed_bytes,
+        }),
+        Rejection::UploadsExceedQuota {
+            rule,
+            uploaded_bytes,
+        } => Reason::UploadsExceedQuota(pb::rejection::UploadsExceedQuota {
+            rule: rule.clone(),
+            uploaded_bytes: *uploaded_bytes,
         }),
     }
 }
@@ -287,6 +299,10 @@ fn decode_rejection(reason: Reason) -> Result<Rejection, CodecError> {
             used_bytes: m.used_bytes,
             limit_bytes: m.limit_bytes,
             needed_bytes: m.needed_bytes,
+        },
+        Reason::UploadsExceedQuota(m) => Rejection::UploadsExceedQuota {
+            rule: m.rule,
+            uploaded_bytes: m.uploaded_bytes,
         },
     })
 }

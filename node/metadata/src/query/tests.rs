@@ -180,7 +180,7 @@ fn what_is_unknown_is_none_everywhere() {
     );
     assert_eq!(query::blob(&world.view, &digest).unwrap(), None);
     assert_eq!(
-        query::referrers(&world.view, &name, &digest, None, None, 9).unwrap(),
+        crate::testing::referrers(&world.view, &name, &digest, None, None, 9).unwrap(),
         []
     );
     assert_eq!(query::tag_history(&world.view, &name, &tag, 9).unwrap(), []);

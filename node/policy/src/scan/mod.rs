@@ -1,6 +1,7 @@
 //! Runs vulnerability scans. Scan rules use only the results that the scanner has written to the replicated state. The
 //! scanner also attaches reports to images, but those reports are only for other tools.
 
+mod attempts;
 mod due;
 mod overview;
 mod pending;

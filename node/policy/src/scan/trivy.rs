@@ -5,11 +5,14 @@ use std::path::Path;
 use std::process::Stdio;
 
 use bytes::Bytes;
+use bytesize::ByteSize;
 use futures::TryStreamExt as _;
 use input::Limits;
 use mirror::{Document, Local, MirrorError, Source as _};
 use oci::{Algorithm, Descriptor, Digest, MediaType, RepositoryName, media_type};
 use proto::resource::ScanResult;
+use runtime::MemoryLimit;
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::fs;
@@ -32,6 +35,9 @@ pub(super) enum ScanError {
     NoRoom,
     #[error("{0}")]
     Failed(String),
+    /// Trivy did not exit by itself. A Go program ends like this when it is refused memory.
+    #[error("{0}")]
+    Crashed(String),
     /// This particular image cannot be scanned, although the scanner itself works.
     #[error("{0}")]
     Unscannable(String),
@@ -51,6 +57,8 @@ pub(super) struct Reports {
 pub(super) struct Trivy {
     options: ScannerOptions,
     local: Local,
+    /// The memory that one run of Trivy may take.
+    memory_bytes: u64,
     /// The digest of the layer from which the database on disk was unpacked. Scans hold the read lock, so that the
     /// database is not replaced while they run.
     database: RwLock<Option<Digest>>,
@@ -61,6 +69,7 @@ impl Trivy {
         // Remove any temporary image copies that a crash left behind.
         drop(std::fs::remove_dir_all(options.directory.join("work")));
         Trivy {
+            memory_bytes: (MemoryLimit::current().child_bytes / options.parallel) as u64,
             options,
             local,
             database: RwLock::default(),
@@ -77,7 +86,11 @@ impl Trivy {
             let database = self.database(work.path()).await?;
             self.write_layout(name, image, &work.path().join("image"))
                 .await?;
-            let report = self.report(work.path()).await?;
+            let report = match self.report(work.path(), &[]).await {
+                // Trivy analyses several layers and files at once, which can take several times the memory.
+                Err(ScanError::Crashed(..)) => self.report(work.path(), &["--parallel=1"]).await,
+                report => report,
+            }?;
             let subject = format!("{name}@{}", image.digest);
             let parsed = runtime::blocking(move || report::read(&report, &subject));
             let (result, report) = parsed
@@ -92,8 +105,8 @@ impl Trivy {
                 "--output=sbom.json",
                 "report.json",
             ];
-            run(self.command(work.path()).args(convert)).await?;
-            let sbom = read(&work.path().join("sbom.json")).await?;
+            self.run(self.command(work.path()).args(convert)).await?;
+            let sbom = self.read(&work.path().join("sbom.json")).await?;
             let database_unix_ms = self.database_time().await.unwrap_or(0);
             Ok((
                 ScanResult {
@@ -109,7 +122,9 @@ impl Trivy {
         };
         let outcome = tokio::time::timeout(self.options.timeout, scan).await;
         match outcome.unwrap_or(Err(ScanError::Timeout)) {
-            Err(error @ (ScanError::Failed(_) | ScanError::Timeout)) if self.works().await => {
+            Err(error @ (ScanError::Failed(_) | ScanError::Crashed(..) | ScanError::Timeout))
+                if self.works().await =>
+            {
                 Err(ScanError::Unscannable(error.to_string()))
             }
             outcome => outcome,
@@ -133,7 +148,7 @@ impl Trivy {
             )
             .await?;
             write_index(&layout, &listed).await?;
-            report::read(&self.report(work.path()).await?, "").map_err(ScanError::Failed)
+            report::read(&self.report(work.path(), &[]).await?, "").map_err(ScanError::Failed)
         };
         matches!(
             tokio::time::timeout(self.options.timeout, probe).await,
@@ -146,8 +161,9 @@ impl Trivy {
         Ok(tempfile::tempdir_in(self.options.directory.join("work"))?)
     }
 
-    /// Runs Trivy on the OCI layout in the subdirectory `image` of `work`, and returns the JSON report.
-    async fn report(&self, work: &Path) -> Result<Bytes> {
+    /// Runs Trivy on the OCI layout in the subdirectory `image` of `work`, and returns the JSON report. The arguments in
+    /// `overrides` take precedence over the configured ones.
+    async fn report(&self, work: &Path, overrides: &[&str]) -> Result<Bytes> {
         let mut scan = self.command(work);
         scan.args([
             "image",
@@ -165,15 +181,18 @@ impl Trivy {
                 .iter()
                 .flat_map(|_| ["--skip-db-update", "--offline-scan"]),
         );
-        let scanned = run(scan.args(&self.options.arguments)).await;
+        let scanned = self
+            .run(scan.args(&self.options.arguments).args(overrides))
+            .await;
         scanned.map_err(|error| without_arguments(error, &self.options.arguments))?;
-        read(&work.join("report.json")).await
+        self.read(&work.join("report.json")).await
     }
 
     /// Returns the time at which the vulnerability database was built, in Unix milliseconds. Returns `None` if that
     /// cannot be read from the local database, for example because Trivy runs with `--server`.
     async fn database_time(&self) -> Option<u64> {
-        let file = read(&self.options.directory.join("db/metadata.json"))
+        let file = self
+            .read(&self.options.directory.join("db/metadata.json"))
             .await
             .ok()?;
         let metadata: serde_json::Value = Limits::SMALL.json(&file).ok()?;
@@ -189,11 +208,70 @@ impl Trivy {
             .arg("--quiet");
         command
             .env("TRIVY_CACHE_DIR", &self.options.directory)
+            // Go collects garbage more often as it nears this size, which leaves room below the hard limit.
+            .env("GOMEMLIMIT", (self.memory_bytes / 4 * 3).to_string())
             .env("TMPDIR", work);
         command.envs(
             ["TRIVY_DISABLE_TELEMETRY", "TRIVY_SKIP_VERSION_CHECK"].map(|name| (name, "true")),
         );
         command
+    }
+
+    /// Runs Trivy within its memory limit.
+    async fn run(&self, command: &mut Command) -> Result<()> {
+        let mut child = command
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()?;
+        let limit = Rlimit {
+            current: Some(self.memory_bytes),
+            maximum: Some(self.memory_bytes),
+        };
+        // The limit on data leaves out the address space that Go only reserves, and the database that Trivy maps.
+        if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
+            prlimit(Some(pid), Resource::Data, limit).map_err(std::io::Error::from)?;
+        }
+        let mut said = Vec::new();
+        if let Some(mut stderr) = child.stderr.take() {
+            (&mut stderr)
+                .take(MESSAGES_MAX_BYTES)
+                .read_to_end(&mut said)
+                .await?;
+            tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
+        }
+        let status = child.wait().await?;
+        if status.success() {
+            return Ok(());
+        }
+        let said = String::from_utf8_lossy(&said);
+        if matches!(status.code(), None | Some(2 | 127..)) {
+            return Err(ScanError::Crashed(format!(
+                "trivy crashed ({status}), perhaps because it needs more than the {} of memory that the \
+                 node's limit leaves to a scan: {:.200}",
+                ByteSize(self.memory_bytes).display().iec(),
+                said.lines().next().unwrap_or_default()
+            )));
+        }
+        let said: Vec<&str> = said
+            .split_whitespace()
+            .skip_while(|word| *word != "FATAL")
+            .take(120)
+            .collect();
+        Err(ScanError::Failed(format!(
+            "trivy ended with {status}: {}",
+            said.join(" ")
+        )))
+    }
+
+    async fn read(&self, path: &Path) -> Result<Bytes> {
+        // A parsed report takes several times its size, and gets the memory that Trivy has just returned.
+        let max_bytes = (self.memory_bytes / 8).min(REPORT.bytes as u64);
+        if fs::metadata(path).await?.len() > max_bytes {
+            return Err(ScanError::Failed(format!(
+                "a report is larger than {max_bytes} bytes"
+            )));
+        }
+        Ok(fs::read(path).await?.into())
     }
 
     async fn save(&self, name: &RepositoryName, digest: &Digest, path: &Path) -> Result<()> {
@@ -333,9 +411,9 @@ fn unpack(archive: &Path, directory: &Path) -> std::io::Result<()> {
 
 /// Hides the values of the configured arguments in an error, since they may be secrets. Trivy echoes invalid arguments,
 /// and its message appears in the log, `health` and debug bundles.
-fn without_arguments(error: ScanError, arguments: &[String]) -> ScanError {
+fn without_arguments(mut error: ScanError, arguments: &[String]) -> ScanError {
     const SECRET_MIN_BYTES: usize = 6;
-    let ScanError::Failed(message) = error else {
+    let (ScanError::Failed(message) | ScanError::Crashed(message)) = &mut error else {
         return error;
     };
     let values = arguments.iter().filter_map(|argument| {
@@ -344,44 +422,6 @@ fn without_arguments(error: ScanError, arguments: &[String]) -> ScanError {
             .map_or(&**argument, |(_, value)| value);
         (value.len() >= SECRET_MIN_BYTES && !value.starts_with("--")).then_some(value)
     });
-    ScanError::Failed(values.fold(message, |text, value| text.replace(value, "(hidden)")))
-}
-
-async fn run(command: &mut Command) -> Result<()> {
-    let mut child = command
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()?;
-    let mut said = Vec::new();
-    if let Some(mut stderr) = child.stderr.take() {
-        (&mut stderr)
-            .take(MESSAGES_MAX_BYTES)
-            .read_to_end(&mut said)
-            .await?;
-        tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
-    }
-    let status = child.wait().await?;
-    if status.success() {
-        return Ok(());
-    }
-    let said = String::from_utf8_lossy(&said);
-    let said: Vec<&str> = said
-        .split_whitespace()
-        .skip_while(|word| *word != "FATAL")
-        .take(120)
-        .collect();
-    Err(ScanError::Failed(format!(
-        "trivy ended with {status}: {}",
-        said.join(" ")
-    )))
-}
-
-async fn read(path: &Path) -> Result<Bytes> {
-    if fs::metadata(path).await?.len() > REPORT.bytes as u64 {
-        return Err(ScanError::Failed(format!(
-            "a report is larger than {} bytes",
-            REPORT.bytes
-        )));
-    }
-    Ok(fs::read(path).await?.into())
+    values.for_each(|value| *message = message.replace(value, "(hidden)"));
+    error
 }

@@ -20,11 +20,12 @@ use proto::resource::{ScanDatabase, ScanResult};
 use runtime::{Job, JobProgress, Shutdown};
 use serde_json::json;
 
+use super::attempts::{self, Attempt, Attempts};
 use super::due::Image;
 use super::queue::{BATCH, Queue};
 use super::results::{is_unchanged, own_result, store_command};
 use super::trivy::{Reports, ScanError, Trivy};
-use super::{Database, Requests, STALE_DATABASE_MS, Scans};
+use super::{Database, Read, Requests, STALE_DATABASE_MS, Scans};
 use crate::Policies;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -65,8 +66,9 @@ impl Policies {
         let (mut queue, mut failed, progress) = (Queue::default(), BTreeSet::new(), job.progress());
         loop {
             let round = async {
+                self.fail_interrupted().await?;
                 let images = self
-                    .scan_round(&trivy, &mut queue, options.parallel, &progress)
+                    .scan_round((&trivy, &work), &mut queue, options.parallel, &progress)
                     .await?;
                 let is_busy = !images.is_empty();
                 self.check_failures(&mut failed, images)?;
@@ -87,7 +89,7 @@ impl Policies {
     /// for no more than the running scans and one rescan.
     async fn scan_round(
         &self,
-        trivy: &Trivy,
+        scanner: (&Trivy, &Shutdown),
         queue: &mut Queue,
         parallel: usize,
         progress: &JobProgress,
@@ -103,7 +105,7 @@ impl Policies {
             Ok(image.map(|image| (image, (queue, taken))))
         });
         images
-            .try_for_each_concurrent(parallel, |image| self.scan(Some(trivy), image))
+            .try_for_each_concurrent(parallel, |image| self.scan(Ok(scanner), image))
             .await?;
         Ok(taken)
     }
@@ -135,6 +137,21 @@ impl Policies {
         outcome
     }
 
+    /// Counts a failure for each scan that ended with its node, so that the image waits for its back-off.
+    pub(super) async fn fail_interrupted(&self) -> Result<()> {
+        for (name, digest) in attempts::interrupted(&self.local).await? {
+            let deletion = resource::delete::<Attempts>(&image_name(&name, &digest), None);
+            let reason = "the leader failed while it scanned the image, perhaps for lack of memory";
+            self.scan(
+                Err(ScanError::Unscannable(reason.to_owned())),
+                (name, digest),
+            )
+            .await?;
+            drop(self.local.propose(deletion).await?);
+        }
+        Ok(())
+    }
+
     /// Marks queued scan requests as failed, because this leader has no scanner. Another node accepted the requests,
     /// and clients may be waiting for the results.
     async fn fail_requests(&self) -> std::result::Result<(), RoundError> {
@@ -145,7 +162,8 @@ impl Policies {
             .iter()
             .filter_map(|request| parse_image_name(&request.name))
         {
-            self.scan(None, image).await?;
+            let error = ScanError::Failed("the leader has no scan.trivy".to_owned());
+            self.scan(Err(error), image).await?;
         }
         // An owner's scan rule must not make the whole cluster's health check fail. The owner is warned about the missing
         // scanner when they save the rule.
@@ -157,8 +175,13 @@ impl Policies {
     }
 
     /// Scans one image and stores the result. If the scan fails, its error is stored alongside the findings of the last
-    /// successful scan. Returns an error only if reading or writing the cluster's state fails.
-    async fn scan(&self, trivy: Option<&Trivy>, (name, digest): Image) -> Result<()> {
+    /// successful scan. If `scanner` is an error, that error is stored instead. Returns an error only if reading or writing
+    /// the cluster's state fails.
+    async fn scan(
+        &self,
+        scanner: std::result::Result<(&Trivy, &Shutdown), ScanError>,
+        (name, digest): Image,
+    ) -> Result<()> {
         let (key, local) = (
             image_name(&name, &digest),
             self.local.acting_as(SCANNER.to_owned()),
@@ -172,9 +195,12 @@ impl Policies {
         if !is_satisfied
             && let Some(image) = optional(local.manifest(&name, &Reference::Digest(digest)).await)?
         {
-            let scanned = match trivy {
-                Some(trivy) => trivy.scan(&name, &image).await,
-                None => Err(ScanError::Failed("the leader has no scan.trivy".to_owned())),
+            let (attempt, scanned) = match scanner {
+                Ok((trivy, work)) => (
+                    Some(Attempt::begin(&local, work, &key).await?),
+                    trivy.scan(&name, &image).await,
+                ),
+                Err(error) => (None, Err(error)),
             };
             let now_ms = self.clock.unix_ms();
             let mut result = match scanned {
@@ -199,6 +225,9 @@ impl Policies {
             Box::pin(self.announce_result(&name, digest, &result)).await?;
             let command = local.look(|view| store_command(view, &key, result))??;
             drop(local.propose(command).await?);
+            if let Some(attempt) = attempt {
+                attempt.end().await?;
+            }
         }
         if let Some(request) = request {
             // Delete the request only if its revision is unchanged, so that a new request made during the scan stays
@@ -225,13 +254,21 @@ impl Policies {
             return Ok(false);
         }
         self.local.look(|view| {
-            let referrers = query::referrers(view, name, digest, None, None, REFERRERS_MAX)?;
-            let ours = referrers
-                .iter()
-                .filter(|one| one.annotations.contains_key(OURS));
-            Ok(ours.count() != REPORTS || !is_unchanged(view, &image_name(name, digest), result)?)
+            let reports = reports_of(view, name, digest)?;
+            Ok(reports.len() != REPORTS || !is_unchanged(view, &image_name(name, digest), result)?)
         })
     }
+}
+
+/// Returns the reports that scans have attached to an image, among its first referrers.
+fn reports_of(view: &dyn MetadataView, name: &RepositoryName, image: &Digest) -> Read<Vec<Digest>> {
+    let (mut reports, mut seen) = (Vec::new(), 0);
+    query::visit_referrers(view, name, image, None, None, |one| {
+        reports.extend(one.annotations.contains_key(OURS).then_some(one.digest));
+        seen += 1;
+        Ok(seen < REFERRERS_MAX)
+    })?;
+    Ok(reports)
 }
 
 /// Adds a failed attempt to an image's result. Only failures that the image caused lengthen the back-off, so that scans
@@ -307,17 +344,15 @@ async fn attach(
         local.put_manifest(name, &document, None).await?;
         stored.push(document.digest);
     }
-    for referrer in
-        local.look(|view| query::referrers(view, name, &image.digest, None, None, REFERRERS_MAX))?
-    {
-        if referrer.annotations.contains_key(OURS) && !stored.contains(&referrer.digest) {
+    for digest in local.look(|view| reports_of(view, name, &image.digest))? {
+        if !stored.contains(&digest) {
             drop(
                 local
                     .delete(
                         Deleter::Pruning,
                         Command::DeleteManifest(DeleteManifest {
                             repository: name.clone(),
-                            digest: referrer.digest,
+                            digest,
                         }),
                     )
                     .await?,

@@ -1,7 +1,7 @@
 //! Finds the manifests that may contain an image's signature. The most likely ones come first, so that other
 //! attachments cannot use up the limit on reads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
@@ -16,7 +16,6 @@ const INDEXES_MAX: usize = 1024;
 /// The maximum number of parent indexes whose signatures are looked up at an upstream registry. Each costs two
 /// requests.
 const UPSTREAM_INDEXES_MAX: usize = 16;
-const PAGE: usize = 256;
 /// The maximum number of referrers that `attachments` lists. It is limited because the listing blocks an async worker
 /// thread.
 const LISTED_MAX: usize = 4 * READS_MAX;
@@ -51,23 +50,19 @@ fn stored_referrers(
     name: &RepositoryName,
     subject: &Digest,
 ) -> std::result::Result<Vec<Digest>, ViewError> {
-    let (mut best, mut after) = (Vec::new(), None);
-    loop {
-        let page = query::referrers(view, name, subject, None, after.as_ref(), PAGE)?;
-        for one in &page {
-            if let Some(rank) = rank(one.artifact_type.as_ref(), &one.annotations) {
-                let pushed_at =
-                    query::manifest(view, name, &one.digest)?.map(|record| record.pushed_at);
-                best.push((rank, pushed_at, one.digest));
-            }
+    let mut best = BTreeSet::new();
+    query::visit_referrers(view, name, subject, None, None, |one| {
+        if let Some(rank) = rank(one.artifact_type.as_ref(), &one.annotations) {
+            let pushed_at =
+                query::manifest(view, name, &one.digest)?.map(|record| record.pushed_at);
+            best.insert((rank, pushed_at, one.digest));
         }
-        best.sort();
-        best.truncate(READS_MAX);
-        after = page.get(PAGE - 1).map(|last| last.digest);
-        if after.is_none() {
-            return Ok(best.into_iter().map(|(.., digest)| digest).collect());
+        if best.len() > READS_MAX {
+            best.pop_last();
         }
-    }
+        Ok(true)
+    })?;
+    Ok(best.into_iter().map(|(.., digest)| digest).collect())
 }
 
 impl Policies {

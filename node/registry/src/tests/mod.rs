@@ -22,6 +22,7 @@ mod kept;
 mod lagging;
 mod lists;
 mod manifests;
+mod memory;
 mod owners;
 mod permits;
 mod presence;

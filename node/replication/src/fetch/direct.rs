@@ -20,6 +20,9 @@ use crate::error::{PeerError, ReplicationError};
 use crate::peers::{BlobPart, ByteStream, Flow, OnMiss};
 use crate::transport::STREAM_WINDOW_BYTES;
 
+/// The length of each range of a relayed pull while memory is scarce.
+const SHORT_RANGE_BYTES: u64 = 256 << 10;
+
 /// What is read, and from whom it can be had.
 pub(super) struct Wanted {
     pub(super) replication: Arc<Replication>,
@@ -43,6 +46,8 @@ struct Position {
     /// Received and not yet returned.
     rest: Bytes,
     ahead: Option<Ahead>,
+    /// The end of the range that `source` sends, and the reservation for its window, unless `ahead` has both.
+    window: Option<(u64, OwnedSemaphorePermit)>,
 }
 
 /// A range that is read ahead of the transfer.
@@ -113,14 +118,11 @@ impl Direct {
         let position = match self.take().filter(continues) {
             Some(position) => position,
             None => {
-                let window = u32::try_from(range.end - range.start)
-                    .unwrap_or(u32::MAX)
-                    .min(STREAM_WINDOW_BYTES);
                 let memory = replication
                     .fetches
                     .ahead_memory
                     .clone()
-                    .acquire_many_owned(window)
+                    .acquire_many_owned(window_bytes(range.clone()))
                     .await
                     .ok()?;
                 let neighbour = replication
@@ -189,6 +191,12 @@ impl Direct {
     }
 }
 
+/// Returns how many bytes of `range` a holder can send before any of them is read.
+fn window_bytes(range: Range<u64>) -> u32 {
+    let bytes = u32::try_from(range.end.saturating_sub(range.start));
+    bytes.unwrap_or(u32::MAX).min(STREAM_WINDOW_BYTES)
+}
+
 impl Position {
     fn at(offset: u64, digest: &Digest) -> Position {
         let hasher = (offset == 0).then(|| Hasher::new(digest.algorithm()));
@@ -198,6 +206,7 @@ impl Position {
             source: None,
             rest: Bytes::new(),
             ahead: None,
+            window: None,
         }
     }
 
@@ -225,8 +234,28 @@ impl Position {
         Ok(())
     }
 
+    /// Reserves the memory that a holder fills if the client is slow. While memory is scarce, the blob is fetched in
+    /// short ranges, so that a few slow clients cannot hold all of it.
+    async fn reserve_window(&mut self, wanted: &Wanted) {
+        let is_open = |(end, _): &(u64, _)| self.offset < *end;
+        if self.window.as_ref().is_some_and(is_open) {
+            return;
+        }
+        (self.window, self.source) = (None, None);
+        let memory = wanted.replication.fetches.relay_memory.clone();
+        let mut end = wanted.size_bytes;
+        if memory.available_permits() <= runtime::MemoryLimit::current().pool_bytes() / 2 {
+            end = end.min(self.offset + SHORT_RANGE_BYTES);
+        }
+        let permit = memory.acquire_many_owned(window_bytes(self.offset..end));
+        self.window = permit.await.ok().map(|permit| (end, permit));
+    }
+
     /// Receives the next piece, from the next holder when one fails.
     async fn receive(&mut self, wanted: &Wanted) -> Result<(), ReplicationError> {
+        if self.ahead.is_none() {
+            self.reserve_window(wanted).await;
+        }
         let mut nodes = wanted
             .replication
             .nearest_first(&wanted.digest, &wanted.holders);
@@ -252,6 +281,9 @@ impl Position {
         let mut part =
             BlobPart::of_holder(wanted.digest, self.offset..wanted.size_bytes, Flow::Paced);
         part.may_stripe = false;
+        if let Some((end, _)) = &self.window {
+            part.range.end = *end;
+        }
         if let Some(ahead) = &self.ahead {
             (part.range.end, part.on_miss) = (ahead.end, OnMiss::Refuse);
         }

@@ -41,6 +41,7 @@ use self::suspects::Suspects;
 use self::transfer::{Purpose, Transfer};
 use crate::error::{PeerError, ReplicationError};
 use crate::peers::{BlobPart, ByteStream};
+use crate::transport::STREAM_WINDOW_BYTES;
 use crate::{Replication, cache, state};
 
 /// Staged names of fetches start with this, then the boot, so that leftovers of an earlier boot are recognised.
@@ -58,6 +59,8 @@ pub(crate) struct Fetches {
     /// Transfers begun.
     pub(crate) started: AtomicU64,
     ahead_memory: Arc<Semaphore>,
+    /// The bytes left for the windows of pulls that are relayed from another node without being stored.
+    relay_memory: Arc<Semaphore>,
     near_bytes: Arc<AtomicU64>,
     far_bytes: Arc<AtomicU64>,
 }
@@ -119,6 +122,8 @@ impl Failure {
 
 impl Fetches {
     pub(crate) fn new(fetches_max: usize) -> Fetches {
+        let limit = runtime::MemoryLimit::current();
+        let ahead_bytes = limit.scale(AHEAD_MEMORY_BYTES);
         Fetches {
             boot: rand::random(),
             running: Mutex::default(),
@@ -126,7 +131,10 @@ impl Fetches {
             suspects: Suspects::default(),
             partials: partial::Partials::default(),
             started: AtomicU64::new(0),
-            ahead_memory: Arc::new(Semaphore::new(AHEAD_MEMORY_BYTES)),
+            ahead_memory: Arc::new(Semaphore::new(
+                ahead_bytes.max(STREAM_WINDOW_BYTES as usize),
+            )),
+            relay_memory: Arc::new(Semaphore::new(limit.pool_bytes())),
             near_bytes: Arc::default(),
             far_bytes: Arc::default(),
         }

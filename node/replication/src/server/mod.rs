@@ -21,7 +21,7 @@ use proto::blob as wire;
 use proto::blob::blob_service_server::{BlobService, BlobServiceServer};
 use proto::blob::push_blob_request::Part;
 use runtime::Job;
-use runtime::{Clients, Shutdown};
+use runtime::{Clients, MemoryLimit, Shutdown};
 use storage::blob::BlobStore;
 use storage::error::BlobError;
 use storage::failpoints::blob_hit;
@@ -39,6 +39,9 @@ use crate::{Replication, obstacles};
 /// How often the contacts in a ping's response are updated.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The memory that one stream of a blob takes on this node, which is about one message.
+const STREAM_BYTES: usize = 256 << 10;
+
 const PADDING_MAX_BYTES: u32 = 64 << 10;
 
 /// Serves upload sessions that this node owns. The caller may go away while it runs: whatever must not stop half-way
@@ -52,13 +55,14 @@ pub type DamageHandler = Arc<dyn Fn(Digest) + Send + Sync>;
 /// Bounds of what other nodes may ask for at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerOptions {
-    /// Pushes into this node that bring bytes; idle ones wait for their turn again. Default 2,048.
+    /// Pushes into this node that bring bytes; idle ones wait for their turn again. The default follows the memory
+    /// limit, up to 2,048.
     pub pushes_max: usize,
     /// A push that brought nothing for this long is idle. Default 5 s.
     pub idle_after: Duration,
     /// Small blobs being stored. Default 256.
     pub small_pushes_max: usize,
-    /// Fetches from this node. Default 256.
+    /// Fetches from this node. The default follows the memory limit, up to 256.
     pub fetches_max: usize,
     /// How long the bytes of a broken push wait to be resumed. Default 60 s.
     pub resume_timeout: Duration,
@@ -67,10 +71,10 @@ pub struct ServerOptions {
 impl Default for ServerOptions {
     fn default() -> Self {
         ServerOptions {
-            pushes_max: 2_048,
+            pushes_max: (MemoryLimit::current().pool_bytes() / STREAM_BYTES).min(2_048),
             idle_after: Duration::from_secs(5),
             small_pushes_max: 256,
-            fetches_max: 256,
+            fetches_max: (MemoryLimit::current().pool_bytes() / STREAM_BYTES).min(256),
             resume_timeout: Duration::from_secs(60),
         }
     }

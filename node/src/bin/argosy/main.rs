@@ -24,8 +24,8 @@ use node::preflight;
 
 use crate::settings::Settings;
 
-/// Rust code allocates with mimalloc. `node/docs/decisions/0015-the-allocator-of-the-platform.md` compares it with
-/// glibc's allocator.
+/// mimalloc also replaces `malloc`, so that RocksDB uses it too. See
+/// `node/docs/decisions/0015-the-allocator-of-the-platform.md`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -406,6 +406,9 @@ fn complete(loaded: &Loaded, command: impl Future<Output = ExitCode>) -> ExitCod
 fn runtime() -> Result<tokio::runtime::Runtime, ExitCode> {
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
+        // mimalloc keeps what a thread has freed until that thread allocates again, or ends. Periodic jobs wake the
+        // idle threads in turn, so with tokio's default of 10 s none of them would ever end.
+        .thread_keep_alive(std::time::Duration::from_millis(500))
         .build()
         .map_err(|error| {
             eprintln!("argosy: failed to start the runtime: {error}");

@@ -100,12 +100,20 @@ impl Settings {
         // Use `vars_os`, because `vars` panics if any variable, even an unrelated one, is not valid UTF-8.
         let text = |text: OsString| text.to_string_lossy().into_owned();
         let environment = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
-        config::load_with_distribution(
+        let mut loaded = config::load_with_distribution(
             self.config.as_deref(),
             self.distribution.as_deref(),
             environment,
             &flags,
-        )
+        )?;
+        let limit = node::memory::limit(&loaded.config);
+        limit.adopt();
+        node::memory::fit(&mut loaded.config, limit);
+        let warning = node::memory::warning(&loaded.config, limit);
+        loaded
+            .warnings
+            .extend(warning.map(|text| format!("this node {text}")));
+        Ok(loaded)
     }
 
     pub(crate) fn then(self, command: impl FnOnce(&Loaded) -> ExitCode) -> ExitCode {

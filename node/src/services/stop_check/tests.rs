@@ -131,3 +131,13 @@ fn a_node_relies_only_on_the_nodes_that_stay() {
     assert_eq!(need(survey(1, &[1]), 4), (false, 0));
     assert_eq!(need(survey(2, &[4]), 4), (false, 0));
 }
+
+#[test]
+fn a_corrupt_single_copy_does_not_hide_a_last_copy() {
+    // Seven blobs are kept once by choice and are corrupt. Seven more have their second copy on a silent node.
+    let mut both = survey(1, &[1]).silent(2);
+    both.groups.extend(survey(1, &[1, 2]).groups);
+    both.report(1).corrupt_last_copies = 7;
+    let need = StopRule::of(both).need_for(NodeId(1), |_| true);
+    assert_eq!(need.last_copies, 7);
+}

@@ -337,7 +337,10 @@ impl<'a> RocksView<'a> {
 
 impl MetadataView for RocksView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ViewError> {
-        self.snapshot.get_cf(&self.keys, key).map_err(view_error)
+        let mut options = ReadOptions::default();
+        options.fill_cache(self.fill_cache);
+        let value = self.snapshot.get_cf_opt(&self.keys, key, options);
+        value.map_err(view_error)
     }
 
     fn scan(

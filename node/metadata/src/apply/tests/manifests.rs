@@ -221,7 +221,7 @@ fn the_same_bytes_read_differently_replace_what_was_derived() {
         (grace(&world, "one"), grace(&world, "two")),
         (Some(LogTime(1000)), None)
     );
-    let listed = query::referrers(
+    let listed = crate::testing::referrers(
         &world.view,
         &repository("a"),
         &digest("subject"),
@@ -297,7 +297,8 @@ fn referrers_are_listed_with_or_without_a_filter_and_paged() {
     let list = |kind: Option<&str>, after: Option<&oci::Digest>, limit| {
         let kind = kind.map(|kind| MediaType::parse(kind).unwrap());
         let (name, subject) = (repository("a"), digest("subject"));
-        query::referrers(&world.view, &name, &subject, kind.as_ref(), after, limit).unwrap()
+        crate::testing::referrers(&world.view, &name, &subject, kind.as_ref(), after, limit)
+            .unwrap()
     };
     assert_eq!(list(None, None, 10).len(), 4);
     let ones = list(Some("t/one"), None, 10);
@@ -314,7 +315,7 @@ fn referrers_are_listed_with_or_without_a_filter_and_paged() {
     assert_eq!(list(Some("t/three"), None, 10), []);
     world.done(delete("a", "r1"));
     let (name, subject) = (repository("a"), digest("subject"));
-    let left = query::referrers(&world.view, &name, &subject, None, None, 10).unwrap();
+    let left = crate::testing::referrers(&world.view, &name, &subject, None, None, 10).unwrap();
     assert_eq!(left.len(), 3);
 }
 

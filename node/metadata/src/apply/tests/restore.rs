@@ -41,7 +41,7 @@ fn deleted() -> World {
 
 fn referrers(world: &World) -> usize {
     let (name, subject) = (repository("a"), digest("m"));
-    query::referrers(&world.view, &name, &subject, None, None, 9)
+    crate::testing::referrers(&world.view, &name, &subject, None, None, 9)
         .unwrap()
         .len()
 }

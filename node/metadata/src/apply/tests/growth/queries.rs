@@ -103,7 +103,7 @@ fn pages(state: &State) -> Costs {
         matching_repositories(view, &["other*".parse().unwrap()], None, PAGE),
         tags(view, a, None, PAGE),
         tags_set_since(view, a, LogIndex(0), None, PAGE),
-        referrers(view, a, popular, None, None, PAGE),
+        visit_referrers(view, a, popular, None, None, |_| Ok(false)),
         referrer_digests(view, a, popular, PAGE),
         referencing(view, a, base, PAGE),
         deleted_manifests(view, a, None, PAGE),

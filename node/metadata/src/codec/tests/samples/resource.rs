@@ -179,6 +179,13 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
                 needed_bytes: 3,
             },
         ),
+        (
+            "uploads_exceed_quota",
+            Rejection::UploadsExceedQuota {
+                rule: "a".to_owned(),
+                uploaded_bytes: 1,
+            },
+        ),
     ];
     rejections
         .map(|(name, rejection)| (name, Response::Rejected(rejection)))

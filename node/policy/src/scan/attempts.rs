@@ -1,0 +1,77 @@
+//! Records each scan before it starts. If the scan takes its node down, the next leader finds the record and counts a
+//! failure, instead of scanning the same image at once.
+
+use std::time::Duration;
+
+use metadata::command::Command;
+use metadata::policy::parse_image_name;
+use metadata::resource;
+use mirror::{Local, Result};
+use proto::resource::ScanAttempt;
+use runtime::{Age as _, Shutdown};
+
+use super::due::Image;
+
+/// How long a leader waits for its predecessor to delete the records of the scans that it has given up.
+const WITHDRAWAL_TIME: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+metadata::plain_kind! {
+    pub(super) Attempts(ScanAttempt) = "scan-attempt", const IS_BOOKKEEPING: bool = true;
+}
+
+/// A scan that is running. If it is dropped, as when the node stops or loses leadership, the image is not at fault, so
+/// the record is deleted in the background.
+pub(super) struct Attempt {
+    local: Local,
+    work: Shutdown,
+    deletion: Option<Command>,
+}
+
+impl Attempt {
+    /// Records an attempt to scan the image with this resource name.
+    pub(super) async fn begin(local: &Local, work: &Shutdown, key: &str) -> Result<Attempt> {
+        let put = resource::put::<Attempts>(key, ScanAttempt {}, None)?;
+        let revision = local.propose(put).await?.ok();
+        Ok(Attempt {
+            local: local.clone(),
+            work: work.clone(),
+            deletion: revision.map(|revision| resource::delete::<Attempts>(key, Some(revision))),
+        })
+    }
+
+    /// Deletes the record. Call this once the scan's result is stored.
+    pub(super) async fn end(mut self) -> Result<()> {
+        if let Some(deletion) = self.deletion.clone() {
+            drop(self.local.propose(deletion).await?);
+        }
+        self.deletion = None;
+        Ok(())
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        let (local, Some(deletion)) = (self.local.clone(), self.deletion.take()) else {
+            return;
+        };
+        self.work.spawn("withdraw a scan", async move {
+            if let Err(error) = local.propose(deletion).await {
+                tracing::warn!(%error, "failed to withdraw a scan; it counts as a failed one");
+            }
+        });
+    }
+}
+
+/// Returns the images whose scans ended with their node. Call this only while this node runs no scan.
+pub(super) async fn interrupted(local: &Local) -> Result<Vec<Image>> {
+    let started = runtime::now();
+    loop {
+        let left = local.look(|view| resource::list::<Attempts>(view, "", None, usize::MAX))?;
+        if left.is_empty() || started.age() >= WITHDRAWAL_TIME {
+            let images = left.iter().filter_map(|one| parse_image_name(&one.name));
+            return Ok(images.collect());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
