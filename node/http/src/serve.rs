@@ -55,9 +55,9 @@ const HEADERS_MAX: usize = 128;
 const READ_BUFFER_BYTES: usize = 512 * 1024;
 /// The maximum number of concurrent requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 128;
-/// The memory that such a connection may take for its requests and their unread bodies.
+/// The memory that is reserved for an HTTP/2 connection with [`STREAMS_MAX`] streams and their unread bodies.
 const MULTIPLEXING_BYTES: usize = 2 << 20;
-/// The limits of an HTTP/2 connection for which that memory is not available.
+/// The limits of an HTTP/2 connection that gets no such reservation.
 const FRUGAL_STREAMS_MAX: u32 = 8;
 const FRUGAL_WINDOW_BYTES: u32 = 65_535;
 /// A connection is closed if its client accepts no response data for this many milliseconds (`TCP_USER_TIMEOUT`). The

@@ -342,9 +342,9 @@ pub fn manifest_body(
     Ok(body.map(Bytes::from))
 }
 
-/// Passes the repository's manifests whose subject is `subject` to `visit`, by digest and after `after`, for as long as
-/// it returns true. An artifact type selects only the manifests that have it. Only one is in memory at a time, because
-/// the annotations of each may take megabytes.
+/// Calls `visit` for each of the repository's manifests whose subject is `subject`, in digest order and starting after
+/// `after`, until `visit` returns false. If an artifact type is given, only manifests of that type are visited. Only
+/// one is in memory at a time, because its annotations may take megabytes.
 ///
 /// # Errors
 /// [`ViewError`].

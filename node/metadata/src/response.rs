@@ -243,7 +243,7 @@ pub enum Rejection {
         /// Of the blobs that the quota has not counted.
         needed_bytes: u64,
     },
-    /// The blobs that no manifest has referenced yet would take too much besides a quota's images.
+    /// The quota's images and its blobs that no manifest has referenced yet would together exceed twice its limit.
     #[error(
         "the quota of {rule} is exceeded: {uploaded_bytes} bytes were uploaded without a manifest"
     )]

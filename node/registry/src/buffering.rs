@@ -14,8 +14,9 @@ use crate::{Registry, Result};
 
 /// An upload gives its memory back once its client has sent nothing for this long.
 pub(crate) const IDLE_AFTER: Duration = Duration::from_secs(10);
-/// The copies of an upload start again from its first byte after each rest. After this many rests, they wait for the
-/// upload's end, so that a client that often pauses cannot multiply the traffic between the nodes.
+/// Each time that an idle upload gives its memory back (a "rest"), its streams to other nodes must restart from the
+/// first byte. After this many rests, the upload is copied only at its end, so that a client that often pauses cannot
+/// multiply the traffic between nodes.
 const RESTS_MAX: u32 = 3;
 
 /// Starts the job that frees the memory of uploads whose clients have gone, or pause between two requests.

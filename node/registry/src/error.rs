@@ -235,9 +235,10 @@ pub fn describe(rejection: &Rejection) -> String {
             rule,
             uploaded_bytes,
         } => format!(
-            "the quota of {rule} is exceeded: {} were uploaded without a manifest. Delete images, \
-             wait for garbage collection, or ask an administrator to run `clusterctl gc run --now \
-             --abandon-pushes`",
+            "the quota of {rule} is exceeded: blobs that were uploaded without a manifest take {}, \
+             and this upload would bring them and the images to more than twice the quota. Delete \
+             images, wait for garbage collection, or ask an administrator to run `clusterctl gc run \
+             --now --abandon-pushes`",
             size(uploaded_bytes)
         ),
         other => other.to_string(),

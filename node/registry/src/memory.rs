@@ -271,7 +271,7 @@ impl MemoryBudget {
         if body.len() <= SMALL_BODY_BYTES {
             return Ok(None);
         }
-        // Counting commas overestimates the values, and needs no parser.
+        // The number of commas approximates the number of JSON values, and needs no parser.
         let values = body.iter().filter(|byte| **byte == b',').count();
         let bytes = body.len() * PROCESSING_FACTOR + values * VALUE_BYTES;
         self.processing.reserve(bytes, deadline).await.map(Some)

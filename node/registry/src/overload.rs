@@ -36,7 +36,7 @@ impl Refusals {
 }
 
 impl Registry {
-    /// Returns true if `limits.request_memory_bytes` keeps refusing or delaying requests.
+    /// Returns true if the request budget or the pool for uploads keeps refusing or delaying requests.
     pub fn is_out_of_memory(&self) -> bool {
         self.memory.refusals().are_lasting()
     }

@@ -17,7 +17,8 @@ const CHECKED_MIN_BYTES: u64 = 1 << 20;
 /// An upload is checked against the quotas at this size, and then each time that it has grown by a step.
 const QUOTA_FIRST_BYTES: u64 = 64 << 10;
 const QUOTA_STEP_BYTES: u64 = 1 << 20;
-/// Unfinished uploads may take this much under any quota, so that the scanner's reports are always stored.
+/// Unfinished uploads may take this many bytes on top of twice the quota, so that a small quota does not refuse the
+/// scanner's reports.
 const QUOTA_SLACK_BYTES: u64 = 64 << 20;
 
 /// Returns true if the upload was refused and has data on disk. Discarding such an upload frees space, and no client is
@@ -66,8 +67,9 @@ impl Registry {
         }
     }
 
-    /// Refuses to let an upload grow by `added_bytes` if this node's unfinished uploads under one quota have taken twice
-    /// that quota. The log checks a blob only at its end, which a client need never send.
+    /// Refuses to let an upload grow by `added_bytes` if this node's unfinished uploads under one quota have taken
+    /// twice that quota. The state machine checks the quota only when an upload is committed, and a client might never
+    /// finish its upload.
     pub(crate) fn require_quota_for(&self, session: &Session, added_bytes: usize) -> Result<()> {
         let offset_bytes = session.offset_bytes();
         let step = |bytes: u64| (bytes + QUOTA_STEP_BYTES - QUOTA_FIRST_BYTES) / QUOTA_STEP_BYTES;
@@ -81,7 +83,8 @@ impl Registry {
             let open_bytes: u64 = covered.map(|(_, bytes)| bytes).sum();
             if open_bytes.saturating_sub(QUOTA_SLACK_BYTES) / 2 > quota.body.limit_bytes {
                 return Err(RegistryError::Denied(format!(
-                    "the quota of {} is exceeded: unfinished uploads on this node take {}",
+                    "the quota of {} is exceeded: unfinished uploads on this node take {}, which is more \
+                     than twice the quota; retry once they have finished or expired",
                     quota.name,
                     ByteSize(open_bytes).display().iec()
                 )));

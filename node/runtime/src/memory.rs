@@ -30,7 +30,7 @@ impl MemoryLimit {
         }
     }
 
-    /// Sets half of the memory aside for child processes, as far as the process itself keeps 256 MiB.
+    /// Sets half of the memory aside for child processes, or less if the process itself would keep under 256 MiB.
     #[must_use]
     pub fn shared_with_children(self) -> MemoryLimit {
         let child_bytes = (self.own_bytes / 2).min(self.own_bytes.saturating_sub(LEAST_BYTES));
@@ -55,8 +55,8 @@ impl MemoryLimit {
         self.own_bytes.max(LEAST_BYTES) - BASE_BYTES
     }
 
-    /// Returns `full` from a limit of 2 GiB on. Below that, the result shrinks to a fifteenth at 256 MiB, but not
-    /// below 1.
+    /// Scales `full` to this limit. The result is `full` at 2 GiB or more, and falls linearly to a fifteenth of it at
+    /// 256 MiB. It is rounded up.
     pub fn scale(self, full: usize) -> usize {
         let full_mib = (FULL_BYTES - BASE_BYTES) / MIB;
         let spare_mib = (self.spare_bytes() / MIB).min(full_mib);

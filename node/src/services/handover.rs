@@ -185,8 +185,9 @@ impl Turn {
         !staying.is_empty() && !staying.iter().any(|(_, report)| passes(report))
     }
 
-    /// Returns the reason why this pod must keep running, or `None` if it may stop. What waiting cannot mend is no
-    /// reason. Neither is a vote or a copy on a stalled disk, because the cluster cannot use it and a restart may help.
+    /// Returns the reason why this pod must keep running, or `None` if it may stop. The pod does not wait if waiting
+    /// cannot help. It also does not wait for a vote or a copy on its own stalled disk, because the cluster cannot use
+    /// those and a restart may help.
     fn need(&self) -> Option<String> {
         let need = self.rule.need_for(self.me, |node| self.stays(node));
         let has = |cause| !self.rule.survey.is_free_of(self.me, &[cause]);

@@ -220,10 +220,10 @@ impl Membership {
                     is_leaving = true;
                 }
                 Scale::Refused(error) | Scale::Unknown(error @ ApiError::NoAccount(_)) => {
-                    return tracing::warn!(%error, "failed to check for a scale-down");
+                    return tracing::warn!(%error, "failed to check for a scale-down; this pod stops without waiting for its blobs to move");
                 }
                 Scale::Unknown(error) if started.age() > SCALE_TIMEOUT => {
-                    return tracing::warn!(%error, "failed to check for a scale-down");
+                    return tracing::warn!(%error, "failed to check for a scale-down; this pod stops without waiting for its blobs to move");
                 }
                 Scale::Replicas(_) | Scale::Unknown(_) => {}
             }

@@ -10,7 +10,8 @@ use crate::config::{Config, RawConfig};
 const IDLE_BYTES: u64 = 96 << 20;
 /// The memory that one connection takes for TLS and for its read buffer, at most.
 const CONNECTION_BYTES: u64 = 64 << 10;
-/// Uploads, their copies from peers, and relayed pulls each have a pool of [`MemoryLimit::pool_bytes`].
+/// Uploads, their copies from peers, and relayed pulls each have a pool of [`MemoryLimit::pool_bytes`]. The pool for
+/// HTTP/2 is left out, because its connections are counted already.
 const POOLS: u64 = 3;
 
 /// Returns how the memory of this machine or cgroup is divided between the node and its scanner.

@@ -243,7 +243,7 @@ impl Monitor {
         let reason = match lacking {
             Ok(0) => return None,
             Ok(blobs) => format!(
-                "this node is refilling after it started without its blobs, and {} too few \
+                "this node is new or has lost blobs, and is refilling: {} too few \
                  reachable copies; stop no other node, and see `clusterctl repair status`",
                 input::plural(blobs, "blob has", "blobs have")
             ),
@@ -275,14 +275,17 @@ impl Monitor {
 
     fn of_memory(&self) -> Option<Obstacle> {
         let (limit, blocks_pulls) = if self.registry.is_out_of_memory() {
-            ("limits.request_memory_bytes", true)
+            (
+                "`limits.request_memory_bytes` or its memory for uploads",
+                true,
+            )
         } else if self.registry.has_too_many_uploads() {
-            ("limits.uploads_max", false)
+            ("`limits.uploads_max`", false)
         } else {
             return None;
         };
         let reason = format!(
-            "this node refuses or delays requests, because it has reached `{limit}`; see `clusterctl requests`"
+            "this node refuses or delays requests, because it has reached {limit}; see `clusterctl requests`"
         );
         Some(obstacle(Cause::MemoryLimit, reason, blocks_pulls))
     }

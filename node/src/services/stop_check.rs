@@ -53,8 +53,8 @@ impl StopRule {
             group.holders.contains(&node)
                 && !holders.any(|other| stays(*other) && survey.copies_count(*other))
         };
-        // A node does not say which of its last copies are corrupt. They are taken from the single copies first, so
-        // that they cannot hide a blob that waits for its second copy.
+        // A node reports how many of its last copies are corrupt, but not which. That number is subtracted from
+        // `single_copies` first, so that it cannot hide a blob that waits for its second copy.
         let single_copies =
             survey.count_blobs(|group| is_only_here(group) && !survey.can_have_second_copy(group));
         Need {
@@ -129,7 +129,8 @@ impl StopRule {
         note(
             last_copies,
             ("blob has", "blobs have"),
-            "only one copy so far; see `clusterctl repair status`",
+            "only one copy so far on nodes that are reachable and have a usable disk; see \
+             `clusterctl repair status`",
         );
         note(
             single_copies,

@@ -20,7 +20,8 @@ const SAFE_COPIES: usize = 2;
 pub(crate) struct Survey {
     /// There are two sets during joint consensus.
     pub(super) voter_sets: Vec<Vec<NodeId>>,
-    /// Its `copies` is the number that the present members call for, and replaced nodes are draining in it.
+    /// The topology, with `copies` raised to the target for the current members, and with replaced nodes marked as
+    /// draining.
     pub(super) topology: Topology,
     /// The groups of blobs that are on disks and not in the bucket. Their holders exclude replaced nodes.
     pub(super) groups: Vec<BlobGroup>,

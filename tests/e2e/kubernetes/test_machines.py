@@ -71,9 +71,10 @@ def test_a_rollout_waits_for_a_drained_pod_and_a_wrong_setting_is_rolled_back(re
     with release.no_failures("a wrong setting and its rollback"):
         release.apply(config={"backup": {"unknown": 1}})
         wait_for(lambda: "unknown" in release.api.kubectl("logs", "argosy-2", "--previous"), "the pod fails", 60, 1)
-        release.api.helm("rollback", "argosy")
-        release.api.kubectl("delete", "pod", "argosy-2", "--wait=false")
-        release.wait_rollout()
+        rollback, unblock = blocks("Roll back")
+        # The rollout is stuck, so the first block's wait would not end.
+        release.type(rollback.splitlines()[0])
+        release.type(unblock.replace("argosy-1", "argosy-2"))
         release.wait_voters(1, 2, 3)
     assert release.pull_all()
 
@@ -112,7 +113,7 @@ def test_neither_a_drain_nor_a_rollout_takes_the_last_copies(site, release):
     release.wait_rollout()
     for ordinal in range(2):
         replace_machine(site, release, f"argosy-{ordinal}", f"worker-{ordinal + 4}")
-    wait_until_health_says(release, "has rejoined empty", "argosy-2")
+    wait_until_health_says(release, "is refilling", "argosy-2")
     last = release.machine_of("argosy-2")
     with pytest.raises(AssertionError, match="disruption budget"):
         drain(release, last, "--timeout=20s")

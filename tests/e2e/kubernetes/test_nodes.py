@@ -6,7 +6,7 @@ import time
 import pytest
 
 from e2e.kubernetes.machines import three_machines
-from e2e.kubernetes.manual import ROOT
+from e2e.kubernetes.manual import ROOT, blocks
 from e2e.kubernetes.release import CHART
 from e2e.kubernetes.running import SMALL, running
 from harness import pki, releases, secret
@@ -87,8 +87,11 @@ def test_an_install_of_the_last_release_upgrades(release, tmp_path):
     before = release.secret("argosy-cluster")
     release.wait_voters(1, 2, 3)
     with release.no_failures("upgrade"):
-        release.apply()
-        release.wait_rollout()
+        upgrade, finalize = blocks("Upgrade")
+        release.type(upgrade.replace("--reset-then-reuse-values", "--reset-then-reuse-values --set image.tag="))
+        assert release.clusterctl("status")["feature_level"] == releases.FEATURE_LEVEL
+        release.type(finalize)
+        assert release.clusterctl("status")["feature_level"] > releases.FEATURE_LEVEL
         release.wait_voters(1, 2, 3)
         release.apply(replicas=1)
         release.wait_voters(1)

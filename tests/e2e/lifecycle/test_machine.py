@@ -150,12 +150,12 @@ def test_an_empty_node_is_not_ready_until_one_more_node_may_stop(tmp_path):
         replace(third)
         third.wait_ready()
         replace(second)
-        first.says("has rejoined empty", "health")
+        first.says("is refilling", "health")
         first.wait_members({1, 4, 5}, learners=(2, 3))
         assert readyz(second) == 503
         assert first.attempt("health", "--wait", "2s").returncode == 1
         second.restart()
-        first.says("has rejoined empty", "health")
+        first.says("is refilling", "health")
 
         # Without the limit on repair, the check soon passes, and the last old machine may go.
         restart_all()

@@ -120,7 +120,7 @@ pub enum LinkFault {
     SmallOnly,
 }
 
-/// What a machine gets in an empty state while it is off.
+/// The disks that are replaced with empty ones while a machine is off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Replacement {

@@ -55,9 +55,9 @@ impl Drop for Attempt {
         let (local, Some(deletion)) = (self.local.clone(), self.deletion.take()) else {
             return;
         };
-        self.work.spawn("withdraw a scan", async move {
+        self.work.spawn("forget a cancelled scan", async move {
             if let Err(error) = local.propose(deletion).await {
-                tracing::warn!(%error, "failed to withdraw a scan; it counts as a failed one");
+                tracing::warn!(%error, "failed to delete the record of a cancelled scan; the scan will count as failed");
             }
         });
     }

@@ -35,7 +35,8 @@ pub(super) enum ScanError {
     NoRoom,
     #[error("{0}")]
     Failed(String),
-    /// Trivy did not exit by itself. A Go program ends like this when it is refused memory.
+    /// Trivy was killed by a signal, or exited with code 2 or at least 127. A Go program ends like this when it is
+    /// refused memory.
     #[error("{0}")]
     Crashed(String),
     /// This particular image cannot be scanned, although the scanner itself works.
@@ -268,7 +269,7 @@ impl Trivy {
         let max_bytes = (self.memory_bytes / 8).min(REPORT.bytes as u64);
         if fs::metadata(path).await?.len() > max_bytes {
             return Err(ScanError::Failed(format!(
-                "a report is larger than {max_bytes} bytes"
+                "a report is larger than {max_bytes} bytes; see deploy/docs/scanning.md, Limits"
             )));
         }
         Ok(fs::read(path).await?.into())

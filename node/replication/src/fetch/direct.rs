@@ -234,8 +234,8 @@ impl Position {
         Ok(())
     }
 
-    /// Reserves the memory that a holder fills if the client is slow. While memory is scarce, the blob is fetched in
-    /// short ranges, so that a few slow clients cannot hold all of it.
+    /// Reserves memory for the bytes that a holder may send before a slow client reads them. While memory is scarce,
+    /// the blob is fetched in short ranges, so that a few slow clients cannot use up the pool.
     async fn reserve_window(&mut self, wanted: &Wanted) {
         let is_open = |(end, _): &(u64, _)| self.offset < *end;
         if self.window.as_ref().is_some_and(is_open) {

@@ -18,7 +18,8 @@ use crate::resource::{self, Kind as _};
 use crate::response::Rejection;
 use crate::scan;
 
-/// Returns the start of the names of a blob's markers. The word keeps them apart from the markers of counted blobs.
+/// Returns the name prefix of a blob's upload markers. The word `upload` distinguishes them from the markers of counted
+/// blobs.
 fn prefix(id: &str, digest: &Digest) -> String {
     format!("{id} upload {digest} ")
 }
