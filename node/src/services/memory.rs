@@ -13,14 +13,20 @@ const CONNECTION_BYTES: u64 = 64 << 10;
 /// Uploads, their copies from peers, and relayed pulls each have a pool of [`MemoryLimit::pool_bytes`]. The pool for
 /// HTTP/2 is left out, because its connections are counted already.
 const POOLS: u64 = 3;
+/// The memory that Trivy needs to scan the smallest image.
+const SCAN_BYTES: usize = 128 << 20;
 
 /// Returns how the memory of this machine or cgroup is divided between the node and its scanner.
 pub fn limit(config: &Config) -> MemoryLimit {
     let limit = storage::machine::memory_limit();
-    if config.raw.scan.trivy.as_os_str().is_empty() {
-        return limit;
+    if has_scanner(config) {
+        return limit.shared_with_children();
     }
-    limit.shared_with_children()
+    limit
+}
+
+fn has_scanner(config: &Config) -> bool {
+    !config.raw.scan.trivy.as_os_str().is_empty()
 }
 
 /// Lowers the defaults of the keys that `config` does not set.
@@ -61,8 +67,23 @@ pub fn fit(config: &mut Config, limit: MemoryLimit) {
     }
 }
 
-/// Returns a warning if the configured values let the node use more memory than `limit`.
+/// Returns a warning if the configured values need more memory than `limit`.
 pub fn warning(config: &Config, limit: MemoryLimit) -> Option<String> {
+    scanner_warning(config, limit).or_else(|| buffer_warning(config, limit))
+}
+
+fn scanner_warning(config: &Config, limit: MemoryLimit) -> Option<String> {
+    let share_bytes = limit.child_bytes.checked_div(config.raw.scan.parallel)?;
+    (has_scanner(config) && share_bytes < SCAN_BYTES).then(|| {
+        format!(
+            "leaves only {} of its memory limit to a scan, which is too little for Trivy; raise the \
+             limit or lower `scan.parallel` (deploy/docs/scanning.md, Memory)",
+            ByteSize(share_bytes as u64).display().iec()
+        )
+    })
+}
+
+fn buffer_warning(config: &Config, limit: MemoryLimit) -> Option<String> {
     let RawConfig {
         limits,
         storage,
@@ -120,7 +141,10 @@ mod tests {
             .iter()
             .map(|(key, value)| ("flag", *key, (*value).to_owned()));
         let loaded = crate::config::load(None, [], &Vec::from_iter(flags));
-        let (mut config, limit) = (loaded.unwrap().config, MemoryLimit::new(limit_mib * MIB));
+        let (mut config, mut limit) = (loaded.unwrap().config, MemoryLimit::new(limit_mib * MIB));
+        if has_scanner(&config) {
+            limit = limit.shared_with_children();
+        }
         fit(&mut config, limit);
         let warning = warning(&config, limit);
         (config, warning)
@@ -136,6 +160,17 @@ mod tests {
             let budget_bytes = config.raw.limits.request_memory_bytes;
             assert!(budget_bytes >= 16 * MIB);
             assert_eq!(budget_bytes == 256 * MIB, limit_mib >= 2048);
+        }
+    }
+
+    #[test]
+    fn a_scanner_needs_its_share() {
+        for (limit_mib, parallel, is_short) in
+            [(256, "1", true), (384, "1", false), (512, "3", true)]
+        {
+            let settings = [("scan.trivy", "/trivy"), ("scan.parallel", parallel)];
+            let warning = fitted(limit_mib, &settings).1;
+            assert_eq!(warning.is_some(), is_short, "{limit_mib} {warning:?}");
         }
     }
 

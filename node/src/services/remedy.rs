@@ -14,6 +14,7 @@ use crate::services::credentials;
 use crate::startup_error::StartupError;
 
 const IF_DAMAGED: &str = "only if fsck finds the directory damaged";
+const IF_QUORUM: &str = "only if the other voters have a quorum";
 
 /// Lines for a shell, in order; comments say what a command cannot. Empty when the error says all there is to say: a
 /// process to stop, a configuration to mend.
@@ -63,6 +64,14 @@ pub fn commands(error: &StartupError, config: &Config, command_line: &[String]) 
             Some(good) => copy_identity(&good, &data.join(bad)),
             None => replace(config, command_line, IF_DAMAGED),
         },
+        // fsck finds nothing wrong with a directory that is merely old.
+        _ if matches!(
+            error,
+            StartupError::Consensus(StartError::DiskWentBack { .. })
+        ) =>
+        {
+            replace(config, command_line, IF_QUORUM)
+        }
         _ => replace(config, command_line, IF_DAMAGED),
     }
 }
@@ -153,8 +162,7 @@ fn replace_copy(config: &Config, command_line: &[String]) -> Vec<String> {
          see deploy/docs/membership.md.",
         "# If a majority of the voters have lost their data, see deploy/docs/recovery.md.",
     ];
-    let when = "only if the other voters have a quorum";
-    let mut commands = replace(config, command_line, when);
+    let mut commands = replace(config, command_line, IF_QUORUM);
     // If the node knows no peers, `replace` suggests restoring a backup, which is the wrong remedy for a copy.
     if config.raw.cluster.members.len() < 2 && !has_seeds(config) {
         commands.clear();
@@ -325,6 +333,13 @@ mod tests {
         let variables =
             variables.map(|(name, value)| (format!("ARGOSY__{name}"), (*value).to_owned()));
         config::load(None, variables, &[]).expect("valid").config
+    }
+
+    #[test]
+    fn a_disk_that_went_back_is_replaced_whatever_fsck_finds() {
+        let error = StartupError::Consensus(StartError::DiskWentBack { node: NodeId(1) });
+        let printed = commands(&error, &configured(&[]), &[]);
+        assert!(printed[0].contains(IF_QUORUM), "{printed:?}");
     }
 
     #[test]

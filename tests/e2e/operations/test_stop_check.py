@@ -55,6 +55,26 @@ def test_an_empty_blob_disk_counts_no_copy_and_is_refilled():
         whole(second.registry(), "app", image, "v1")
 
 
+def test_an_outdated_copy_of_the_blob_disk_is_compared_before_it_counts():
+    with Cluster() as cluster:
+        registry = cluster.nodes[0].registry()
+        registry.image("app", "old", [random.randbytes(300_000) for _ in range(20)])
+        wait_for(lambda: complete(cluster.nodes[0], 3), "three copies", 30)
+        for node in cluster.nodes:
+            node.stop()
+            run("cp", "-a", node.directory / "data/blobs", node.directory / "outdated")
+        cluster.start()
+        image = registry.image("app", "new", [random.randbytes(300_000)])
+        for node in cluster.nodes:
+            wait_for(lambda: complete(cluster.nodes[0], 3), "three copies", 30)
+            node.stop()
+            shutil.rmtree(node.directory / "data/blobs")
+            (node.directory / "outdated").rename(node.directory / "data/blobs")
+            node.start()
+            assert refusal(node, 120) == ""
+        whole(registry, "app", image, "new")
+
+
 def test_a_node_that_bridges_a_cut_link_may_not_stop():
     with contextlib.closing(Network()) as network, Cluster(network=network) as cluster:
         first, second, third = cluster.nodes

@@ -11,7 +11,7 @@ import pytest
 from faults import whole
 from harness.cluster import Cluster, wait_for
 from harness.probes import attempt
-from harness.registry import OCI_MANIFEST, descriptor, expect, in_parallel, next_link, sha256
+from harness.registry import OCI_MANIFEST, descriptor, encode, expect, in_parallel, next_link, sha256
 
 pytestmark = [pytest.mark.full, pytest.mark.usefixtures("stable_leader")]
 LIMIT_BYTES = 256 << 20
@@ -91,3 +91,16 @@ def test_slow_clients_of_a_witness_do_not_hold_up_other_pulls():
             connection.sendall(f"GET /v2/app/blobs/{digest} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
             assert connection.recv(12) == b"HTTP/1.1 200"
         registry.holds("app", digest, data)
+
+
+def test_a_burst_of_large_referrers_is_replicated():
+    with limited(3) as nodes:
+        registry = nodes[0].registry()
+        subject = descriptor(OCI_MANIFEST, registry.image("app", "v1").body)
+        fields = registry.manifest("app", "v1").json() | {"subject": subject}
+
+        def push(number):
+            body = encode(fields | {"annotations": {"x": random.randbytes(2_000_000).hex()}})
+            return expect(nodes[number % 3].registry(300).put_manifest("app", sha256(body), body), 201, 429).status
+
+        assert in_parallel(push, range(45), 30).count(201) >= 10

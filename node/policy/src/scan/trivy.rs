@@ -248,9 +248,9 @@ impl Trivy {
         if matches!(status.code(), None | Some(2 | 127..)) {
             return Err(ScanError::Crashed(format!(
                 "trivy crashed ({status}), perhaps because it needs more than the {} of memory that the \
-                 node's limit leaves to a scan: {:.200}",
+                 node's limit leaves to a scan; it said {:?}",
                 ByteSize(self.memory_bytes).display().iec(),
-                said.lines().next().unwrap_or_default()
+                format!("{:.200}", said.lines().next().unwrap_or_default())
             )));
         }
         let said: Vec<&str> = said

@@ -4,6 +4,7 @@
 //! configuration or command line is invalid. `argosy fsck` exits with 0 if it found no errors, with 1 if it found
 //! errors, and with 2 if the check is incomplete.
 
+mod allocator;
 mod distribution_commands;
 mod recovery_commands;
 mod serve_command;
@@ -23,11 +24,6 @@ use node::fsck::FsckOptions;
 use node::preflight;
 
 use crate::settings::Settings;
-
-/// mimalloc also replaces `malloc`, so that RocksDB uses it too. See
-/// `node/docs/decisions/0015-the-allocator-of-the-platform.md`.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const COMMIT: &str = git_version::git_version!(
     args = ["--always", "--dirty", "--exclude=*"],
@@ -370,7 +366,9 @@ fn accept_copy(directory: &Path, is_move: bool) -> ExitCode {
                 );
                 println!(
                     "if the cluster has other voters, this node does not vote until a leader has \
-                     brought it up to date, or until every voter has responded"
+                     brought it up to date, or until every voter has responded. If the leader finds \
+                     that the copy lacks writes that this node has acknowledged, the node exits, and \
+                     you must replace it"
                 );
             }
             ExitCode::SUCCESS

@@ -108,6 +108,7 @@ impl Settings {
         )?;
         let limit = node::memory::limit(&loaded.config);
         limit.adopt();
+        crate::allocator::fit(limit);
         node::memory::fit(&mut loaded.config, limit);
         let warning = node::memory::warning(&loaded.config, limit);
         loaded

@@ -214,6 +214,22 @@ impl LocalIndex {
         Ok(found)
     }
 
+    /// Returns some of the blobs that were recorded as files most recently, and that are still recorded.
+    pub(super) fn latest_files(&self) -> Result<Vec<Digest>, StorageError> {
+        let mut found = Vec::new();
+        for class in 0..edit::LATEST_FILES {
+            let note = self.note(&edit::latest_file_note(class))?;
+            if let Some(digest) = note.and_then(|key| Digest::from_key(&key))
+                && self
+                    .record(&digest)?
+                    .is_some_and(|record| record.place == Place::File)
+            {
+                found.push(digest);
+            }
+        }
+        Ok(found)
+    }
+
     /// Digests under which a file may lie that no record knows.
     pub(super) fn strays(&self) -> Result<Vec<Digest>, StorageError> {
         let mut strays = Vec::new();

@@ -179,7 +179,8 @@ pub trait BlobStore: Send + Sync + 'static {
         true
     }
 
-    /// Returns true if most of a small sample of the recorded files is gone, as on a blob disk that was replaced.
+    /// Returns true if one of the latest files is gone, or most of a small sample of all files. That happens when the
+    /// blob disk is replaced with an empty one, or with an outdated copy.
     async fn has_lost_files(&self) -> Result<bool, BlobError> {
         Ok(false)
     }

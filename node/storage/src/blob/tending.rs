@@ -178,7 +178,9 @@ impl Shelf {
     pub(super) fn has_lost_files(&self) -> Result<bool, BlobError> {
         let sample = self.index.first_files(SAMPLE)?;
         let is_gone = |digest: &&Digest| !self.files.blob(digest).exists();
-        Ok(2 * sample.iter().filter(is_gone).count() > sample.len())
+        // An outdated copy or snapshot of the disk has every file but the latest ones.
+        Ok(2 * sample.iter().filter(is_gone).count() > sample.len()
+            || self.index.latest_files()?.iter().any(|file| is_gone(&file)))
     }
 
     /// The length that is really there; `None` when the file is not.

@@ -5,7 +5,15 @@ use metadata::ids::TicketId;
 use oci::Digest;
 
 use super::database::Family;
-use super::record::Record;
+use super::record::{Place, Record};
+
+/// The index divides the digests into this many classes, and notes the latest file of each. One note would not be
+/// enough, because its blob may be deleted.
+pub(super) const LATEST_FILES: u8 = 16;
+
+pub(super) fn latest_file_note(class: u8) -> String {
+    format!("latest-file-{class}")
+}
 
 /// Changes that become durable together or not at all.
 #[derive(Debug, Default)]
@@ -23,7 +31,12 @@ pub(super) struct Change {
 }
 
 impl Edit {
-    pub(in crate::blob) fn put_record(self, digest: &Digest, record: &Record) -> Self {
+    pub(in crate::blob) fn put_record(mut self, digest: &Digest, record: &Record) -> Self {
+        if record.place == Place::File {
+            let key = digest.to_key();
+            let class = key.last().map_or(0, |byte| byte % LATEST_FILES);
+            self = self.put_note(&latest_file_note(class), key);
+        }
         self.with(Family::Blobs, digest.to_key(), Some(record.encode().into()))
     }
 

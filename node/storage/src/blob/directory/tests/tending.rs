@@ -407,3 +407,15 @@ async fn an_unmounted_directory_is_not_the_loss_of_its_blobs() {
     assert!(matches!(compared, Err(BlobError::Failed)), "{compared:?}");
     assert_eq!(store.health().await.expect("asked"), BlobHealth::Failed);
 }
+
+#[tokio::test]
+async fn a_disk_that_lacks_only_its_latest_file_has_lost_files() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let store = open(directory.path());
+    for seed in 0..9 {
+        put(&store, &bytes(FILE, seed), ticket(1)).await;
+    }
+    assert!(!store.has_lost_files().await.expect("looked"));
+    std::fs::remove_file(blob_path(&store, &digest(&bytes(FILE, 8)))).expect("removed");
+    assert!(store.has_lost_files().await.expect("looked"));
+}
