@@ -42,7 +42,6 @@ pub(super) fn commit(
     let mut uploaded = None;
     if !is_staged {
         let (name, digest, size_bytes) = (&command.repository, command.digest, command.size_bytes);
-        quota::check(scope, name, [(digest, size_bytes)])?;
         uploaded = Some(quota::Upload::check(scope, name, &digest, size_bytes)?);
     }
     let rule = topology.rule_of(&command.repository);

@@ -80,16 +80,16 @@ fn check_in(
                 needed_bytes = needed_bytes.saturating_add(*size_bytes);
             }
         }
-        require_room(quota, usage(view, &id)?.used_bytes, needed_bytes)?;
+        require_room(&quota, usage(view, &id)?.used_bytes, needed_bytes)?;
     }
     Ok(())
 }
 
-fn require_room(quota: Stored<Quota>, used_bytes: u64, needed_bytes: u64) -> Result<(), Refusal> {
+fn require_room(quota: &Stored<Quota>, used_bytes: u64, needed_bytes: u64) -> Result<(), Refusal> {
     let limit_bytes = quota.body.limit_bytes;
     if needed_bytes > limit_bytes.saturating_sub(used_bytes) {
         return Err(Rejection::QuotaExceeded {
-            rule: quota.name,
+            rule: quota.name.clone(),
             used_bytes,
             limit_bytes,
             needed_bytes,
@@ -143,7 +143,7 @@ pub(super) fn check_total(
         let needed_bytes = usage(scope.state, &id)?
             .used_bytes
             .saturating_sub(used_bytes);
-        require_room(quota, used_bytes, needed_bytes)?;
+        require_room(&quota, used_bytes, needed_bytes)?;
     }
     Ok(())
 }

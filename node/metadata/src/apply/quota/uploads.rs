@@ -7,7 +7,7 @@
 use oci::{Digest, RepositoryName};
 use proto::resource::{QuotaBlob, QuotaUsage};
 
-use super::{SCANNER, quotas_of, usage};
+use super::{SCANNER, quotas_of, require_room, usage};
 use crate::apply::resource::save;
 use crate::apply::{ApplyError, Refusal, Scope};
 use crate::feature_level::QUOTA_UPLOADS_LEVEL;
@@ -37,27 +37,30 @@ pub(in crate::apply) struct Upload {
 }
 
 impl Upload {
-    /// Refuses a blob that would take the uploads of one of the repository's quotas over their limit.
+    /// Refuses a blob that would take one of the repository's quotas, or the uploads under it, over their limit.
     pub(in crate::apply) fn check(
         scope: &mut Scope<'_, '_>,
         name: &RepositoryName,
         digest: &Digest,
         size_bytes: u64,
     ) -> Result<Upload, Refusal> {
-        let mut changes = Vec::new();
-        let mut quotas = policy::matching::<Quotas>(scope.state, name)?;
-        if quotas.is_empty()
-            || scope.entry.subject == SCANNER
-            || scope.level()? < QUOTA_UPLOADS_LEVEL
-        {
-            quotas.clear();
-        }
-        for quota in quotas {
-            let id = policy::quota_id(&quota);
-            if policy::is_counted(scope.state, &id, digest)? {
-                continue;
+        let mut uncounted = Vec::new();
+        if scope.entry.subject != SCANNER {
+            for quota in policy::matching::<Quotas>(scope.state, name)? {
+                let id = policy::quota_id(&quota);
+                if !policy::is_counted(scope.state, &id, digest)? {
+                    let counted = usage(scope.state, &id)?;
+                    require_room(&quota, counted.used_bytes, size_bytes)?;
+                    uncounted.push((id, quota, counted));
+                }
             }
-            let (mut counted, limit_bytes) = (usage(scope.state, &id)?, quota.body.limit_bytes);
+        }
+        let mut changes = Vec::new();
+        for (id, quota, mut counted) in uncounted {
+            if scope.level()? < QUOTA_UPLOADS_LEVEL {
+                break;
+            }
+            let limit_bytes = quota.body.limit_bytes;
             if !is_marked(scope, &id, digest)? {
                 let taken_bytes = counted.used_bytes.saturating_add(counted.uploaded_bytes);
                 if size_bytes > limit_bytes.saturating_mul(2).saturating_sub(taken_bytes) {
