@@ -137,8 +137,6 @@ def main() -> None:
         (draft / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
         # A name that depends on timing would make the gate flaky.
         names = set.intersection(*(surface.collect() for _ in range(TOURS)))
-        # A scrub has a backlog only until it ends, which a later tour may not see.
-        names = {name for name in names if not name.startswith("json scrub status .nodes[].backlog.")}
         (draft / "names.txt").write_text("\n".join(sorted(names)) + "\n")
         shutil.copytree(draft, release)
 

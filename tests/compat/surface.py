@@ -115,6 +115,8 @@ class Tour:
     def form(self) -> None:
         voters, edge = self.cluster.nodes[:3], self.cluster.nodes[3]
         edge.environment["ARGOSY__NODE__BLOBS"] = "cache"
+        # A scrub has a backlog only while it runs, so this node's scrub outlasts the tour.
+        voters[1].environment["ARGOSY__SCRUB__BYTES_PER_SECOND"] = "1000"
         for node in self.cluster.nodes:
             node.environment["ARGOSY__CLUSTER__WAIT_FOR_INIT"] = "true"
             node.start()
@@ -165,12 +167,14 @@ class Tour:
         for command in (
             *("status", "check", "member list", "certs status", "placement rules", "placement status"),
             *("gc dry-run", "gc run", "gc pause", "gc status", "gc resume"),
-            *("repair status", "scrub start", "scrub status", "manifest list-deleted"),
+            *("repair status", "scrub start", "manifest list-deleted"),
             *("health", "bucket status", "rebalance start", "rebalance status", "rebalance stop"),
             *("job list", "edge list", "autopilot status", "backup schedule status", "skipped list"),
             *("upgrade hold", "upgrade status", "upgrade finalize", "placement goal", "whoami", "usage"),
         ):
             self.call(command)
+        wait_for(lambda: admin(self.node, "scrub", "status")["nodes"][1]["backlog"], "a running scrub", 30)
+        self.call("scrub status")
         self.call("manifest restore", "team/app", admin(self.node, "manifest", "list-deleted")[0]["digest"])
         expect(registry.manifest("team/app", "latest", "DELETE"), 202)
         self.call("tag restore", "team/app", "latest")
@@ -244,6 +248,8 @@ class Tour:
             with Cluster(1, settings) as cluster:
                 node = cluster.nodes[0]
                 wait_for(lambda: "argosy_backup_interval_seconds gauge" in interface.metrics(node), "a schedule", 30)
+                # These requests come from background jobs, the last of which writes the reserve.
+                wait_for(lambda: any(key.endswith("/argosy/reserve") for key in store.names()), "the reserve", 60)
                 self.names.update(metrics(node))
 
     def govern(self) -> None:
