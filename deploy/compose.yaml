@@ -16,6 +16,8 @@ x-node: &node
 x-cluster: &cluster
   ARGOSY__CLUSTER__SECRET_FILE: /cluster/secret
   CLUSTERCTL_SECRET_FILE: /cluster/secret
+  # The nodes have no logins, so keep their ports on 127.0.0.1. They refuse requests for any other host name.
+  ARGOSY__HTTP__OPEN: localhost
   # Without a quorum, keep serving pulls from each node's own state. A tag may then be stale, or already deleted.
   ARGOSY__REGISTRY__READ_LEVEL: tags
   ARGOSY__CLUSTER__MEMBERS: >-

@@ -29,6 +29,7 @@ mod overview;
 mod placement_rules;
 mod plan;
 mod platforms;
+mod privacy;
 mod program;
 mod progress;
 mod reference;
@@ -246,6 +247,7 @@ async fn run_as_typed(words: &[OsString]) -> Result<(), CommandError> {
     let program = program();
     let typed = invocation::read(&program, words)?;
     let (access, mut names) = (arguments_of(&typed)?.access, Names::of(&program, &typed));
+    privacy::protect(&names.command());
     let endpoints = || access.endpoints(&typed);
     let converted = names.convert((program, words), endpoints).await?;
     let outcome = run(converted.as_ref().unwrap_or(&typed)).await;

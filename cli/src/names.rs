@@ -63,6 +63,11 @@ impl Names {
         Names { path, arguments }
     }
 
+    /// Returns the words of the command, such as `tag list`.
+    pub(crate) fn command(&self) -> String {
+        self.path.join(" ")
+    }
+
     /// Normalizes the names, and prints notes on how they were interpreted. Returns the command line with the
     /// normalized values, or `None` if no value has changed.
     pub(crate) async fn convert(
@@ -86,6 +91,7 @@ impl Names {
                     else {
                         continue;
                     };
+                    refuse_widening(argument, &reading)?;
                     report(argument, reading)
                 }
                 _ => continue,
@@ -134,6 +140,24 @@ impl Names {
                 output::remark("note", &format!("you may mean {}", reading.suggestion));
             }
         }
+    }
+}
+
+/// Refuses a pattern such as `HOST/*` that would match every repository once it has lost this registry's host. Image
+/// sets are imported under their registry's host, so the pattern may as well mean the repositories under that prefix.
+fn refuse_widening(argument: &Argument, reading: &NameReading) -> Result<(), CommandError> {
+    let (typed, wide) = (TypedImage::parse(&argument.text), &reading.name);
+    match &typed.host {
+        Some(host)
+            if argument.grammar == Grammar::Name(NameKind::Pattern) && wide.starts_with('*') =>
+        {
+            Err(CommandError::Usage(format!(
+                "{} has two meanings, because {host} is this registry. For all repositories that match \
+                 {wide}, write '{wide}'. For only those whose names begin with {host}/, write '{host}/{host}/{wide}'",
+                argument.shown()
+            )))
+        }
+        _ => Ok(()),
     }
 }
 

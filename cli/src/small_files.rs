@@ -3,6 +3,8 @@
 use std::io::Read as _;
 use std::path::Path;
 
+use trust::pem;
+
 use crate::client::CommandError;
 
 /// Reads a file, or standard input if `path` is `-`. Fails if the input exceeds `max_bytes`.
@@ -32,4 +34,15 @@ pub(crate) fn read_text(path: Option<&Path>) -> Result<String, CommandError> {
     Ok(String::from_utf8_lossy(&bytes)
         .trim_start_matches('\u{feff}')
         .to_owned())
+}
+
+/// Reads the certificates of a PEM file, and leaves out a private key beside them. Returns an empty string if `path` is
+/// `None`.
+pub(crate) fn read_certificates(path: Option<&Path>) -> Result<String, CommandError> {
+    let Some(path) = path else {
+        return Ok(String::new());
+    };
+    let bytes = read_input(path, pem::FILE_MAX_BYTES)?;
+    let found = pem::certificates(&bytes).and_then(|_| pem::only_certificates(&bytes));
+    found.map_err(|error| CommandError::Usage(format!("{}: {error}", path.display())))
 }

@@ -57,6 +57,23 @@ pub enum StartupError {
     /// `argosy init` or `argosy join` has not finished setting up this data directory.
     #[error("`argosy init` or `join` has not finished setting up {}; repeat that command", .0.display())]
     Unfinished(std::path::PathBuf),
+    /// An earlier release served other machines without a login, and this one would turn them away.
+    #[error(
+        "this node listens on {listen} without authentication. The earlier release served everybody there, \
+         but this release would serve only its own machine. The data is unchanged. Choose one of these:\n  \
+         - Require logins: add a user with a grant, run `clusterctl auth enable`, and start this node again. \
+         To run those commands, first start this node with --http 127.0.0.1:{port}.\n  \
+         - Let everybody pull, push and delete, as before: add --open, or set http.open = true \
+         (ARGOSY__HTTP__OPEN=true).\n  \
+         - Serve only this machine: set http.open = false.\n  \
+         - Roll back: start the earlier release again."
+    )]
+    WasOpen {
+        /// The value of `http.listen`.
+        listen: String,
+        /// The port of that address.
+        port: String,
+    },
     /// An address cannot be listened on.
     #[error("{key} = {address:?}: {source}{}", listen_hint(source))]
     Listen {
@@ -108,6 +125,7 @@ impl StartupError {
             | StartupError::Unfinished(_)
             | StartupError::NotOurs(_)
             | StartupError::Join(_)
+            | StartupError::WasOpen { .. }
             | StartupError::Listen { .. }
             | StartupError::Interrupted
             | StartupError::Signals(_) => false,

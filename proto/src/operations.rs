@@ -108,6 +108,7 @@ pub const OPERATIONS: &[Operation] = &[
     row("Access/AddMembers",          Operator, Adds,    &["add_membership"],      &["group add"]),
     row("Access/AddRobot",            Owner,    Adds,    &["add_robot"],           &["robot add"]),
     row("Access/AwaitRevision",       Operator, NoPlan,  &[],                      &[]),
+    row("Access/BindUser",            Operator, NoPlan,  &[],                      &["user bind"]),
     row("Access/CanI",                Operator, NoPlan,  &[],                      &["auth can-i"]),
     row("Access/CreateToken",         Owner,    NoPlan,  &["create_token"],        &["token create"]),
     row("Access/GetAuth",             Operator, NoPlan,  &[],                      &["auth status"]),

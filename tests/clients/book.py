@@ -31,7 +31,7 @@ STORIES = {
     ),
     "manual": (
         ("install.md", ["From the tarball"]),
-        ("manual-setup.md", ["Configure", "Start", "Push and pull", "Secure the cluster", "Change a node's address"]),
+        ("manual-setup.md", ["Configure", "Start", "Secure the cluster", "Push and pull", "Change a node's address"]),
         ("manual-setup.md", ["Add a node", "Replace a dead node"]),
         ("certificates.md", ["Rotate the secret"]),
         ("backup.md", ["Create a backup"]),
@@ -234,12 +234,12 @@ class GrowReader(Reader):
 
     def serve_alone(self):
         self.type(1, f"argosy serve > serve.log 2>&1 &\n{READY}\ntar -c -C /etc hostname | podman import - hello\n"
-                     f"podman push --tls-verify=false hello {NETWORK}.1:5000/team/hello:v1\nkill $!; wait $!")
+                     f"podman push --tls-verify=false hello localhost:5000/team/hello:v1\nkill $!; wait $!")
 
     def check_end(self):
         wait_for(lambda: "failure tolerance: 1" in self.machines.type(1, "sleep 1; clusterctl autopilot status"),
                  "three voters", 120)
-        self.type(3, f"podman pull --tls-verify=false {NETWORK}.3:5000/team/hello:v1")
+        self.type(3, "podman pull --tls-verify=false localhost:5000/team/hello:v1")
 
 
 def deliver(machines, directory):

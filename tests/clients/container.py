@@ -32,7 +32,7 @@ def image():
     port, name = free_ports(1)[0], f"argosy-test-{secrets.token_hex(4)}"
     registry = Registry(Client([f"http://127.0.0.1:{port}"]))
     run("docker", "run", "--detach", "--name", name, "--read-only", "--cap-drop", "ALL",
-        "--publish", f"127.0.0.1:{port}:5000", IMAGE)
+        "--env", "ARGOSY__HTTP__OPEN=localhost", "--publish", f"127.0.0.1:{port}:5000", IMAGE)
     try:
         wait_for(lambda: registry.request("GET", "/readyz").status == 200, "the container ready", 30)
         pushed = registry.image("team/app", "v1")

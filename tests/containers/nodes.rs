@@ -97,6 +97,7 @@ impl Cluster {
                 .with_mapped_port(port, HTTP_PORT.tcp())
                 .with_env_var("ARGOSY__NODE__ID", node.to_string())
                 .with_env_var("ARGOSY__GRPC__ADVERTISE", format!("{name}:5100"))
+                .with_env_var("ARGOSY__HTTP__OPEN", "localhost")
                 .with_env_var("ARGOSY__CLUSTER__MEMBERS", &members)
                 .with_env_var("ARGOSY__CLUSTER__SECRET_FILE", "/cluster/secret")
                 .with_mount(Mount::volume_mount(&secret, "/cluster"))

@@ -67,6 +67,8 @@ class Node:
         self.program = None
         self.environment = {}
         self.probe = "/readyz"
+        # Most tests reach a node without a login, also through proxies. The last release does not know this setting.
+        self.is_open = True
 
     @property
     def log(self):
@@ -75,9 +77,10 @@ class Node:
     def start(self):
         check(self.process is None, f"node {self.id} runs already")
         command = [*self.wrapper, self.program or binary(), "serve", "--config", str(self.directory / "config.toml")]
+        opening = {"ARGOSY__HTTP__OPEN": "true"} if self.is_open and self.program is None else {}
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-                                            cwd=self.directory, env={**os.environ, **self.environment})
+                                            cwd=self.directory, env={**os.environ, **opening, **self.environment})
 
     def ready(self):
         if self.process.poll() is not None:

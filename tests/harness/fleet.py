@@ -24,6 +24,7 @@ class Member(Node):
         self.host, self.url = f"{address}:{http_port}", f"http://{address}:{http_port}"
         # Peers may reach it at another address.
         self.listen = self.grpc
+        self.is_open = False
 
     @property
     def config(self) -> Path:

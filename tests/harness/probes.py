@@ -2,6 +2,8 @@
 
 import json
 import re
+import tarfile
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -33,9 +35,22 @@ def readyz(node: Node, query: str = "") -> int:
     return int(node.registry().request("GET", f"/readyz{query}").status)
 
 
+def metrics_page(node: Node) -> str:
+    """The text of /metrics. Where that needs a login, a debug bundle supplies it, so that no account is added."""
+    response = node.registry().request("GET", "/metrics")
+    if response.status != 401:
+        return str(expect(response, 200).body.decode())
+    with tempfile.TemporaryDirectory() as home:
+        admin(node, "debug", "bundle", "--out", f"{home}/bundle.tar.gz")
+        with tarfile.open(f"{home}/bundle.tar.gz") as bundle:
+            (name,) = (name for name in bundle.getnames() if name.endswith(f"node-{node.id}/metrics.txt"))
+            bundle.extract(name, home)
+        return Path(home, name).read_text()
+
+
 def samples(node: Node) -> dict[str, float]:
     """Every series of /metrics."""
-    page = expect(node.registry().request("GET", "/metrics"), 200).body.decode()
+    page = metrics_page(node)
     return {series: float(value) for series, value in re.findall(r"^(\w\S*) (\S+)$", page, re.M)}
 
 

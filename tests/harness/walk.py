@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from .clock import faked
 from .cluster import binary, wait_for
 from .contents import HOST, Contents, WrongContentError
 from .fleet import Fleet, Member
@@ -162,14 +163,7 @@ class Walk:
     def start(self, node: Member) -> None:
         clock = node.directory / "clock"
         clock.write_text("+0\n")
-        node.environment = {
-            "LD_PRELOAD": str(next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))),
-            "FAKETIME_TIMESTAMP_FILE": str(clock),
-            "FAKETIME_CACHE_DURATION": "1",
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-            "FAKETIME_FORCE_MONOTONIC_FIX": "0",
-            "NO_FAKE_STAT": "1",
-        }
+        node.environment = faked(clock)
         node.start()
 
     def add_machine(self, *flags: str) -> Member:

@@ -111,7 +111,9 @@ class World(Fleet):
 
     def risks(self, node: Member, domain: str) -> dict[str, int]:
         """Returns the node's metric of the risks of losing a `region` or a `zone`, by kind."""
-        page = run("curl", "-sS", "--cacert", self.ca, f"https://{node.host}/metrics")
+        page = run(
+            "curl", "-sS", "--cacert", self.ca, "--user", f"admin:{self.password}", f"https://{node.host}/metrics"
+        )
         samples = re.findall(rf'^argosy_{domain}_risks.kind="(\w+)". (\d+)', page, re.M)
         return {kind: int(count) for kind, count in samples}
 

@@ -16,7 +16,7 @@ use crate::client::{self, CommandError, Endpoints, request};
 use crate::invocation::Invocation;
 use crate::logins::{Login, Logins};
 use crate::output::{self, Format};
-use crate::small_files::read_text;
+use crate::small_files::read_certificates;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -96,7 +96,7 @@ pub(crate) async fn login(
     // token that we cannot save.
     let earlier = Logins::update(|logins| logins.servers.get(&origin).cloned())?;
     let ca_pem = match &arguments.ca_file {
-        Some(path) => read_text(Some(path))?,
+        Some(path) => read_certificates(Some(path))?,
         None => earlier.unwrap_or_default().ca_pem,
     };
     let credentials = arguments

@@ -9,7 +9,9 @@ mod podman;
 #[cfg(test)]
 mod tests;
 
-use std::io::ErrorKind;
+use std::fs::Permissions;
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -19,10 +21,10 @@ use proto::admin::sites_client::SitesClient;
 use proto::admin::{AuthorityRequest, ListMirrorsRequest, Mirror, Mirrors};
 use serde_json::json;
 
-use self::files::{Client, File, Generated, Target};
+use self::files::{Client, Content, Generated, Target};
 use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format, remark};
-use crate::small_files::read_text;
+use crate::small_files::read_certificates;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -56,9 +58,13 @@ fn generate(
 
 /// Writes `files` into `directory`, merging them with existing files, and returns their paths. Writes nothing if any
 /// existing file cannot be merged, for example because it was written by hand.
-fn write(directory: &Path, files: &[File], target: &Target) -> Result<Vec<PathBuf>, CommandError> {
+fn write(
+    directory: &Path,
+    generated: &Generated,
+    target: &Target,
+) -> Result<Vec<PathBuf>, CommandError> {
     let mut texts = Vec::new();
-    for file in files {
+    for file in &generated.files {
         let path = directory.join(&file.path);
         let text = match std::fs::read_to_string(&path) {
             Ok(existing) => merge::text(Some(&existing), &file.content, target),
@@ -69,16 +75,37 @@ fn write(directory: &Path, files: &[File], target: &Target) -> Result<Vec<PathBu
         };
         let text = text
             .map_err(|problem| CommandError::Refused(format!("{}: {problem}", path.display())))?;
-        texts.push((path, text));
+        let is_derived = matches!(file.content, Content::Entries(_));
+        texts.push((
+            path,
+            text,
+            if is_derived {
+                generated.withheld_mode
+            } else {
+                0
+            },
+        ));
     }
-    for (path, text) in &texts {
+    for (path, text, withheld_mode) in &texts {
         let written = std::fs::create_dir_all(path.parent().unwrap_or(directory))
-            .and_then(|()| std::fs::write(path, text));
+            .and_then(|()| save(path, text, *withheld_mode));
         written.map_err(|error| {
             CommandError::Refused(format!("failed to write {}: {error}", path.display()))
         })?;
     }
-    Ok(texts.into_iter().map(|(path, _)| path).collect())
+    Ok(texts.into_iter().map(|(path, ..)| path).collect())
+}
+
+/// Writes a file without the permission bits in `withheld_mode`.
+fn save(path: &Path, text: &str, withheld_mode: u32) -> std::io::Result<()> {
+    let mut options = std::fs::File::options();
+    options.write(true).create(true).truncate(true);
+    let mut file = options.mode(0o666 & !withheld_mode).open(path)?;
+    let mode = file.metadata()?.permissions().mode();
+    if mode & withheld_mode != 0 {
+        file.set_permissions(Permissions::from_mode(mode & !withheld_mode))?;
+    }
+    file.write_all(text.as_bytes())
 }
 
 /// Warns of each upstream that is left out, and fails if nothing remains to be mirrored.
@@ -199,11 +226,7 @@ pub(crate) async fn run(
         .into_inner();
     check_mirrors(&listed)?;
     let ca_pem = match &arguments.ca_file {
-        Some(path) => {
-            trust::pem::read_certificates(path)
-                .map_err(|error| CommandError::Usage(error.to_string()))?;
-            read_text(Some(path))?
-        }
+        Some(path) => read_certificates(Some(path))?,
         None => authority(endpoints).await?,
     };
     let target = Target::parse(arguments.url.as_ref().unwrap_or(&listed.url), ca_pem);
@@ -215,7 +238,7 @@ pub(crate) async fn run(
     let client = arguments.client;
     let generated =
         generate(client, &arguments.to, &target, &listed.mirrors).map_err(CommandError::Refused)?;
-    let paths = write(&arguments.to, &generated.files, &target)?;
+    let paths = write(&arguments.to, &generated, &target)?;
     let (paths, directory) = (
         Vec::from_iter(paths.iter().map(|path| path.display().to_string())),
         arguments.client.directory(),
@@ -246,7 +269,7 @@ pub(crate) async fn run(
     } else if listed.requires_login {
         remark(
             "note",
-            "the generated files contain no login credentials; configure credentials on each \
+            "this command adds no login for the cluster to the files; configure credentials on each \
              machine, or grant `anonymous` the role `pull` on these images",
         );
     }

@@ -6,7 +6,7 @@ use clap::Args;
 use proto::resource::RemoteEndpoint;
 
 use crate::client::CommandError;
-use crate::small_files::read_text;
+use crate::small_files::{read_certificates, read_text};
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Connection")]
@@ -40,7 +40,7 @@ impl Connection {
             url,
             username: self.username.clone().unwrap_or_default(),
             credential_helper: self.credential_helper.clone().unwrap_or_default(),
-            ca_pem: read_text(self.ca_file.as_deref())?,
+            ca_pem: read_certificates(self.ca_file.as_deref())?,
         })
     }
 

@@ -14,7 +14,7 @@ use super::policy;
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
 use crate::plan;
-use crate::small_files::read_text;
+use crate::small_files::{read_certificates, read_text};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -177,7 +177,7 @@ impl Add {
             actions: self.actions,
             repositories: self.repositories,
             headers: self.headers,
-            ca_pem: read_text(self.ca_file.as_deref())?,
+            ca_pem: read_certificates(self.ca_file.as_deref())?,
             max_backlog: self.max_backlog.unwrap_or_default(),
             replace: self.replace,
         })

@@ -30,7 +30,7 @@ cluster:
   existingSecret: ""
 
 auth:
-  # Create the user `admin` and turn authentication on.
+  # Create the user `admin` and turn authentication on. With false, everybody who reaches the registry may push and delete.
   enabled: true
   # A Secret whose key `password` holds the first password of `admin`. Empty: generated at install.
   existingSecret: ""
@@ -38,6 +38,8 @@ auth:
 tls:
   # A kubernetes.io/tls Secret for the registry port, reloaded when it changes. Empty: plain HTTP.
   existingSecret: ""
+  # Render an Ingress, or a Service that is reachable from outside the cluster, even without a certificate.
+  allowPlainHTTP: false
 
 # Any keys of deploy/docs/configuration.md, by section. Keys that the chart sets are refused.
 # The chart moves passwords, access keys and webhooks, given here or in extraEnv, to a Secret.

@@ -15,10 +15,12 @@ use sha2::{Digest as _, Sha256};
 
 use crate::basic::Refusal;
 use crate::cache::{self, ByteCache, Weighed};
+use crate::credentials::Credentials;
 use crate::error::{AccessError, SourceError};
 use crate::login::{Login, Proof};
 use crate::options::AccessOptions;
 use crate::policy::{Permissions, Role};
+use crate::resume::KnownEntry;
 use crate::scope::Scope;
 use crate::session::{Identity, Session};
 use crate::sources::Sources;
@@ -31,6 +33,7 @@ const IDENTITIES_BYTES: usize = 16 << 20;
 const PERMISSIONS_BYTES: usize = 32 << 20;
 const ACCEPTED_MAX: usize = 20_000;
 const REFUSED_MAX: usize = 1000;
+const ENTRIES_MAX: usize = 1000;
 /// The maximum number of passwords that are hashed at once. Each Argon2 hash takes 19 MiB of memory.
 const HASHERS_MAX: usize = 4;
 const LDAP_CONNECTIONS: usize = 16;
@@ -38,29 +41,10 @@ const OWN_CHANGE_INTERVAL: Duration = Duration::from_secs(60);
 const OWN_CHANGES_BURST: u32 = 30;
 const TEAM_CHANGES_BURST: u32 = 1000;
 
-/// The credentials that a client sent with a request.
-pub enum Credentials {
-    /// The request has no credentials.
-    None,
-    /// A user name, with a password, a personal or robot token, or an ID token.
-    Basic {
-        /// The user name. It is ignored if the password is a personal or robot token.
-        user: String,
-        /// The password or token.
-        password: String,
-    },
-    /// A bearer token issued by this cluster or by the external token server.
-    Bearer(String),
-    /// The CN of a verified client certificate.
-    Certificate(String),
-    /// A browser's session token.
-    Session(String),
-}
-
 /// Whether the cluster authenticates and authorizes requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Everybody may do everything.
+    /// Nobody logs in. A client whom a node serves may do everything.
     Open,
     /// This node has a login source, but the cluster has not turned authentication on yet. Nothing is served.
     Pending,
@@ -114,6 +98,8 @@ pub struct Access {
     pub(crate) options: AccessOptions,
     pub(crate) clock: Clock,
     has_sources: bool,
+    /// The generated password of the user `admin`, until that user exists.
+    first_password: Mutex<Option<String>>,
     sources: RwLock<Arc<Sources>>,
     /// Recently authenticated identities, keyed by a salted hash of their credentials.
     identities: ByteCache<[u8; 32], CachedIdentity>,
@@ -124,6 +110,8 @@ pub struct Access {
     /// these credentials, because behind a proxy a legitimate user may share an IP address with an attacker.
     pub(crate) accepted: Cache<[u8; 32], ()>,
     pub(crate) refused: Cache<[u8; 32], Refusal>,
+    /// The LDAP entries that were last read for the users of sessions.
+    pub(crate) entries: Cache<Name, KnownEntry>,
     salt: [u8; 32],
     pub(crate) equal_logins: EqualLogins,
     pub(crate) hashers: Pool,
@@ -158,6 +146,8 @@ impl Access {
             permissions: cache::of_bytes(limit.scale(PERMISSIONS_BYTES) as u64),
             accepted: Cache::new(ACCEPTED_MAX),
             refused: Cache::new(REFUSED_MAX),
+            entries: Cache::new(ENTRIES_MAX),
+            first_password: Mutex::default(),
             salt: rand::random(),
             equal_logins: EqualLogins::default(),
             // Hash passwords on at most half of the cores, so that a flood of logins cannot starve pulls.
@@ -199,7 +189,7 @@ impl Access {
     pub fn mode(&self) -> Result<Mode, AccessError> {
         Ok(if log::read(&*self.log, resource::is_login_required)? {
             Mode::Enforced
-        } else if self.has_sources {
+        } else if self.has_sources || self.first_password.lock().is_some() {
             Mode::Pending
         } else {
             Mode::Open
@@ -220,9 +210,15 @@ impl Access {
         password::check(password)
     }
 
-    /// Returns the initial password of the user `admin`, if one is configured.
+    /// Returns the initial password of the user `admin`, if one is configured or generated.
     pub fn admin_password(&self) -> Option<String> {
-        self.sources().admin_password.clone()
+        let generated = self.first_password.lock().clone();
+        generated.or_else(|| self.sources().admin_password.clone())
+    }
+
+    /// Sets or forgets a generated password, which acts like one in `auth.admin_password_file`.
+    pub fn set_first_password(&self, password: Option<String>) {
+        *self.first_password.lock() = password;
     }
 
     /// Counts a request against the rate limit of its principal. Anonymous requests are limited per client address.
@@ -261,11 +257,7 @@ impl Access {
             }
             Credentials::Bearer(token) => return self.bearer(key, &sources, token),
             Credentials::Session(token) => {
-                // Read the revision before verifying the token. If the signing key is revoked in between, the cache
-                // entry then has an old revision and is checked again.
-                let revision = self.revision()?;
-                let identity = Identity::of(self.verify_session(token)?, None);
-                return self.remember(key, &sources, identity, revision, u64::MAX);
+                return Box::pin(self.resume_session(key, &sources, token)).await;
             }
             Credentials::Certificate(name) if self.options.certificate_login => {
                 let name = Name::account(name).map_err(AccessError::bad)?;
@@ -379,7 +371,7 @@ impl Access {
     /// Checks that `identity` has not expired or been revoked, caches it, and returns its session.
     ///
     /// The caller must read `revision` before any check, so that a concurrent revocation invalidates the cache entry.
-    fn remember(
+    pub(crate) fn remember(
         &self,
         key: [u8; 32],
         sources: &Sources,

@@ -57,7 +57,9 @@ impl Access {
     ) -> Result<Session, AccessError> {
         let (user, password) = without_kind(user, password);
         if let Some(id) = personal::id_of(password) {
-            return self.admit(key, sources, self.personal_token(id, password)?, u64::MAX);
+            let mut login = self.personal_token(id, password)?;
+            let until_ms = self.follow_provider(&mut login)?;
+            return self.admit(key, sources, login, until_ms);
         }
         let name = Name::user(user).map_err(AccessError::bad)?;
         let robot = log::read(&*self.log, |view| {
@@ -127,7 +129,7 @@ impl Access {
 
     /// Returns the LDAP account's groups that have grants. Fails if any of the account's login names is disabled or
     /// locked out.
-    fn directory_groups(&self, account: &Account) -> Result<Vec<Name>, AccessError> {
+    pub(crate) fn directory_groups(&self, account: &Account) -> Result<Vec<Name>, AccessError> {
         for name in &account.names {
             self.require_enabled(&Subject::User(name.clone()))?;
             if log::read(&*self.log, |view| {
@@ -219,8 +221,14 @@ fn verify(
     decoy: Option<String>,
 ) -> Result<Login, AccessError> {
     let (hash, proof) = known.unzip();
+    let in_file = hash.as_deref().filter(|_| proof == Some(Proof::Htpasswd));
+    let fingerprint = in_file.map(password::fingerprint);
     match (password::verify(password, hash.or(decoy).as_deref()), proof) {
-        (true, Some(proof)) => Ok(Login { proof, ..login }),
+        (true, Some(proof)) => Ok(Login {
+            proof,
+            fingerprint,
+            ..login
+        }),
         (false, Some(_)) => Err(AccessError::bad(format!(
             "wrong password for {}",
             login.subject

@@ -48,6 +48,9 @@ struct Claims {
     /// The revision that is used to detect whether the user was removed after logging in. See [`Login::removal`].
     #[serde(default)]
     removal: u64,
+    /// See [`Login::fingerprint`]. Only a session has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fingerprint: Option<String>,
 }
 
 /// A newly issued token, as the token endpoint returns it.
@@ -107,6 +110,7 @@ impl Access {
             iss: issuer.to_owned(),
             jti: login.session_id.clone(),
             removal: login.removal.0,
+            fingerprint: login.session_id.as_ref().and(login.fingerprint.clone()),
             aud: self.cluster_id()?,
             sub: login.subject.to_string(),
             iat: now,
@@ -159,6 +163,8 @@ impl Access {
             proof: claims.proof,
             session_id: claims.jti,
             removal: LogIndex(claims.removal),
+            issued_ms: claims.iat.saturating_mul(1000),
+            fingerprint: claims.fingerprint,
             expires_ms: claims.exp.saturating_mul(1000),
         };
         Ok((login, claims.access))

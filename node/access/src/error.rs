@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use metadata::log::LogError;
 use metadata::view::ViewError;
 use oci::RepositoryName;
 
 use crate::policy::Role;
+use crate::scan_guard::GUARDED;
 use crate::vault::VaultError;
 
 /// An authentication or authorization failure.
@@ -22,7 +24,7 @@ pub enum AccessError {
     #[error("the token's scope does not cover this request")]
     InsufficientScope,
     /// The caller lacks the required role on the repository.
-    #[error("{principal} needs the role {role} on {repository}")]
+    #[error("{principal} needs the role {role} on {repository}{}", if *is_guarded { GUARDED } else { "" })]
     Denied {
         /// The identity of the caller.
         principal: String,
@@ -30,6 +32,8 @@ pub enum AccessError {
         role: Role,
         /// The repository that the caller tried to access.
         repository: RepositoryName,
+        /// True if the caller's grant does not count, because the repository holds the scanner's database.
+        is_guarded: bool,
     },
     /// Too many requests or failed logins.
     #[error("{reason}")]
@@ -52,6 +56,12 @@ impl AccessError {
 
 impl From<ViewError> for AccessError {
     fn from(error: ViewError) -> AccessError {
+        AccessError::Unavailable(error.to_string())
+    }
+}
+
+impl From<LogError> for AccessError {
+    fn from(error: LogError) -> AccessError {
         AccessError::Unavailable(error.to_string())
     }
 }

@@ -1,7 +1,7 @@
 //! The resource kinds that store accounts and permissions in the replicated state.
 
 use bytes::Bytes;
-use metadata::feature_level::{AUDITORS_LEVEL, GUARDS_LEVEL, guards_if};
+use metadata::feature_level::{AUDITORS_LEVEL, CLOSED_LEVEL, GUARDS_LEVEL, guards_if};
 use metadata::resource::{self, Invalid, Kind, Stored};
 use metadata::view::{MetadataView, ViewError};
 use proto::resource as pb;
@@ -61,6 +61,30 @@ metadata::plain_kind! {
     const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
     fn summary(body: &pb::PasswordPolicy) -> String {
         format!("at least {} characters", body.min_length)
+    }
+}
+
+metadata::plain_kind! {
+    /// The repository that holds the database of each node's scanner, keyed by node ID.
+    pub(crate) ScanSources(pb::ScanSource) = "scan-source",
+    const FEATURE_LEVEL: u32 = CLOSED_LEVEL;
+    const IN_BACKUPS: bool = false;
+    fn summary(body: &pb::ScanSource) -> String {
+        body.repository.clone()
+    }
+}
+
+/// What the single sign-on provider last said about each user, keyed by name.
+pub(crate) struct SsoLogins;
+
+impl Kind for SsoLogins {
+    type Body = pb::SsoLogin;
+    const NAME: &'static str = "sso-login";
+    const FEATURE_LEVEL: u32 = CLOSED_LEVEL;
+    const IS_BOOKKEEPING: bool = true;
+
+    fn redact(_: pb::SsoLogin) -> pb::SsoLogin {
+        pb::SsoLogin::default()
     }
 }
 

@@ -50,23 +50,38 @@ impl Ldap {
         if password.is_empty() {
             return Err(AccessError::bad("empty password"));
         }
+        self.find(name, Some(password))
+            .await?
+            .map_err(AccessError::bad)
+    }
+
+    /// Returns the account with this name without checking a password, or `None` if the directory has no such account.
+    pub(crate) async fn look_up(&self, name: &Name) -> Result<Option<Account>, AccessError> {
+        Ok(self.find(name, None).await?.ok())
+    }
+
+    async fn find(&self, name: &Name, password: Option<&str>) -> Result<Outcome, AccessError> {
         // Accept only ASCII names. LDAP servers normalise Unicode, so one account could otherwise log in under several
         // different names.
         if !name.as_str().is_ascii() {
-            return Err(AccessError::bad("LDAP user names must be ASCII"));
+            return Ok(Err("LDAP user names must be ASCII"));
         }
         let failed =
             |reason: String| AccessError::Unavailable(format!("failed to query LDAP: {reason}"));
         match tokio::time::timeout(self.options.timeout, self.connect_and_check(name, password))
             .await
         {
-            Ok(Ok(outcome)) => outcome.map_err(AccessError::bad),
+            Ok(Ok(outcome)) => Ok(outcome),
             Ok(Err(error)) => Err(failed(error.to_string())),
             Err(_) => Err(failed("timed out".to_owned())),
         }
     }
 
-    async fn connect_and_check(&self, name: &Name, password: &str) -> Result<Outcome, LdapError> {
+    async fn connect_and_check(
+        &self,
+        name: &Name,
+        password: Option<&str>,
+    ) -> Result<Outcome, LdapError> {
         let settings = LdapConnSettings::new()
             .set_config(self.tls.clone())
             .set_starttls(self.options.starttls);
@@ -85,7 +100,7 @@ impl Ldap {
         &self,
         ldap: &mut ldap3::Ldap,
         name: &Name,
-        password: &str,
+        password: Option<&str>,
     ) -> Result<Outcome, LdapError> {
         if let Some((dn, password)) = &self.bind {
             ldap.simple_bind(dn, password).await?.success()?;
@@ -110,11 +125,13 @@ impl Ldap {
                 groups.extend(group.names.iter().flat_map(|name| Name::group(name)));
             }
         }
-        let bound = ldap.simple_bind(&user.dn, password).await?;
-        if REFUSED.contains(&bound.rc) {
-            return Ok(Err("LDAP refused the password or the account"));
+        if let Some(password) = password {
+            let bound = ldap.simple_bind(&user.dn, password).await?;
+            if REFUSED.contains(&bound.rc) {
+                return Ok(Err("LDAP refused the password or the account"));
+            }
+            bound.success()?;
         }
-        bound.success()?;
         let names = user
             .names
             .iter()

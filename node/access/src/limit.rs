@@ -49,6 +49,7 @@ impl TokenLimit {
     pub(crate) fn apply(&self, held: &Permissions) -> Permissions {
         let mut limited = Permissions::default();
         limited.subjects.clone_from(&held.subjects);
+        limited.scan_guard.clone_from(&held.scan_guard);
         for rule in held.rules() {
             // Keep grants to anonymous users unchanged, so that a caller with a token can always do at least as much as
             // an anonymous caller.

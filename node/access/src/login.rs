@@ -40,6 +40,10 @@ pub(crate) struct Login {
     /// A user name can be removed, or bound to a single sign-on account. This field is the revision of the latest such
     /// change that was known when the user logged in. If the name is removed or bound later, the login is revoked.
     pub(crate) removal: LogIndex,
+    /// When the bearer or session token was issued, in Unix milliseconds. It is 0 for other credentials.
+    pub(crate) issued_ms: u64,
+    /// The fingerprint of the hash that the htpasswd file had for this user at the login.
+    pub(crate) fingerprint: Option<String>,
 }
 
 impl Login {
@@ -51,6 +55,8 @@ impl Login {
             expires_ms: u64::MAX,
             session_id: None,
             removal: resource::ABSENT,
+            issued_ms: 0,
+            fingerprint: None,
         }
     }
 

@@ -11,7 +11,7 @@ use oci::glob_matches;
 use parking_lot::Mutex;
 use proto::resource::{Claim, OidcTrust};
 use quick_cache::sync::Cache;
-use reqwest::{Client, RequestBuilder, Url};
+use reqwest::{Client, RequestBuilder, StatusCode, Url};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -191,7 +191,9 @@ impl Oidc {
                 metadata["issuer"]
             ));
         }
-        let keys = body(client.get(endpoint(&metadata, "jwks_uri")?)).await?;
+        let keys = Reply::to(client.get(endpoint(&metadata, "jwks_uri")?))
+            .await?
+            .into_body()?;
         Ok(Discovered {
             keys: jwt::key_set(&keys)?,
             metadata,
@@ -208,37 +210,64 @@ pub(crate) fn endpoint(metadata: &Value, name: &str) -> Result<Url, String> {
 }
 
 pub(crate) async fn json(request: RequestBuilder) -> Result<Value, String> {
-    Limits::SMALL
-        .json(&body(request).await?)
-        .map_err(|error| match error {
-            InputError::Json(_) => "the issuer's response is not JSON".to_owned(),
-            error => format!("failed to parse the OIDC issuer's response: {error}"),
-        })
+    Reply::to(request).await?.json()
 }
 
-async fn body(request: RequestBuilder) -> Result<Vec<u8>, String> {
-    let mut response = request.send().await.map_err(described)?;
-    let (url, status, mut body) = (response.url().clone(), response.status(), Vec::new());
-    while let Some(chunk) = response.chunk().await.map_err(described)? {
-        body.extend_from_slice(&chunk);
-        if body.len() > RESPONSE_MAX_BYTES {
-            return Err(format!(
-                "the response from {url} is larger than {RESPONSE_MAX_BYTES} bytes"
-            ));
+/// An issuer's response.
+pub(crate) struct Reply {
+    url: Url,
+    status: StatusCode,
+    body: Vec<u8>,
+}
+
+impl Reply {
+    pub(crate) async fn to(request: RequestBuilder) -> Result<Reply, String> {
+        let mut response = request.send().await.map_err(described)?;
+        let (url, status, mut body) = (response.url().clone(), response.status(), Vec::new());
+        while let Some(chunk) = response.chunk().await.map_err(described)? {
+            body.extend_from_slice(&chunk);
+            if body.len() > RESPONSE_MAX_BYTES {
+                return Err(format!(
+                    "the response from {url} is larger than {RESPONSE_MAX_BYTES} bytes"
+                ));
+            }
         }
+        Ok(Reply { url, status, body })
     }
-    if status.is_success() {
-        return Ok(body);
+
+    /// Returns the cause of an OAuth error response, such as `invalid_client`.
+    fn error_code(&self) -> Option<Value> {
+        let mut reply = Limits::SMALL.json::<Value>(&self.body).ok()?;
+        Some(reply.get_mut("error")?.take())
     }
-    // An OAuth error response gives the cause, such as `invalid_client`, in its `error` field.
-    let cause = Limits::SMALL
-        .json::<Value>(&body)
-        .ok()
-        .and_then(|mut reply| Some(format!(" ({})", reply.get_mut("error")?)));
-    Err(format!(
-        "{url} responded with {status}{}",
-        cause.unwrap_or_default()
-    ))
+
+    /// Returns true if the issuer says that a refresh token has expired or was revoked (RFC 6749, section 5.2).
+    pub(crate) fn is_invalid_grant(&self) -> bool {
+        self.status.is_client_error()
+            && self
+                .error_code()
+                .is_some_and(|code| code == "invalid_grant")
+    }
+
+    fn into_body(self) -> Result<Vec<u8>, String> {
+        if self.status.is_success() {
+            return Ok(self.body);
+        }
+        let cause = String::from_iter(self.error_code().map(|code| format!(" ({code})")));
+        Err(format!(
+            "{} responded with {}{cause}",
+            self.url, self.status
+        ))
+    }
+
+    pub(crate) fn json(self) -> Result<Value, String> {
+        Limits::SMALL
+            .json(&self.into_body()?)
+            .map_err(|error| match error {
+                InputError::Json(_) => "the issuer's response is not JSON".to_owned(),
+                error => format!("failed to parse the OIDC issuer's response: {error}"),
+            })
+    }
 }
 
 fn described(error: reqwest::Error) -> String {

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use oci::RepositoryName;
+
 use crate::policy::Role;
 
 /// The settings for a node's login sources, token lifetimes and request rate limit.
@@ -31,6 +33,8 @@ pub struct AccessOptions {
     pub sso: Option<SsoOptions>,
     /// An external token server whose bearer tokens are accepted.
     pub token_server: Option<TokenServerOptions>,
+    /// The repository from which this node's scanner reads its database.
+    pub scan_database: Option<RepositoryName>,
 }
 
 impl Default for AccessOptions {
@@ -47,6 +51,7 @@ impl Default for AccessOptions {
             ldap: None,
             sso: None,
             token_server: None,
+            scan_database: None,
         }
     }
 }
@@ -169,10 +174,11 @@ pub struct SsoOptions {
     pub scopes: Vec<String>,
     /// The name of the claim that contains the user's name.
     pub user_claim: String,
+    /// True if the operator has chosen `user_claim`, and so vouches that users cannot edit that claim.
+    pub is_user_claim_chosen: bool,
     /// The claim that lists the user's groups.
     pub groups_claim: String,
-    /// The maximum lifetime of personal tokens created by single sign-on users. It is limited because the provider does
-    /// not notify the registry when it removes a user.
+    /// The maximum lifetime of personal tokens created by single sign-on users.
     pub token_max_lifetime: Duration,
 }
 

@@ -7,7 +7,10 @@ use argon2::Argon2;
 use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _};
 use metadata::resource::Invalid;
+use sha2::{Digest as _, Sha256};
 
+/// The minimum number of characters in a new password, unless a password policy sets another.
+pub const MIN_LENGTH: u32 = 8;
 pub(crate) const MAX_BYTES: usize = 1024;
 /// The highest bcrypt cost that `htpasswd -C` accepts. At this cost, each login takes seconds.
 const BCRYPT_MAX_COST: u32 = 17;
@@ -34,6 +37,11 @@ pub(crate) fn verify(password: &str, stored: Option<&str>) -> bool {
         })
     };
     matches && stored.is_some()
+}
+
+/// Returns a short text that changes with `hash`. It does not help to guess the password, because it hides the salt.
+pub(crate) fn fingerprint(hash: &str) -> String {
+    hex::encode(&Sha256::digest(hash)[..8])
 }
 
 /// Returns the cost of a bcrypt hash, or `None` if the hash is not bcrypt or its cost is out of range.

@@ -5,23 +5,29 @@ use metadata::{log, resource};
 
 use crate::kinds::Tokens;
 use crate::login::{Login, Proof};
+use crate::scan_guard::ScanGuard;
 use crate::{Access, AccessError, Permissions, Rule, TokenLimit};
 
 impl Access {
     pub(crate) fn load_permissions(&self, login: &Login) -> Result<Permissions, AccessError> {
         let mut permissions = log::read(&*self.log, |view| {
-            Permissions::load(view, &login.subject, &login.groups)
+            // The node's own setting applies even before it is recorded.
+            let mut guard = ScanGuard::load(view)?;
+            let own = self.options.scan_database.as_ref();
+            guard.repositories.extend(own.map(ToString::to_string));
+            Permissions::load_with(view, (&login.subject, &login.groups), guard)
         })?;
         let role = self
             .options
             .htpasswd_role
             .filter(|_| login.proof == Proof::Htpasswd);
         if let Some((role, repositories)) = role.zip(RepositoryPattern::parse("*")) {
-            permissions.add(Rule {
+            let rule = Rule {
                 subject: login.subject.clone(),
                 role,
                 repositories,
-            });
+            };
+            permissions.grant(rule, false);
         }
         if let Some(id) = login.token_id() {
             let token = log::read(&*self.log, |view| resource::get::<Tokens>(view, id))?;

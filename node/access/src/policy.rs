@@ -12,6 +12,7 @@ use oci::RepositoryName;
 use proto::resource as pb;
 
 use crate::kinds::{Grants, Memberships};
+use crate::scan_guard::ScanGuard;
 use crate::subject::{Name, Subject};
 
 /// The role that may read the audit log, and the cluster's health and settings. It is not a variant of [`Role`],
@@ -149,6 +150,7 @@ pub struct Permissions {
     /// All subjects whose grants apply: the caller, their groups, `anonymous` and, after a login, `authenticated`.
     pub(crate) subjects: BTreeSet<Subject>,
     is_auditor: bool,
+    pub(crate) scan_guard: ScanGuard,
 }
 
 impl Permissions {
@@ -159,6 +161,25 @@ impl Permissions {
         subject: &Subject,
         more_groups: &[Name],
     ) -> Result<Permissions, ViewError> {
+        Permissions::load_with(view, (subject, more_groups), ScanGuard::load(view)?)
+    }
+
+    /// Loads the patterns that belong to somebody: those on which any subject may push, other than `*`.
+    pub fn of_pushers(view: &dyn MetadataView) -> Result<Permissions, ViewError> {
+        let rules = resource::select::<Grants, _>(view, None, usize::MAX, |grant| {
+            let rule = Rule::of(&grant.body).ok()?;
+            (rule.role >= Role::Create && !rule.repositories.matches_all()).then_some(rule)
+        })?;
+        let mut permissions = Permissions::default();
+        rules.into_iter().for_each(|rule| permissions.add(rule));
+        Ok(permissions)
+    }
+
+    pub(crate) fn load_with(
+        view: &dyn MetadataView,
+        (subject, more_groups): (&Subject, &[Name]),
+        scan_guard: ScanGuard,
+    ) -> Result<Permissions, ViewError> {
         let mut subjects = BTreeSet::from([Subject::Anonymous, subject.clone()]);
         if *subject != Subject::Anonymous {
             subjects.insert(Subject::Authenticated);
@@ -168,13 +189,16 @@ impl Permissions {
             .iter()
             .flat_map(|stored| Name::group(&stored.body.group));
         subjects.extend(groups.chain(more_groups.to_vec()).map(Subject::Group));
-        let mut permissions = Permissions::default();
+        let mut permissions = Permissions {
+            scan_guard,
+            ..Permissions::default()
+        };
         for subject in &subjects {
             for stored in Grants::of(view, subject)? {
                 permissions.is_auditor |= stored.body.role == AUDITOR;
                 // Skip a grant that cannot be parsed, such as one with a role that a newer version introduced.
                 if let Ok(rule) = Rule::of(&stored.body) {
-                    permissions.add(rule);
+                    permissions.grant(rule, stored.body.by_owner);
                 }
             }
         }
@@ -182,6 +206,14 @@ impl Permissions {
             subjects,
             ..permissions
         })
+    }
+
+    /// Adds a grant that an administrator or an owner has made.
+    pub(crate) fn grant(&mut self, rule: Rule, by_owner: bool) {
+        if !by_owner {
+            self.scan_guard.note(&rule);
+        }
+        self.add(rule);
     }
 
     pub(crate) fn add(&mut self, rule: Rule) {
@@ -219,7 +251,8 @@ impl Permissions {
 
     /// Returns the caller's highest role on `repository`.
     pub fn role(&self, repository: &RepositoryName) -> Option<Role> {
-        self.best(repository).map(|rule| rule.role)
+        let best = self.best(repository)?;
+        Some(best.role.min(self.scan_guard.ceiling(repository)))
     }
 
     /// Returns the highest role that the caller was granted on all repositories (`*`).

@@ -133,6 +133,9 @@ impl Session {
                 principal: format!("{whose}{}", self.principal()),
                 role,
                 repository: repository.clone(),
+                is_guarded: (self.permissions.as_ref()).is_some_and(|held| {
+                    held.best(repository).is_some_and(|rule| rule.role >= role)
+                }),
             });
         }
         self.require_scope(|scope| scope.covers(repository, role))

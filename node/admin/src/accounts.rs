@@ -1,7 +1,7 @@
 //! Local users, robots and their tokens.
 
 use access::htpasswd::Htpasswd;
-use access::kinds::{Locks, PasswordPolicy, Robots, Tokens, Users};
+use access::kinds::{Locks, PasswordPolicy, Robots, SsoIdentities, Tokens, Users};
 use access::{Access, Name, Subject};
 use metadata::command::Command;
 use metadata::resource::{self, ABSENT, Invalid, Kind, SINGLETON, Stored};
@@ -62,7 +62,7 @@ impl Admin {
         let password_hash = self.access.hash_password(password).await?;
         self.change_unchecked(principal, |view| {
             let least = resource::get::<PasswordPolicy>(view, SINGLETON)?
-                .map_or(0, |policy| policy.body.min_length);
+                .map_or(access::PASSWORD_MIN_LENGTH, |policy| policy.body.min_length);
             // The initial admin password from the configuration is exempt from the minimum length. Rejecting that
             // password would keep the node from serving requests.
             if length < least as usize && !matches!(principal, Principal::Cluster) {
@@ -117,6 +117,33 @@ impl Admin {
                 }
             }
             Ok(plan)
+        })
+        .await
+    }
+
+    /// Gives a user name to the account at the single sign-on provider whose `sub` claim is `subject`.
+    #[crate::boxed]
+    pub async fn bind_user(
+        &self,
+        principal: &Principal,
+        name: &str,
+        subject: String,
+    ) -> Result<Change> {
+        let (user, identity) = (Name::user(name)?, self.access.sso_identity(subject)?);
+        self.change(principal, |view| {
+            if Subject::User(user.clone()).created(view)?.is_some() || self.access.is_in_htpasswd(&user) {
+                return Err(AdminError::Precondition(format!(
+                    "user:{user} is a local or htpasswd user, who cannot use single sign-on"
+                )));
+            }
+            match resource::get::<SsoIdentities>(view, user.as_str())? {
+                None => Ok(vec![resource::put::<SsoIdentities>(user.as_str(), identity, Some(ABSENT))?].into()),
+                Some(bound) if bound.body == identity => Ok(Proposal::default()),
+                Some(_) => Err(AdminError::Precondition(format!(
+                    "user:{user} belongs to another account at the provider; run `clusterctl user unbind {}` first",
+                    user.quoted()
+                ))),
+            }
         })
         .await
     }

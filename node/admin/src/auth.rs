@@ -250,7 +250,12 @@ impl Admin {
             rule.role,
             rule.repositories.as_str()
         );
-        if rule.role >= needed && (needed != Role::Owner || rule.owns()) {
+        if rule.role >= needed && permissions.role(repository) < Some(needed) {
+            decide(
+                false,
+                format!("{held}, but needs the role {needed}{}", access::GUARDED),
+            )
+        } else if rule.role >= needed && (needed != Role::Owner || rule.owns()) {
             decide(true, held)
         } else {
             decide(
@@ -279,6 +284,10 @@ impl Admin {
 
     async fn maintain_once(&self) -> Result<Option<Mode>> {
         let mode = self.access.mode().ok();
+        if mode == Some(Mode::Enforced) {
+            // A generated password must not undo a later `auth disable`.
+            self.access.set_first_password(None);
+        }
         let outcome = if mode == Some(Mode::Pending) && self.log.has_quorum() {
             self.bootstrap().await.map(|change| {
                 change
@@ -291,7 +300,8 @@ impl Admin {
         } else {
             Ok(())
         };
-        match outcome {
+        let recorded = self.access.record_scan_database().await;
+        match outcome.and(recorded.map_err(Into::into)) {
             // Elections and conflicting writes are temporary, so they do not count as failures of the job.
             Ok(()) | Err(AdminError::Unavailable(_) | AdminError::Conflict) => Ok(mode),
             Err(error) => Err(error),
@@ -308,14 +318,47 @@ impl Admin {
         if let Some(password) = self.access.admin_password()
             && !self.auth_status(cluster).await?.is_enabled
         {
-            match self.add_user(cluster, "admin", password).await {
-                Ok(_) | Err(AdminError::Exists(_)) => {}
-                Err(error) => return Err(error),
-            }
-            self.add_grants(cluster, "user:admin", "admin", &["*".to_owned()])
-                .await?;
+            self.add_first_admin(cluster, password).await?;
         }
         self.enable_auth(cluster).await
+    }
+
+    /// Makes the user `admin` an administrator. Returns false if the user existed, in which case the password stays.
+    async fn add_first_admin(&self, principal: &Principal, password: String) -> Result<bool> {
+        let is_new = match self.add_user(principal, "admin", password).await {
+            Ok(_) => true,
+            Err(AdminError::Exists(_)) => false,
+            Err(error) => return Err(error),
+        };
+        self.add_grants(principal, "user:admin", "admin", &["*".to_owned()])
+            .await?;
+        Ok(is_new)
+    }
+
+    /// Makes the user `admin` an administrator, and enables authentication. Returns false if the user existed, in which
+    /// case the password stays.
+    #[crate::boxed]
+    pub async fn secure(&self, principal: &Principal, password: String) -> Result<bool> {
+        let is_new = self.add_first_admin(principal, password).await?;
+        self.enable_auth(principal).await.map(|_| is_new)
+    }
+
+    /// Runs the background job that asks the single sign-on provider whether its users still exist.
+    pub(crate) async fn renew_sign_ons(self) {
+        let interval = self.access.options().token_lifetime;
+        let job = Job::new(
+            &self.work,
+            "sign-on-renewal",
+            "confirm users at the single sign-on provider",
+            interval,
+        );
+        let mut job = job
+            .on_leader(metadata::log::leading(&self.log))
+            .steady()
+            .advisory(true);
+        loop {
+            job.run(self.access.renew_sign_ons()).await;
+        }
     }
 
     async fn maintain_secrets(&self, mode: Option<Mode>) -> Result<()> {

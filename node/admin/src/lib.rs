@@ -157,6 +157,9 @@ impl Admin {
         admin
             .work
             .background("record token uses", admin.clone().record_token_uses());
+        if admin.access.options().sso.is_some() {
+            (admin.work).background("renew sign-ons", admin.clone().renew_sign_ons());
+        }
         admin
     }
 

@@ -2,7 +2,8 @@
 
 use access::{Person, Role, Session};
 use metadata::pattern::RepositoryPattern;
-use oci::RepositoryName;
+use metadata::view::MetadataView;
+use oci::{RepositoryName, Tag};
 
 use crate::{AdminError, Result};
 
@@ -70,6 +71,25 @@ impl Principal {
         Ok(self
             .session()
             .map_or(Ok(()), |session| session.require(repository, role))?)
+    }
+
+    /// Returns an error unless the principal may point an existing tag elsewhere. Under an immutability rule, moving a
+    /// tag that holds signatures counts as deleting them.
+    pub(crate) fn require_move(
+        &self,
+        view: &dyn MetadataView,
+        name: &RepositoryName,
+        tag: &Tag,
+    ) -> Result<()> {
+        let is_guarded = metadata::policy::guards_attachments(view, name, tag)?;
+        self.require(
+            name,
+            if is_guarded {
+                Role::Maintain
+            } else {
+                Role::Push
+            },
+        )
     }
 
     /// Returns an error unless the principal has `role` on at least one repository. Used as an early check, before a

@@ -340,6 +340,10 @@ impl Governance {
                     warnings: Vec::new(),
                 };
                 let (release, revision) = plan(&mut draft)?;
+                for (name, tags) in &draft.tags {
+                    let mut moved = tags.values().filter(|one| one.exists);
+                    moved.try_for_each(|one| principal.require_move(view, name, &one.tag))?;
+                }
                 planner.warn(std::mem::take(&mut draft.warnings));
                 let record = revision.map(|revision| {
                     let key = records::key(name, &release);

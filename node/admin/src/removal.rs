@@ -196,8 +196,7 @@ pub(crate) fn unbinding(view: &dyn MetadataView, binding: DeleteResource) -> Res
     }))
 }
 
-/// Returns a warning for each scan or signature rule that exempts the account. The exemptions are not removed, because
-/// a rule without exemptions falls back to trusting the `User-Agent` header.
+/// Returns a warning for each scan or signature rule that exempts the account.
 fn exemptions(
     view: &dyn MetadataView,
     authority: &Authority,

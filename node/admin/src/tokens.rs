@@ -24,6 +24,8 @@ const USES_INTERVAL: Duration = Duration::from_secs(5);
 const USE_PRECISION_MS: u64 = 600_000;
 const USES_AT_ONCE: usize = 1000;
 const LIFETIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
+const NO_REFRESH_TOKEN: &str = "the token expires in a day, because the single sign-on provider issued no refresh \
+    token; an administrator can add offline_access to oidc.scopes";
 
 /// A newly created token. This is the only time that its secret is available.
 pub struct CreatedToken {
@@ -297,7 +299,7 @@ impl Admin {
     pub(crate) async fn issue(
         &self,
         principal: &Principal,
-        request: CreateTokenRequest,
+        mut request: CreateTokenRequest,
         is_login: bool,
     ) -> Result<CreateTokenReply> {
         require_any(principal)?;
@@ -308,8 +310,14 @@ impl Admin {
         let oidc_groups = person.and_then(|person| person.oidc_groups);
         let lifetime =
             (request.lifetime_ms > 0).then(|| Duration::from_millis(request.lifetime_ms));
-        if oidc_groups.is_some() {
+        let mut warnings = Vec::new();
+        if let Some(person) = person.filter(|person| person.oidc_groups.is_some()) {
             self.check_oidc_lifetime(lifetime)?;
+            let longest = self.access.sso_token_lifetime(person.name)?;
+            if lifetime > Some(longest) {
+                request.lifetime_ms = longest.as_secs() * 1000;
+                warnings.push(NO_REFRESH_TOKEN.to_owned());
+            }
         }
         check_lifetime(lifetime)?;
         let (new, issued_unix_ms) = (personal::generate(), self.now_ms());
@@ -318,7 +326,7 @@ impl Admin {
             token: new.token,
             expires_unix_ms: lifetime.map_or(0, |_| issued_unix_ms + request.lifetime_ms),
             is_limited: !request.role.is_empty() || !request.repositories.is_empty(),
-            warnings: Vec::new(),
+            warnings,
         };
         self.change_unchecked(principal, |view| {
             let (manager, name) = (Manager::of(view, principal)?, owner.to_string());
@@ -332,7 +340,12 @@ impl Admin {
             let created = owner.created(view)?.or(oidc_groups.map(|_| ABSENT));
             let created = created
                 .ok_or_else(|| AdminError::NotFound(format!("the local account {owner}")))?;
-            reply.warnings = idle_patterns(view, &owner, oidc_groups, &request.repositories)?;
+            (reply.warnings).extend(idle_patterns(
+                view,
+                &owner,
+                oidc_groups,
+                &request.repositories,
+            )?);
             let token = AccessToken {
                 owner: owner.to_string(),
                 owner_created: created.0,

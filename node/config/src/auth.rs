@@ -154,6 +154,8 @@ pub(super) fn check(raw: &RawConfig) -> Result<AccessOptions, ConfigError> {
         sso: super::web::sso(raw)?,
         session_lifetime: Duration::from_millis(raw.ui.session_lifetime_ms),
         token_server: token_server(&raw.token_server)?,
+        scan_database: (raw.scan.database.split_once(':'))
+            .and_then(|(name, _)| oci::RepositoryName::parse(name).ok()),
     };
     if options.token_server.is_some() && auth.challenge == Challenge::Basic {
         return invalid(

@@ -113,6 +113,8 @@ impl TryFrom<RawConfig> for Config {
             grpc_advertise,
             is_secluded: false,
             given_keys: std::collections::BTreeSet::new(),
+            is_in_image: false,
+            warnings: Vec::new(),
         })
     }
 }

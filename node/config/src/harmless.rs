@@ -24,6 +24,7 @@ const HARMLESS: &[&str] = &[
     "grpc.listen",
     "http.advertise",
     "http.listen",
+    "http.open",
     "http.trusted_proxies",
     "kubernetes.node_name",
     "kubernetes.stateful_set",

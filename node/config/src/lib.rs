@@ -11,6 +11,7 @@ mod check;
 mod distribution;
 mod edge;
 mod enroll;
+mod exposure;
 mod gc;
 pub mod harmless;
 mod heal;
@@ -38,6 +39,7 @@ pub use auth::{AuthSection, Challenge, LdapSection, TokenServerSection};
 pub use check::ConfigError;
 pub use edge::EdgeSection;
 pub use enroll::KubernetesSection;
+pub use exposure::Open;
 pub use gc::{GcSection, Untagged};
 pub use heal::{RepairSection, ScrubSection};
 pub use limits::LimitsSection;
@@ -86,6 +88,10 @@ pub struct Config {
     pub is_secluded: bool,
     /// The keys that a file, a variable or a flag has set, as `section.key`.
     pub given_keys: std::collections::BTreeSet<String>,
+    /// True if the node runs in one of Argosy's container images.
+    pub is_in_image: bool,
+    /// The warnings about exposed secrets. Each continues a sentence that begins with the node's name.
+    pub warnings: Vec<String>,
 }
 
 impl Config {

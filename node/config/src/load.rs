@@ -103,6 +103,7 @@ pub fn load_with_distribution(
     }
     let mut translation = distribution::translate(yaml_file, &others)?;
     let warnings = warnings.chain(std::mem::take(&mut translation.warnings));
+    let is_in_image = translation.is_in_image;
     underlay(&mut table, &mut sources, translation)?;
     let given = Secret(table.to_string());
     let raw =
@@ -121,15 +122,29 @@ pub fn load_with_distribution(
              setting",
         );
     }
+    let config = complete(Config::try_from(raw)?, &sources, is_in_image)?;
+    let exposed = config.warnings.iter();
+    let exposed = exposed.map(|text| format!("this node {text}"));
     Ok(Loaded {
-        config: Config {
-            given_keys: sources.keys().cloned().collect(),
-            ..Config::try_from(raw)?
-        },
+        warnings: warnings.chain(exposed).collect(),
+        config,
         sources,
-        warnings: warnings.collect(),
         given,
     })
+}
+
+/// Adds what depends on where the values came from, and checks the result.
+fn complete(
+    mut config: Config,
+    sources: &BTreeMap<String, Source>,
+    is_in_image: bool,
+) -> Result<Config, ConfigError> {
+    (config.given_keys, config.is_in_image) = (sources.keys().cloned().collect(), is_in_image);
+    if let Some(sso) = &mut config.access.sso {
+        sso.is_user_claim_chosen = sources.contains_key("oidc.user_claim");
+    }
+    config.warnings = config.check_exposure(sources)?;
+    Ok(config)
 }
 
 /// Adds the translated settings that Argosy's own layers leave open. What its image presets counts as open.

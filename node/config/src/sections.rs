@@ -148,6 +148,8 @@ pub struct HttpSection {
     /// Origins whose pages may call `/v2/` and `/api/`, or `*`.
     #[serde(deserialize_with = "values::list")]
     pub cors_origins: Vec<String>,
+    /// The clients that the node serves while authentication is off.
+    pub open: super::Open,
 }
 
 impl Default for HttpSection {
@@ -161,6 +163,7 @@ impl Default for HttpSection {
             trusted_proxies: Vec::new(),
             proxy_protocol: false,
             cors_origins: Vec::new(),
+            open: super::Open::No,
         }
     }
 }

@@ -302,6 +302,16 @@ fn the_example_shows_every_key_with_its_default() {
             "{key}"
         );
     }
+    // Setting one of these keys is a decision about security, which a copy of the example must not make.
+    let example = load(Some(&path), [], &[]).unwrap().config;
+    for (key, shown, default) in [
+        ("http.open", "# open = false", "open = false"),
+        ("ldap.starttls", "# starttls = true", "starttls = false"),
+        ("oidc.user_claim", "# user_claim", "user_claim"),
+    ] {
+        assert!(!example.is_set(key), "{key}");
+        text = text.replace(shown, default);
+    }
     let example: toml::Table = toml::from_str(&text).expect("the example parses");
     let defaults = toml::Table::try_from(RawConfig::default()).expect("defaults serialise");
     assert_eq!(example, defaults);

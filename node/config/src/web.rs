@@ -130,6 +130,7 @@ pub(super) fn sso(raw: &RawConfig) -> Result<Option<SsoOptions>, ConfigError> {
         client_secret_file: values::file(&section.client_secret_file),
         scopes: section.scopes.clone(),
         user_claim: section.user_claim.clone(),
+        is_user_claim_chosen: false,
         groups_claim: section.groups_claim.clone(),
         token_max_lifetime: Duration::from_millis(section.token_max_lifetime_ms),
     }))

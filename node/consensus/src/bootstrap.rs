@@ -46,13 +46,13 @@ impl RaftNode {
     /// Takes part in the cluster: lets Raft answer, forms a new cluster where that is this node's turn, and
     /// starts this node's duties. [`crate::service`] must be mounted before, because members that start
     /// together ask each other. With an empty disk it waits for a majority of the members where there is a cluster,
-    /// and for all of them where there is none yet.
+    /// and for all of them where there is none yet. Returns true if this node has formed a new cluster.
     ///
     /// # Errors
     /// [`StartError::DiskReplaced`]: the disk of this node is not the one the cluster knows.
     /// [`StartError::DiskWentBack`]: it is an older state of that one.
     /// [`StartError::MembersDiffer`]: the disk is empty, and another member is configured with other members.
-    pub async fn join(self: &Arc<Self>) -> Result<(), StartError> {
+    pub async fn join(self: &Arc<Self>) -> Result<bool, StartError> {
         let registered = facts::registered(&*self.state, self.options.node)?;
         let is_another = registered.is_some_and(|record| record.disk_id != self.options.disk_id);
         if is_another || self.log.went_back()? {
@@ -61,6 +61,7 @@ impl RaftNode {
         if let Some(cluster) = facts::cluster(&*self.state)? {
             self.cluster.peers.set_cluster(&cluster.cluster_id);
         }
+        let mut has_formed = false;
         if self.is_empty()? {
             let bootstraps = self.options.formation == Formation::Static;
             self.bootstraps.store(bootstraps, Ordering::Release);
@@ -70,11 +71,12 @@ impl RaftNode {
             };
             if step == Step::Form {
                 self.form().await?;
+                has_formed = true;
             }
         }
         self.set_joined();
         self.start_duties();
-        Ok(())
+        Ok(has_formed)
     }
 
     /// Whether this disk has never taken part: no log, no vote, no state.

@@ -1,16 +1,13 @@
 //! Authorizes every request under `/v2/` with the `access` crate, and turns failures into `WWW-Authenticate`
 //! challenges.
 
-use std::sync::Arc;
-
-use access::{Access, AccessError, Credentials, Mode, Role, Scope, Session};
+use access::{Access, AccessError, Credentials, Role, Scope, Session};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use config::{AccessLog, Challenge};
+use config::Challenge;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, USER_AGENT, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{Method, StatusCode};
-use ipnet::IpNet;
 use oci::{RepositoryName, Route};
 use registry::{Freshness, Permit, RegistryError};
 use responses::HttpError;
@@ -18,22 +15,10 @@ use responses::HttpError;
 use super::location::Locations;
 use super::peer::Peer;
 use super::request::{Head, has_role};
-use super::{Front, challenge, headers, token};
+use super::{Front, Gate, challenge, headers, token};
 
 /// The value of the `service` parameter in a Bearer challenge, when this registry issues the tokens itself.
 const SERVICE: &str = "argosy";
-
-/// The authenticator and access control settings of the HTTP server.
-pub struct Gate {
-    /// The authenticator that checks credentials and permissions.
-    pub access: Arc<Access>,
-    /// How clients are asked to log in.
-    pub challenge: Challenge,
-    /// The networks of the proxies whose `X-Forwarded-For` header is trusted.
-    pub trusted_proxies: Vec<IpNet>,
-    /// Which requests are logged.
-    pub access_log: AccessLog,
-}
 
 /// The permission that a route requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -154,14 +139,20 @@ impl Front {
         let Some(gate) = &self.gate else {
             return Ok(());
         };
-        // A client can ask for a stale read with the `Argosy-Read` header. Even then, this node must have synced with
-        // the leader at least once since startup, because authentication may have been enabled while the node was down.
-        if head.caller.wish.is_some() && gate.is_open()? {
+        let mut is_open = gate.is_open_to(&head.parts);
+        // Authentication may have been enabled while this node was down, or before it joined. The node must therefore
+        // have synced with the leader once before it turns a client away, or grants a stale read (`Argosy-Read`).
+        let is_doubtful = match &is_open {
+            Ok(is_open) => *is_open && head.caller.wish.is_some(),
+            Err(refusal) => refusal.status() == StatusCode::FORBIDDEN,
+        };
+        if is_doubtful {
             self.registry
                 .refresh(&head.caller, Freshness::SinceStart)
                 .await?;
+            is_open = gate.is_open_to(&head.parts);
         }
-        if gate.is_open()? {
+        if is_open? {
             return Ok(());
         }
         let refuse = |error| self.refusal(error, &head.parts, need);
@@ -260,14 +251,16 @@ impl Front {
                 .recheck(&credentials(&head.parts, &gate.access)?, session)?;
             need.check(&session).map(|()| session)
         };
-        let may_push = |session: Session| session.require(repository, Role::Push).is_ok();
-        if !current().is_ok_and(may_push) {
+        let may_push = |session: &Session| session.require(repository, Role::Push).is_ok();
+        if !current().as_ref().is_ok_and(may_push) {
             self.registry
                 .refresh(&head.caller, Freshness::Current)
                 .await?;
         }
-        let may_push =
-            may_push(current().map_err(|error| self.refusal(error, &head.parts, &need))?);
+        let session = current().map_err(|error| self.refusal(error, &head.parts, &need))?;
+        // Signing tools request no token for deletes, so the token's scope is ignored.
+        head.caller.may_delete = session.is_granted(repository, Role::Maintain);
+        let may_push = may_push(&session);
         let role = if may_push { Role::Push } else { Role::Create };
         self.permit(head, vec![(Some(repository.clone()), role)])?;
         Ok(may_push)
@@ -314,7 +307,9 @@ impl Front {
         // A successful write needs no second check, because it was committed before authentication was enabled.
         let is_undecided = has_failed || matches!(head.parts.method, Method::GET | Method::HEAD);
         match &self.gate {
-            Some(gate) if head.session.is_none() && is_undecided && !gate.is_open()? => {
+            Some(gate)
+                if head.session.is_none() && is_undecided && !gate.is_open_to(&head.parts)? =>
+            {
                 // If the request has credentials, ask the client to retry: they were never checked and may be valid.
                 // This can happen on a node that has just joined.
                 let error = match credentials(&head.parts, &gate.access) {
@@ -327,26 +322,6 @@ impl Front {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Returns true if the caller may see the names of all repositories.
-    pub(super) async fn may_see_everything(&self, parts: &Parts) -> bool {
-        let Some(gate) = self
-            .gate
-            .as_ref()
-            .filter(|gate| !gate.is_open().unwrap_or(false))
-        else {
-            return true;
-        };
-        let Ok(credentials) = credentials(parts, &gate.access) else {
-            return false;
-        };
-        let session = gate
-            .access
-            .authenticate(&credentials, Peer::client(parts, &gate.trusted_proxies));
-        session
-            .await
-            .is_ok_and(|session| session.has_global(Role::Pull))
     }
 
     pub(super) fn refusal(&self, error: AccessError, parts: &Parts, need: &Need) -> HttpError {
@@ -396,30 +371,6 @@ impl Front {
     }
 }
 
-impl Gate {
-    /// Returns true if authentication is disabled. Returns an error if this node has a login source but the cluster has
-    /// not enabled authentication yet.
-    pub(super) fn is_open(&self) -> Result<bool, HttpError> {
-        match self.access.mode()? {
-            Mode::Open => Ok(true),
-            Mode::Enforced => Ok(false),
-            Mode::Pending => Err(AccessError::Unavailable(PENDING.to_owned()).into()),
-        }
-    }
-
-    fn is_presented(&self, credentials: &Credentials) -> bool {
-        match credentials {
-            Credentials::None | Credentials::Session(_) => false,
-            Credentials::Certificate(_) => self.access.options().certificate_login,
-            Credentials::Basic { .. } | Credentials::Bearer(_) => true,
-        }
-    }
-}
-
-/// The error message of a node that has a login source and is waiting for the cluster to enable authentication.
-pub const PENDING: &str = "authentication is not enabled yet; it will be enabled once the cluster has a quorum and \
-         every node is upgraded";
-
 /// Returns the credentials from the `Authorization` header, or from the client certificate if the header is absent.
 pub(super) fn credentials(parts: &Parts, access: &Access) -> Result<Credentials, AccessError> {
     let malformed = || AccessError::BadCredentials("malformed Authorization header".to_owned());
@@ -458,13 +409,4 @@ pub(super) fn credentials(parts: &Parts, access: &Access) -> Result<Credentials,
             password: password.to_owned(),
         }),
     }
-}
-
-/// Logs a warning at startup that authentication is disabled.
-pub fn warn_about_open_access(address: &str) {
-    tracing::warn!(
-        address,
-        "anonymous access: anyone who can reach this address can push, pull and delete \
-         everything, until you run `clusterctl auth enable`"
-    );
 }

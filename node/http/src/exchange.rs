@@ -20,7 +20,7 @@ use responses::{Fault, HttpError};
 use runtime::Age as _;
 use runtime::{Clients, RequestScope, Visit};
 
-use super::access::Gate;
+use super::gate::Gate;
 use super::headers::{self, DOCKER_CONTENT_DIGEST};
 use super::outcomes::{Failure, Target};
 use super::peer::Peer;

@@ -12,13 +12,16 @@ mod challenge;
 mod connection_limit;
 mod cors;
 mod exchange;
+mod gate;
 mod headers;
 mod idle;
 mod listener;
 mod lists;
+mod locality;
 mod location;
 mod manifests;
 mod measure;
+mod metrics;
 mod mirrors;
 mod nearest;
 mod outcomes;
@@ -60,7 +63,7 @@ use responses::HttpError;
 use runtime::Clients;
 use tokio::sync::{Semaphore, watch};
 
-pub use self::access::{Gate, PENDING, warn_about_open_access};
+pub use self::gate::{Expulsion, Gate, PENDING};
 pub use self::listener::{HttpHandler, HttpListener, HttpServer};
 pub use ::web::WebServices;
 pub use exchange::ACCESS_LOG;
@@ -113,6 +116,7 @@ pub struct Front {
     /// `None`: everybody may do everything.
     gate: Option<Gate>,
     forms: Semaphore,
+    cors: OnceLock<cors::Cors>,
     mirror: OnceLock<Arc<mirror::cache::Cache>>,
     policies: OnceLock<Arc<policy::Policies>>,
     pending: OnceLock<Pending>,
@@ -176,6 +180,7 @@ impl Front {
             clients,
             gate,
             forms: Semaphore::new(token::FORMS_BYTES),
+            cors: OnceLock::new(),
             mirror: OnceLock::new(),
             policies: OnceLock::new(),
             pending: OnceLock::new(),
@@ -227,17 +232,19 @@ impl Front {
 
     /// [`Front::router`] with the web UI and the REST API.
     pub fn site_router(self: Arc<Front>, site: Site) -> Router {
-        let cors = cors::Cors::new(&site.cors_origins);
+        let cors = self
+            .cors
+            .get_or_init(|| cors::Cors::new(&site.cors_origins));
         let web = site
             .web
-            .map(|services| web::Web::new(self.clone(), services, cors.clone()));
+            .map(|services| web::Web::new(self.clone(), services));
         let dispatch = async move |front: State<Arc<Front>>, request: Request<Body>| match web {
             Some(web) if web.serves(request.uri().path()) => Box::pin(web.serve(request)).await,
             _ => distribution(front, request).await,
         };
         let mut router = probes::router().fallback(dispatch);
         if site.serves_metrics {
-            router = router.route("/metrics", get(probes::metrics));
+            router = router.route("/metrics", get(metrics::with_login));
         }
         if let Some(layer) = cors.layer() {
             router = router.layer(layer);
@@ -299,6 +306,7 @@ impl Front {
     /// Takes `body` when the operation has one; what is left in it afterwards was not wanted.
     async fn answer(&self, head: &mut Head, body: &mut Body) -> Result<Response, HttpError> {
         request::check_headers(&head.parts.headers, self.options.header_max_bytes)?;
+        self.check_origin(&head.parts)?;
         if let Some(reason) = self.pending_reason() {
             return Err(HttpError::new(
                 StatusCode::SERVICE_UNAVAILABLE,

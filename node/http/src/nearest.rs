@@ -124,7 +124,7 @@ impl Front {
         digest: &Digest,
     ) -> Result<(), HttpError> {
         if let Some(gate) = &self.gate
-            && !gate.is_open()?
+            && !gate.is_open_to(&head.parts)?
         {
             let principal = gate.access.verify_download(
                 signature(head).unwrap_or_default(),

@@ -1,24 +1,16 @@
-//! Endpoints that need no authentication: health, readiness, metrics and ACME challenges.
+//! Endpoints that need no authentication: health, readiness and ACME challenges.
 
 use std::sync::Arc;
 
+use access::Mode;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use http::StatusCode;
-use http::header::CONTENT_TYPE;
-use http::request::Parts;
 use tls::Tls;
 
-use super::Front;
-
-/// The metrics whose labels contain repository names. They are hidden from callers who cannot pull from all repositories.
-const NAMED_SERIES: [&str; 3] = [
-    "argosy_heal_broken_image{",
-    "argosy_quota_limit_bytes{",
-    "argosy_quota_used_bytes{",
-];
+use super::{Front, metrics};
 
 pub(super) fn router() -> Router<Arc<Front>> {
     Router::new()
@@ -29,7 +21,9 @@ pub(super) fn router() -> Router<Arc<Front>> {
 impl Front {
     /// Returns the routes of the monitoring port: the health probes and `/metrics`.
     pub fn metrics_router(self: Arc<Front>) -> Router {
-        router().route("/metrics", get(metrics)).with_state(self)
+        router()
+            .route("/metrics", get(metrics::open))
+            .with_state(self)
     }
 
     /// Returns the routes that a TLS port also serves over plain HTTP, so that health checks and ACME need no second
@@ -63,7 +57,7 @@ async fn readyz(State(front): State<Arc<Front>>, uri: http::Uri) -> Response {
     let is_pending = front
         .gate
         .as_ref()
-        .is_some_and(|gate| gate.is_open().is_err());
+        .is_some_and(|gate| !matches!(gate.access.mode(), Ok(Mode::Open | Mode::Enforced)));
     match front
         .pending_reason()
         .map_or(Ok(()), Err)
@@ -75,21 +69,6 @@ async fn readyz(State(front): State<Arc<Front>>, uri: http::Uri) -> Response {
     }
 }
 
-pub(super) async fn metrics(State(front): State<Arc<Front>>, parts: Parts) -> Response {
-    let mut page = match (front.probes.metrics)().await {
-        Ok(page) => page,
-        Err(reason) => return unavailable(&reason),
-    };
-    let is_named = |line: &str| NAMED_SERIES.iter().any(|start| line.starts_with(start));
-    if page.lines().any(is_named) && !front.may_see_everything(&parts).await {
-        page = page
-            .split_inclusive('\n')
-            .filter(|line| !is_named(line))
-            .collect();
-    }
-    ([(CONTENT_TYPE, "text/plain; version=0.0.4")], page).into_response()
-}
-
-fn unavailable(reason: &str) -> Response {
+pub(super) fn unavailable(reason: &str) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response()
 }

@@ -267,10 +267,16 @@ impl Server {
             certificate: accepted.client.map(Arc::new),
             ..peer
         };
+        let chain = accepted.stream.get_ref().1.peer_certificates();
+        let chain = chain.unwrap_or_default().to_vec();
         let (reader, writer) = tokio::io::split(accepted.stream);
         let limit = self.buffers.limit();
         let stream = tokio::io::join(LimitedReader { reader, limit }, writer);
-        self.speak(stream, &self.router, peer, None, watcher).await
+        tokio::select! {
+            biased;
+            () = tls.distrusts(&chain) => Err("the client's certificate is no longer trusted".into()),
+            ended = self.speak(stream, &self.router, peer, None, watcher) => ended,
+        }
     }
 
     async fn in_handshake<T>(

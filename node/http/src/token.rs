@@ -35,7 +35,7 @@ impl Front {
         body: &mut Body,
     ) -> Result<Response, HttpError> {
         let gate = match &self.gate {
-            Some(gate) if !gate.is_open()? => gate,
+            Some(gate) if !gate.is_open_to(&head.parts)? => gate,
             _ => return Err(RouteError::NotFound.into()),
         };
         let form = self.form(head, body).await?;

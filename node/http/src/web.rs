@@ -18,7 +18,6 @@ use runtime::offload::{PerCaller, Pool};
 use tokio::sync::Semaphore;
 use web::{Call, Routes, Server, WebServices};
 
-use super::cors::Cors;
 use super::exchange::Exchange;
 use super::location::Locations;
 use super::peer::Peer;
@@ -42,7 +41,6 @@ const REQUESTS_CALL: &str = "/api/grpc/argosy.admin.v1.Health/ListRequests";
 pub(super) struct Web {
     front: Arc<Front>,
     services: Arc<WebServices>,
-    cors: Cors,
     routes: Routes,
     turns: Semaphore,
     own_turns: PerCaller,
@@ -54,11 +52,10 @@ pub(super) struct Web {
 }
 
 impl Web {
-    pub(super) fn new(front: Arc<Front>, services: WebServices, cors: Cors) -> Arc<Web> {
+    pub(super) fn new(front: Arc<Front>, services: WebServices) -> Arc<Web> {
         Arc::new(Web {
             front,
             services: Arc::new(services),
-            cors,
             routes: Routes::default(),
             turns: Semaphore::new(TURNS),
             own_turns: PerCaller::new(OWN_TURNS),
@@ -96,7 +93,7 @@ impl Web {
         body: Body,
     ) -> Result<Response, HttpError> {
         request::check_headers(&head.parts.headers, self.front.options.header_max_bytes)?;
-        browser::check_origin(&head.parts, call.origin(), &self.cors)?;
+        self.front.check_origin(&head.parts)?;
         // Read the body before checking the login, so that a client cannot delay its body to act after its access has
         // been revoked.
         let (body, _room) = if head.parts.method.is_safe() {
@@ -253,8 +250,10 @@ impl Server for Front {
         Ok(self.registry.refresh(&caller, freshness).await?)
     }
 
-    fn is_open(&self) -> Result<bool, HttpError> {
-        self.gate.as_ref().map_or(Ok(true), |gate| gate.is_open())
+    fn is_open_to(&self, parts: &Parts) -> Result<bool, HttpError> {
+        self.gate
+            .as_ref()
+            .map_or(Ok(true), |gate| gate.is_open_to(parts))
     }
 
     fn credentials(&self, parts: &Parts) -> Result<Credentials, AccessError> {

@@ -7,6 +7,7 @@
 
 pub mod cloud;
 mod duration;
+mod host;
 mod limits;
 mod measure;
 mod members;
@@ -20,6 +21,7 @@ mod shell;
 mod toml;
 
 pub use duration::{DurationError, duration, duration_note, period, show_duration};
+pub use host::is_loopback;
 pub use limits::{InputError, Limits};
 pub use members::{Members, members};
 pub use moment::moment;

@@ -291,6 +291,22 @@ pub enum Precondition {
     CreateOnly(Box<Precondition>),
 }
 
+impl Precondition {
+    /// Returns true if the precondition holds of a tag that points to `current`.
+    pub fn holds(&self, current: Option<Digest>) -> bool {
+        match self {
+            Precondition::None => true,
+            Precondition::Matches(digests) => {
+                current.is_some_and(|current| digests.contains(&current))
+            }
+            Precondition::Exists => current.is_some(),
+            Precondition::Absent => current.is_none(),
+            // Whether a push moves the tag depends on its manifest, and is checked there.
+            Precondition::CreateOnly(inner) => inner.holds(current),
+        }
+    }
+}
+
 /// What a manifest says, parsed by the proposer so that `apply` need not.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ManifestFacts {

@@ -105,6 +105,10 @@ pub(crate) const ATTACHMENT_TAGS_LEVEL: u32 = 7;
 /// From this level on, `apply` limits the blobs that are uploaded under a quota and that no manifest references.
 pub(crate) const QUOTA_UPLOADS_LEVEL: u32 = 8;
 
+/// From this level on, every node serves only its own machine while authentication is off, guards the scanner's
+/// database, and ends the logins that a single sign-on provider no longer confirms.
+pub const CLOSED_LEVEL: u32 = 8;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",

@@ -218,6 +218,16 @@ pub fn may_move_on_create(view: &dyn MetadataView, tag: &Tag) -> Result<bool, Vi
     Ok(tag.attachment().is_some() && feature_level::is_active(view, ATTACHMENT_TAGS_LEVEL)?)
 }
 
+/// Returns true if `tag` holds attachments, such as signatures, in a repository with an immutability rule. Removing one
+/// of them needs the role `maintain`, because it could make an immutable tag unpullable.
+pub fn guards_attachments(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    tag: &Tag,
+) -> Result<bool, ViewError> {
+    Ok(tag.attachment().is_some() && !matching::<Immutables>(view, name)?.is_empty())
+}
+
 /// Returns the name of the first rule among `rules` that makes `tag` immutable.
 pub fn immutable_by<'r>(rules: &'r [Stored<ImmutableRule>], tag: &Tag) -> Option<&'r str> {
     let rule = immutable_rules(rules, tag).next()?;

@@ -1,14 +1,13 @@
-//! The exceptions to pull rules. A client reads an image's manifest before it signs, pushes or deletes the image, and
-//! pull rules must not block those operations.
+//! The exceptions to pull rules. A client reads an image's manifest before it pushes or deletes the image, and pull
+//! rules must not block those operations.
 
 use mirror::MirrorError;
 use oci::Reference;
 
 use crate::{Policies, PolicyError, Pull, Requester};
 
-const SIGNERS: [&str; 2] = ["cosign", "notation"];
-/// The `User-Agent` prefix of oras. To attach an artifact to an image, oras only needs a HEAD request for that image.
-const ATTACHER: &str = "oras";
+/// The `User-Agent` prefix of oras. It only chooses between two refusals, and exempts nobody.
+const ORAS: &str = "oras";
 
 /// An action in the scope of a bearer token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,21 +55,25 @@ impl ManifestRequest<'_> {
         self.login.is_some_and(|login| login.is_scoped_for(action))
     }
 
-    fn is_attacher(&self) -> bool {
-        self.user_agent.starts_with(ATTACHER)
-    }
-
-    fn claims_to_sign(&self) -> bool {
-        let is_signer = SIGNERS
-            .iter()
-            .any(|signer| self.user_agent.starts_with(signer));
-        (is_signer || (self.is_head && self.is_attacher())) && self.may_push()
-    }
-
     /// Returns true if the client may be reading back a manifest that it just pushed. Helm and `oras cp` push by
     /// digest, and then fetch the manifest to tag it.
     fn may_read_back(&self) -> bool {
         !self.is_head && self.reference.tag().is_none() && self.is_scoped_for(Action::Push)
+    }
+
+    /// Returns the end of a refusal, which tells a client that may push how it can sign the image.
+    fn hint_for_signers(&self) -> String {
+        match self.login {
+            Some(login) => format!(
+                "; to sign the image, have --exempt {} added to the rule",
+                input::shell_word(login.principal())
+            ),
+            None => {
+                "; to sign the image, sign it in a repository without this rule, and copy it here \
+                     with `clusterctl tag copy`"
+                    .to_owned()
+            }
+        }
     }
 
     /// Chooses the error for a refused request. A HEAD request from a client that may push gets 404, unless the client
@@ -80,7 +83,7 @@ impl ManifestRequest<'_> {
         // Before deleting a manifest, oras checks for it with a pull-only token. It would take a 404 to mean that the
         // manifest is already deleted.
         let may_be_deleting = self.is_scoped_for(Action::Delete)
-            || (self.is_attacher()
+            || (self.user_agent.starts_with(ORAS)
                 && self.is_scoped_for(Action::Pull)
                 && !self.is_scoped_for(Action::Push));
         if self.is_head && self.may_push() && !may_be_deleting {
@@ -102,24 +105,26 @@ impl Policies {
         let requester = Requester {
             is: &is,
             is_head: request.is_head,
-            claims_to_sign: request.claims_to_sign(),
             reference: request.reference,
         };
-        let reason = match self.admit_for(pull, requester).await {
+        let mut reason = match self.admit_for(pull, requester).await {
             Err(MirrorError::Denied(reason)) => reason,
             outcome => return outcome.map_err(PolicyError::Unreadable),
         };
-        if let Some(login) = request.login.filter(|_| request.may_read_back())
-            && self
-                .was_just_pushed(pull, login.principal())
-                .map_err(PolicyError::Unreadable)?
-            && self
-                .block_refusal(pull)
-                .await
+        // A block has no exceptions.
+        if request.may_push()
+            && (self.block_refusal(pull).await)
                 .map_err(PolicyError::Unreadable)?
                 .is_none()
         {
-            return Ok(());
+            if let Some(login) = request.login.filter(|_| request.may_read_back())
+                && self
+                    .was_just_pushed(pull, login.principal())
+                    .map_err(PolicyError::Unreadable)?
+            {
+                return Ok(());
+            }
+            reason += &request.hint_for_signers();
         }
         Err(request.refusal(reason))
     }
@@ -171,7 +176,6 @@ mod tests {
             reference: &reference,
         };
         match request.refusal(String::new()) {
-            _ if request.claims_to_sign() => "signs",
             _ if request.may_read_back() => "reads back",
             PolicyError::Hidden(_) => "hidden",
             _ => "denied",
@@ -196,11 +200,10 @@ mod tests {
     #[test]
     fn each_client_gets_the_exception_that_it_needs() {
         for (login, request, expected) in [
-            (None, "GET cosign/2 tag", "signs"),
-            (WRITER, "GET notation/1 digest", "signs"),
-            (WRITER, "HEAD oras/1 tag", "signs"),
+            (None, "GET cosign/2 tag", "denied"),
+            (WRITER, "GET notation/1 digest", "denied"),
+            (WRITER, "HEAD oras/1 tag", "denied"),
             (WRITER, "GET oras/1 digest", "denied"),
-            (WRITER, "GET not-cosign/2 tag", "denied"),
             (PUSHING, "GET helm/4 digest", "reads back"),
             (PUSHING, "GET helm/4 tag", "denied"),
             (None, "GET helm/4 digest", "denied"),

@@ -42,9 +42,6 @@ pub struct Pull<'a> {
 pub struct Requester<'a> {
     /// Returns true if the client is the given account, or belongs to the given group, such as `group:signers`.
     pub is: &'a (dyn Fn(&str) -> bool + Sync),
-    /// True if the client may push and sends the `User-Agent` of a signing tool. Such a client bypasses the rules that
-    /// have no explicit list of exemptions.
-    pub claims_to_sign: bool,
     /// The tag or digest that the client requested.
     pub reference: &'a Reference,
     /// True for a HEAD request, which only checks that the manifest exists.
@@ -56,18 +53,13 @@ impl<'a> Requester<'a> {
     pub fn anybody(reference: &'a Reference) -> Requester<'a> {
         Requester {
             is: &|_| false,
-            claims_to_sign: false,
             is_head: false,
             reference,
         }
     }
 
     fn is_bound_by(&self, exempt: &[String]) -> bool {
-        if exempt.is_empty() {
-            !self.claims_to_sign
-        } else {
-            !exempt.iter().any(|subject| (self.is)(subject))
-        }
+        !exempt.iter().any(|subject| (self.is)(subject))
     }
 
     /// Returns true if the request could be for an attachment, such as a signature. Tools fetch attachments by digest,
@@ -79,8 +71,7 @@ impl<'a> Requester<'a> {
     }
 }
 
-/// Returns the feature level that a rule requires. Exemptions need a newer level, because older nodes would ignore them
-/// and keep trusting the `User-Agent` header.
+/// Returns the feature level that a rule requires. Exemptions need a newer level, because older nodes would ignore them.
 pub(crate) fn feature_level(exempt: &[String], by_owner: bool) -> u32 {
     guards_if(by_owner || !exempt.is_empty())
 }

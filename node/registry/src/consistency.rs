@@ -332,6 +332,7 @@ impl Registry {
             host: String::new(),
             source_time: None,
             permit: None,
+            may_delete: true,
             subject: String::new(),
             min_revision: None,
             wish: None,

@@ -41,6 +41,7 @@ use tickets::Tickets;
 
 mod absences;
 mod append;
+mod attachments;
 mod backup;
 pub mod blobs;
 mod buffering;
@@ -140,6 +141,8 @@ pub struct Caller {
     pub source_time: Option<metadata::ids::Timestamp>,
     /// Decides about the caller's writes where they commit; `None`: they were authorized before.
     pub permit: Option<Permit>,
+    /// False if the caller lacks the role `maintain`, so that a manifest push must not remove a signature.
+    pub may_delete: bool,
 }
 
 impl Caller {
@@ -154,6 +157,7 @@ impl Caller {
             host: String::new(),
             source_time: None,
             permit: None,
+            may_delete: true,
         }
     }
 }

@@ -202,7 +202,7 @@ impl Registry {
                 tags: tags.clone(),
             };
             let (host, source_time) = registry.recordable_origin(&caller)?;
-            let command = PutManifest {
+            let mut command = PutManifest {
                 repository,
                 digest: parsed.digest,
                 media_type: parsed.media_type,
@@ -215,6 +215,7 @@ impl Registry {
                 host,
                 source_time,
             };
+            registry.keep_attachments(&caller, &mut command).await?;
             let revision = registry
                 .commit_put(&caller, &reference, command, left)
                 .await?;

@@ -26,6 +26,7 @@ impl Registry {
             host: String::new(),
             source_time: None,
             permit: None,
+            may_delete: true,
             subject,
             min_revision: None,
             wish: None,

@@ -119,6 +119,18 @@ impl Access for AccessService {
         )
     }
 
+    async fn bind_user(
+        &self,
+        request: Request<wire::BindUserRequest>,
+    ) -> Reply<wire::AccessChange> {
+        let wanted = request.into_inner();
+        changed(
+            self.admin
+                .bind_user(OPERATOR, &wanted.name, wanted.subject)
+                .await,
+        )
+    }
+
     async fn add_robot(
         &self,
         request: Request<wire::AddRobotRequest>,

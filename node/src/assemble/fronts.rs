@@ -32,7 +32,7 @@ use crate::metrics::Collector;
 use crate::services::certificates::Keeper;
 use crate::services::checks::Checks;
 use crate::services::disks::Disks;
-use crate::services::{descriptors, memory};
+use crate::services::{descriptors, memory, search};
 
 /// The maximum number of connections to the metrics port.
 const SCRAPERS_MAX: usize = 64;
@@ -90,6 +90,7 @@ impl Parts<'_> {
             tls_hosts: self.config.raw.tls.host_list(),
             config_warnings: (self.remotes.name_warning.clone().into_iter())
                 .chain(memory::warning(self.config, MemoryLimit::current()))
+                .chain(self.config.warnings.clone())
                 .collect(),
             pending: self.remotes.pending.clone(),
         }
@@ -208,7 +209,8 @@ pub(crate) fn serve_http(
     keeper: &Keeper,
 ) -> impl Future<Output = ()> + Send + use<> {
     let (config, security, stop) = (parts.config, parts.security, web.stop.clone());
-    let gate = Some(security.gate(config));
+    let finding = parts.membership.finding.clone();
+    let gate = Some(security.gate(config, Box::new(move || search::expulsion(&finding))));
     let calls = web_calls(parts, &web, Dialer::live(keeper.credentials()));
     let front = Front::with_parts(
         parts.registry.clone(),

@@ -7,6 +7,7 @@ pub(crate) mod fronts;
 pub mod host;
 mod monitoring;
 mod names;
+pub(crate) mod opening;
 pub mod preflight;
 pub(crate) mod probes;
 pub(crate) mod remotes;
@@ -82,8 +83,7 @@ pub struct Node {
         CancellationToken,
         JoinHandle<Result<(), tonic::transport::Error>>,
     ),
-    stop_notice: Duration,
-    drain: Duration,
+    config: Config,
     /// Holds the lock of the data directory.
     directory: Arc<DataDir>,
 }
@@ -269,8 +269,7 @@ impl Node {
             work,
             http: (http_stop, tokio::spawn(http)),
             grpc: (grpc_stop, tokio::spawn(grpc)),
-            stop_notice: Duration::from_millis(raw.limits.stop_notice_ms),
-            drain: Duration::from_millis(raw.limits.drain_ms),
+            config: config.clone(),
             directory: Arc::new(disk.directory),
         })
     }
@@ -283,7 +282,9 @@ impl Node {
         if let Some(restorer) = &self.bucket {
             restorer.before_joining().await;
         }
-        self.raft.join().await?;
+        if self.raft.join().await? {
+            opening::secure_new_cluster(&self.config, &self.security.access);
+        }
         tracing::info!("joined");
         tokio::select! {
             biased;
@@ -333,9 +334,11 @@ impl Node {
         let turn = OptionFuture::from(self.handover.as_ref().map(Handover::await_turn));
         let needed_at = turn.await.unwrap_or_else(runtime::now);
         self.stopping.store(true, Ordering::Relaxed);
-        tokio::time::sleep_until((needed_at + self.stop_notice).into()).await;
+        let limits = &self.config.raw.limits;
+        let notice = Duration::from_millis(limits.stop_notice_ms);
+        tokio::time::sleep_until((needed_at + notice).into()).await;
         let (http_stop, http) = self.http;
-        let drained = tokio::time::Instant::now() + self.drain;
+        let drained = tokio::time::Instant::now() + Duration::from_millis(limits.drain_ms);
         http_stop.cancel();
         if http.await.is_err() {
             tracing::warn!("failed to run the HTTP server");
@@ -379,7 +382,10 @@ fn serve_credentials(
 }
 
 async fn open_for_serving(config: Config, host: Arc<dyn Host>) -> Result<Disk, StartupError> {
-    let disk = runtime::blocking(move || open_disk(&config, &*host));
+    let disk = runtime::blocking(move || {
+        let disk = open_disk(&config, &*host)?;
+        opening::check_upgrade(&config, &*disk.stores.state).map(|()| disk)
+    });
     let disk = disk.await.map_err(|_| StartupError::Interrupted)??;
     if assigned::has_returned(disk.directory.path()) {
         disk.stores.blobs.save_awaits_offer(true).await?;

@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::http::{Probes, Readiness};
 use crate::metrics::Collector;
 use crate::services::balancing::Work;
-use crate::services::readiness;
+use crate::services::{readiness, search};
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -129,9 +129,12 @@ fn readiness_of(parts: &Parts<'_>, stopping: &Arc<AtomicBool>, work: Work) -> Re
             .as_ref()
             .map(|found| format!("{}; ", found.describe()));
         let (monitor, is_stopping) = (monitor.clone(), stopping.load(Ordering::Relaxed));
+        let expulsion = search::expulsion(&finding);
         Box::pin(async move {
             if is_stopping {
                 return Err("stopping".to_owned());
+            } else if let Some(reason) = expulsion {
+                return Err(reason);
             }
             let reason = match work {
                 Work::All => monitor.unready_reason(&monitor.assess().await),

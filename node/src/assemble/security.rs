@@ -14,9 +14,9 @@ use tls::Tls;
 use trust::{ClusterSecret, Dialer, LiveCredentials};
 use webhook::Dispatcher;
 
-use crate::assemble::StartupError;
+use crate::assemble::{StartupError, opening};
 use crate::config::Config;
-use crate::http::{self, Gate};
+use crate::http::{Expulsion, Gate};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -71,15 +71,7 @@ impl Security {
             && config.raw.cluster.waits_to_be_added()
             && raft.status().members.is_empty();
         if !is_enrolling && access.mode().is_ok_and(|mode| mode == Mode::Open) {
-            http::warn_about_open_access(&config.raw.http.listen);
-        }
-        if config
-            .access
-            .ldap
-            .as_ref()
-            .is_some_and(|ldap| ldap.url.starts_with("ldap:") && !ldap.starttls)
-        {
-            tracing::warn!("passwords go to LDAP unencrypted; use ldaps:// or ldap.starttls");
+            opening::explain(config);
         }
         Ok(Security {
             tls: tls.transpose()?,
@@ -105,10 +97,12 @@ impl Security {
         }
     }
 
-    pub(crate) fn gate(&self, config: &Config) -> Gate {
+    pub(crate) fn gate(&self, config: &Config, expulsion: Expulsion) -> Gate {
         Gate {
             access: self.access.clone(),
             challenge: config.raw.auth.challenge,
+            open: config.raw.http.open,
+            expulsion,
             trusted_proxies: config.trusted_proxies.clone(),
             access_log: config.raw.telemetry.access_log,
         }

@@ -24,7 +24,7 @@ use proto::admin::{IdentifyRequest, Identity};
 use registry::Registry;
 use runtime::{Job, Shutdown};
 use tokio::sync::watch;
-use trust::{ANY_NODE, Dialer, LiveCredentials};
+use trust::{ANY_NODE, Cause, Dialer, LiveCredentials};
 
 pub(crate) use self::verdict::Finding;
 use self::verdict::{Answer, conclude, find_recovery, find_rival, others};
@@ -44,7 +44,14 @@ async fn identify(dialer: &Dialer, address: &str) -> Answer {
             .await
         {
             Ok(channel) => channel,
-            Err(error) => return trust::refused_certificate(&error).map(|_| Answer::OtherSecret),
+            // An expired certificate or a wrong clock is no sign of another secret.
+            Err(error) => {
+                let is_foreign = matches!(
+                    Cause::of(&error)?,
+                    Cause::UnknownIssuer | Cause::SelfSigned | Cause::BadCertificate(_)
+                );
+                return is_foreign.then_some(Answer::OtherSecret);
+            }
         };
         match EnrollmentClient::new(channel)
             .identify(IdentifyRequest {})
@@ -67,6 +74,15 @@ struct Search {
     /// is assumed to be a test of the restore procedure. It does not count as this cluster's replacement, even if this
     /// cluster loses its quorum later.
     drill: Mutex<Option<String>>,
+}
+
+/// Returns the evidence that the cluster has expelled this node, or `None` if there is none.
+pub(crate) fn expulsion(finding: &watch::Receiver<Option<Finding>>) -> Option<String> {
+    let finding = finding.borrow();
+    let expelled = finding
+        .as_ref()
+        .filter(|found| matches!(found, Finding::Expelled(_)));
+    expelled.map(Finding::describe)
 }
 
 /// Starts the job that probes peer addresses, and returns a receiver for its latest finding.
@@ -101,6 +117,13 @@ pub(crate) fn start(
                         rival_due = runtime::now() + FORMER_INTERVAL;
                     }
                     found.clone_from(&rival);
+                }
+                // A node stays expelled while its peers are silent, and until it has a quorum again.
+                if expulsion(&finding.subscribe()).is_some()
+                    && !search.raft.has_quorum()
+                    && !matches!(found, Some(Finding::Successor(_)))
+                {
+                    return;
                 }
                 if finding.send_replace(found.clone()) != found {
                     found.iter().for_each(|found| search.report(found));
@@ -270,7 +293,7 @@ impl Search {
             Finding::OtherCluster(_) => {
                 tracing::warn!(reason, "failed to find this node's cluster")
             }
-            Finding::OtherSecret(_) => tracing::warn!(
+            Finding::OtherSecret(_) | Finding::Expelled(_) => tracing::warn!(
                 reason,
                 "failed to find this node's cluster. If the cluster secret was rotated, or the \
                  cluster was restored, copy the new secret to {secret}. To join a restored \

@@ -10,13 +10,14 @@ use metadata::log::MetadataLog;
 use parking_lot::Mutex;
 use runtime::Shutdown;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{Acceptor, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, RootCertStore, ServerConfig};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use trust::pem;
@@ -84,6 +85,8 @@ pub struct Tls {
     options: TlsOptions,
     challenges: Option<Challenges>,
     active: Mutex<Active>,
+    /// Announces each reload of the files to the connections that have a client certificate.
+    reloads: watch::Sender<()>,
 }
 
 impl TlsOptions {
@@ -114,6 +117,7 @@ impl Tls {
         let tls = Arc::new(Tls {
             active: Mutex::new(Active::load(&options, None)?),
             challenges: acme.is_some().then(|| Challenges::new(log.clone())),
+            reloads: watch::Sender::new(()),
             options,
         });
         if let CertificateSource::Cluster(hosts) = tls.options.certificate.clone() {
@@ -138,7 +142,24 @@ impl Tls {
         let loaded = Active::load(&self.options, None)?;
         let mut active = self.active.lock();
         *active = Active::new(loaded.key.or_else(|| active.key.clone()), loaded.clients)?;
+        self.reloads.send_replace(());
         Ok(())
+    }
+
+    /// Completes when the client CAs no longer accept `chain`. Never completes if the chain is empty.
+    pub async fn distrusts(&self, chain: &[CertificateDer<'_>]) {
+        let Some((leaf, intermediates)) = chain.split_first() else {
+            return std::future::pending().await;
+        };
+        let mut reloads = self.reloads.subscribe();
+        // The first check covers a reload during the handshake.
+        loop {
+            let clients = self.active.lock().clients.clone();
+            let verified = clients.verify_client_cert(leaf, intermediates, UnixTime::now());
+            if verified.is_err() || reloads.changed().await.is_err() {
+                return;
+            }
+        }
     }
 
     fn install(&self, key: Arc<CertifiedKey>) -> Result<(), TlsError> {

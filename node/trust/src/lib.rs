@@ -17,6 +17,7 @@ mod invitation;
 pub mod link;
 mod live;
 pub mod pem;
+pub mod private;
 mod seal;
 mod secret;
 pub mod signing;

@@ -13,7 +13,11 @@ use crate::error::TrustError;
 use crate::x509::Certificate;
 
 /// The maximum size of a PEM file. It is large enough for the system's bundle of root certificates.
-const FILE_MAX_BYTES: u64 = 1 << 20;
+pub const FILE_MAX_BYTES: u64 = 1 << 20;
+/// The maximum size of a stored resource that has certificates. It is more than twice the size of Mozilla's bundle.
+pub const RESOURCE_MAX_BYTES: usize = 512 << 10;
+/// The number of bytes that fill one line of 64 characters.
+const LINE_BYTES: usize = 48;
 
 /// An error from parsing PEM data. The messages never include the data, which may be a private key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -69,6 +73,24 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError
     Some(found)
         .filter(|found| !found.is_empty())
         .ok_or(PemError::NoCertificate)
+}
+
+/// Returns the certificates of `pem` as clean PEM text, and leaves out everything else, such as a private key. Returns an
+/// empty text if `pem` is empty.
+pub fn only_certificates(pem: &[u8]) -> Result<String, PemError> {
+    let mut text = String::new();
+    if pem.is_empty() {
+        return Ok(text);
+    }
+    for certificate in certificates(pem)? {
+        text += "-----BEGIN CERTIFICATE-----\n";
+        for line in certificate.chunks(LINE_BYTES) {
+            STANDARD.encode_string(line, &mut text);
+            text.push('\n');
+        }
+        text += "-----END CERTIFICATE-----\n";
+    }
+    Ok(text)
 }
 
 /// Returns the first private key, which may be in PKCS#8, PKCS#1 or SEC1 format.
@@ -176,6 +198,7 @@ mod tests {
             assert_eq!(certificates(&saved), certificates(plain.as_bytes()));
             assert_eq!(certificates(&saved).unwrap().len(), 2);
             assert_eq!(private_key(&saved), private_key(key.as_bytes()));
+            assert_eq!(only_certificates(&saved), Ok(certificate.repeat(2)));
         }
     }
 

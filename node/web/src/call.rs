@@ -25,8 +25,8 @@ pub(super) const SESSION_COOKIE: &str = "argosy_session";
 pub trait Server: Send + Sync {
     /// Waits until this node's state is fresh enough for the request. If `needs_quorum` is false, waits only briefly.
     async fn refresh(&self, parts: &Parts, needs_quorum: bool) -> Result<(), HttpError>;
-    /// Returns true if authentication is turned off.
-    fn is_open(&self) -> Result<bool, HttpError>;
+    /// Returns true if the request needs no login. Fails if the node must not serve the request at all.
+    fn is_open_to(&self, parts: &Parts) -> Result<bool, HttpError>;
     /// Returns the credentials from the `Authorization` header or the client certificate.
     fn credentials(&self, parts: &Parts) -> Result<Credentials, AccessError>;
 }
@@ -124,7 +124,7 @@ impl Call {
         needs_quorum: bool,
     ) -> Result<(), HttpError> {
         let refreshed = self.server.refresh(parts, needs_quorum).await;
-        if !self.server.is_open()? {
+        if !self.server.is_open_to(parts)? {
             self.who = Principal::Client(self.session(parts, takes_cookie).await?);
         }
         // Mark the caller as identified even if the refresh failed, so that the error page can show their menu.
@@ -182,19 +182,7 @@ impl Call {
                 outcome => return Ok(outcome?),
             }
         }
-        let credentials = match self.server.credentials(parts)? {
-            Credentials::Bearer(password) if access::personal::id_of(&password).is_some() => {
-                Credentials::Basic {
-                    user: String::new(),
-                    password,
-                }
-            }
-            Credentials::Bearer(token) => match token.strip_prefix(access::SESSION_PREFIX) {
-                Some(session) => Credentials::Session(session.to_owned()),
-                None => Credentials::Bearer(token),
-            },
-            credentials => credentials,
-        };
+        let credentials = self.server.credentials(parts)?.with_any_bearer();
         let session = access.authenticate(&credentials, self.client).await;
         session.map_err(|error| {
             HttpError::from(error).claimed_by(access.claimed_account(&credentials))

@@ -28,6 +28,7 @@ pub struct Progress;
 impl Kind for Webhooks {
     type Body = Webhook;
     const NAME: &'static str = "webhook";
+    const MAX_BYTES: usize = trust::pem::RESOURCE_MAX_BYTES;
 
     fn validate(name: &str, body: &Webhook) -> Result<(), Invalid> {
         Name::account(name)?;
@@ -128,7 +129,8 @@ pub fn definition(request: &AddWebhookRequest) -> Result<Webhook, Invalid> {
         max_backlog: Some(request.max_backlog)
             .filter(|events| *events > 0)
             .unwrap_or(DEFAULT_BACKLOG),
-        ca_pem: request.ca_pem.clone(),
+        ca_pem: trust::pem::only_certificates(request.ca_pem.as_bytes())
+            .map_err(|error| Invalid(format!("invalid CA: {error}")))?,
         team: String::new(),
     })
 }

@@ -1,9 +1,6 @@
 """Removed users, names at a provider, and the last administrator."""
 
-import html
 import json
-import re
-import shlex
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlencode
 
@@ -14,7 +11,7 @@ from harness.cluster import Cluster, wait_for
 from harness.governance import refused
 from harness.logins import PASSWORD, add_robot, add_user, basic, bearer, caller, ping
 from harness.probes import admin, wait_for_level
-from harness.provider import cookies, provider
+from harness.provider import cookies, own_token, provider
 from harness.rest import Api
 from harness.shell import run
 
@@ -23,15 +20,6 @@ pytestmark = pytest.mark.usefixtures("stable_leader")
 
 def page(node, session, path="/ui/account"):
     return node.registry().request("GET", path, session).status
-
-
-def own_token(node, session, name):
-    form = {**session, "Origin": node.url, "Content-Type": "application/x-www-form-urlencoded"}
-    fields = urlencode({"action": "add", "subject": f"user:{name}", "days": 1}).encode()
-    created = node.registry().request("POST", "/ui/account", form, fields)
-    assert created.status == 200, created.body
-    assert shlex.split(re.search(r"docker login [^<\"]*", html.unescape(created.body.decode()))[0])[-1] == name
-    return re.search(r'id="secret".*?<code[^>]*>([^<]+)', created.body.decode(), re.S)[1]
 
 
 def test_a_removed_name_stays_locked_out_of_any_nodes_htpasswd_file(tmp_path):
@@ -76,6 +64,7 @@ def test_a_sign_on_name_belongs_to_one_account_and_removal_ends_its_sessions():
         def users_page(*account):
             return page(node, cookies(idp.sign_on(other, *account)), "/ui/access/users")
 
+        admin(node, "user", "bind", "mark", "1")
         assert [users_page("1", "mark"), users_page("2", "Mark"), users_page("2", "mar\u212a")] == [200, 303, 303]
         assert b"belongs to another account" in idp.sign_on(node, "2", "mark").body
         assert [users_page("3", "sam", group) for group in ("kube:admins", "\u212aube:admins", "kube")] == [
@@ -89,6 +78,8 @@ def test_a_sign_on_name_belongs_to_one_account_and_removal_ends_its_sessions():
         assert (page(other, old), ping(basic("mark", token), other)) == (200, 200)
         admin(node, "user", "unbind", "mark")
         assert (page(other, old), ping(basic("mark", token), other)) == (303, 401)
+        assert users_page("2", "mark") == 303
+        admin(node, "user", "bind", "mark", "2")
         assert [users_page("2", "mark"), users_page("1", "mark")] == [200, 303]
 
         session = cookies(idp.sign_on(node, "3", "sam", "kube:admins"))
@@ -201,6 +192,7 @@ def test_the_names_of_a_directory_sign_on_and_get_grants(tmp_path):
         wait_for_level(node, 5)
         admin(node, "grant", "add", f"user:{user}", "admin", "*")
         admin(node, "grant", "add", f"group:{group}", "admin", "*")
+        admin(node, "user", "bind", user, "1")
         sessions = [cookies(idp.sign_on(node, *one)) for one in [("1", user), ("2", "ann b", group), ("3", "o'b")]]
         assert [page(node, session, "/ui/access/users") for session in sessions] == [200, 200, 403]
         assert "comma" in refused(node, "apply", "-f", write_rule(tmp_path, group))

@@ -15,40 +15,12 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from harness import kubernetes, pki
 from harness.cluster import Cluster, binary, wait_for
-from harness.daemons import daemon
+from harness.directory import Directory
 from harness.logins import add_user, basic, bearer, caller, ping, token_response
 from harness.ports import free_ports
 from harness.probes import admin, attempt
 from harness.registry import expect
 from harness.shell import run
-
-DIRECTORY = """\
-dn: dc=test
-objectClass: domain
-dc: test
-
-dn: cn=search,dc=test
-objectClass: person
-sn: search
-userPassword: search-secret
-
-dn: cn=Ann (Ops)*,dc=test
-objectClass: inetOrgPerson
-sn: Ann
-uid: ann
-uid: ann.ops
-userPassword: ann-secret
-
-dn: cn=Bob,dc=test
-objectClass: inetOrgPerson
-sn: Bob
-uid: bob
-userPassword: bob-secret
-
-dn: cn=Build Team,dc=test
-objectClass: groupOfNames
-member: cn=Ann (Ops)*,dc=test
-"""
 
 
 def htpasswd(user, password, kind="-B"):
@@ -85,29 +57,11 @@ def test_htpasswd_on_one_node_locks_all_and_is_reloaded(stable_leader, tmp_path)
 
 @pytest.mark.parametrize("scheme", ["ldaps", "ldap"])
 def test_ldap_with_groups(tmp_path, scheme):
-    ca = pki.issue(tmp_path, "ca")
-    server = pki.issue(tmp_path, "ldap", ca, ("localhost",))
-    (tmp_path / "db").mkdir()
-    (tmp_path / "password").write_text("search-secret\r\n")
-    schemas = "".join(f"include /etc/ldap/schema/{name}.schema\n" for name in ["core", "cosine", "inetorgperson"])
-    config = tmp_path / "slapd.conf"
-    config.write_text(
-        f"{schemas}modulepath /usr/lib/ldap\nmoduleload back_mdb\nallow bind_anon_dn\nsecurity tls=1\n"
-        f"TLSCertificateFile {server.file}\nTLSCertificateKeyFile {server.key_file}\n"
-        f'database mdb\nsuffix "dc=test"\ndirectory {tmp_path}/db\naccess to * by users read by anonymous auth\n'
-    )
-    run("slapadd", "-f", config, stdin=DIRECTORY)
-    (port,) = free_ports(1)
-    settings = (
-        f'[ldap]\nurl = "{scheme}://localhost:{port}"\nstarttls = {str(scheme == "ldap").lower()}\n'
-        f'ca_file = "{ca.file}"\nbind_dn = "cn=search,dc=test"\nbind_password_file = "{tmp_path}/password"\n'
-        'user_base = "dc=test"\ngroup_base = "dc=test"\ncache_ms = 0\ntimeout_ms = 60000\n'
-    )
-    slapd = ["slapd", "-f", config, "-h", f"{scheme}://127.0.0.1:{port}", "-d", "0"]
-    with Cluster(1, settings) as cluster:
+    directory = Directory(tmp_path, scheme)
+    with Cluster(1, f"{directory.settings}starttls = {str(scheme == 'ldap').lower()}\n") as cluster:
         (node,), ann = cluster.nodes, basic("Ann", "ann-secret")
         admin(node, "grant", "add", "group:build team", "push", "team/*")
-        with daemon(tmp_path / "log", ("127.0.0.1", port), *slapd):
+        with directory.serving():
             token = bearer(ann, node, "repository:team/app:push")
             expect(caller(basic("bob", "bob-secret"), node).tags("team/app"), 403)
             wrong = [("ann", ""), ("ann", "bob-secret"), ("a*", "ann-secret"), ("ann)(uid=*", "ann-secret"), ("x", "x")]

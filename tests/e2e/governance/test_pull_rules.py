@@ -183,12 +183,11 @@ def test_only_an_exemption_from_every_rule_opens_a_refused_image(key):
                 caller(one, node).manifest("app", "v1", method, headers={"User-Agent": agent}).status for one in users
             ]
 
-        assert "--exempt" in attempt(node, "scan", "set", "app", "--block", "low").stderr
-        assert (seen("HEAD", "docker/28"), seen("GET", "cosign/v3")) == ([403, 404, 404], [403, 200, 200])
-        assert (seen("HEAD", "oras/1"), seen("GET", "oras/1")) == ([403, 200, 200], [403, 403, 403])
-        assert (
-            "--exempt" not in attempt(node, "scan", "set", "app", "--block", "low", "--exempt", "group:signers").stderr
-        )
+        admin(node, "scan", "set", "app", "--block", "low")
+        assert (seen("HEAD", "docker/28"), seen("GET", "cosign/v3")) == ([403, 404, 404], [403, 403, 403])
+        assert (seen("HEAD", "oras/1"), seen("GET", "oras/1")) == ([403, 404, 404], [403, 403, 403])
+        exempting = admin(node, "scan", "set", "app", "--block", "low", "--exempt", "group:signers")
+        assert "now lets group:signers pull" in str(exempting["warnings"])
         assert (seen("HEAD", "cosign/v3"), seen("GET", "cosign/v3")) == ([403, 404, 200], [403, 403, 200])
         admin(node, "signature", "set", "app", "--key", "key.pub", "--require", "--exempt", "user:CI,user:reader")
         assert seen("GET", "cosign/v3") == [403, 403, 403]

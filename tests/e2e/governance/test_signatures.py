@@ -11,7 +11,7 @@ from harness import artifacts, pki
 from harness.cluster import Cluster, wait_for
 from harness.governance import denied, digest_of, docker_pull, docker_push, refused
 from harness.images import tar_of
-from harness.logins import PASSWORD, add_user, caller
+from harness.logins import PASSWORD, add_user
 from harness.probes import admin, leader_of, samples
 from harness.registry import OCI_CONFIG, OCI_EMPTY, encode, expect
 from harness.shell import run
@@ -104,15 +104,6 @@ def test_a_cache_verifies_what_its_upstream_has(cluster, name, tmp_path):
         platform = expect(registry.manifest(f"up/{name}", "signed"), 200).json()["manifests"][0]["digest"]
         expect(registry.manifest(f"up/{name}", platform), 200)
 
-        # Only who may push gets the exception for signers.
-        users = [add_user(node, role, role) for role in ("pull", "admin")]
-        admin(node, "auth", "enable")
-        signer = {"User-Agent": "cosign/v3"}
-        assert [caller(user, node).manifest(f"up/{name}", "unsigned", headers=signer).status for user in users] == [
-            403,
-            200,
-        ]
-
 
 def test_the_dry_run_of_a_release_fetches_signatures_from_the_upstream(cluster, name, tmp_path):
     key, origin = pki.issue(tmp_path, "key"), cluster.registry()
@@ -145,6 +136,10 @@ def test_docker_pulls_only_what_cosign_signed():
         admin(node, "grant", "add", "anonymous", "pull", "*")
         admin(node, "auth", "enable")
         run("cosign", "login", node.host, "--username", "ci", "--password-stdin", stdin=PASSWORD, **home)
+        flags = ("--key", "cosign.key", "--tlog-upload=false", "--use-signing-config=false", "--yes")
+        early = run("cosign", "sign", *flags, f"{node.host}/prod/app:true", check=False, **home)
+        assert "--exempt user:ci" in early.stderr
+        admin(node, "signature", "set", "prod/*", "--key", "cosign.pub", "--require", "--exempt", "user:ci")
         for is_bundle, shown in (("true", "cosign bundle"), ("false", "cosign")):
             image, form = f"{node.host}/prod/app:{is_bundle}", f"--new-bundle-format={is_bundle}"
             run(
@@ -164,7 +159,6 @@ def test_docker_pulls_only_what_cosign_signed():
 
         # An attestation by the same key is no signature.
         Path("claim.json").write_text("{}")
-        flags = ("--key", "cosign.key", "--tlog-upload=false", "--use-signing-config=false", "--yes")
         run("cosign", "attest", *flags, "--predicate", "claim.json", f"{node.host}/prod/app:unsigned", **home)
         leader_of(cluster.nodes).kill()
         for one in cluster.running():

@@ -153,7 +153,13 @@ def test_each_release_has_its_own_job_for_the_alert_rules():
 
 def test_the_values_of_the_last_release_are_accepted_without_the_new_defaults(release, tmp_path):
     run("git", "archive", "--output", tmp_path / "chart.tgz", f"{COMMIT}:deploy/helm", cwd=CHART.parents[2])
-    release.api.helm("install", "argosy", tmp_path / "chart.tgz", IMAGE, "--set=ingress.enabled=true,ingress.host=a")
+    release.api.helm(
+        "install",
+        "argosy",
+        tmp_path / "chart.tgz",
+        IMAGE,
+        "--set=ingress.enabled=true,ingress.host=a,ingress.tlsSecret=a",
+    )
     assert "0.2.0" not in release.api.helm("upgrade", "argosy", CHART, "--reuse-values")
 
 
@@ -179,7 +185,7 @@ def test_the_chart_names_this_version():
         ("nodeIds.other-1=102", "not a pod of this release"),
         ("nodeIds.argosy-0=100,nodeIds.argosy-1=100", "the same ID"),
         ("serviceAccount.name=a,serviceAccount.annotations.b=c", "set only one"),
-        ("ingress.enabled=true", "ingress.host is required"),
+        ("ingress.enabled=true,ingress.tlsSecret=a", "ingress.host is required"),
         ("httpRoute.enabled=true", "httpRoute.host is required"),
         ("httpRoute.enabled=true,httpRoute.host=a", "must name a Gateway"),
         ("awaitRestore=true", "needs replicas=1"),
@@ -300,3 +306,27 @@ def test_the_namespace_refuses_a_pod_that_is_not_restricted(release):
     release.apply(securityContext={"allowPrivilegeEscalation": True})
     wait_for(lambda: "violates PodSecurity" in release.api.kubectl("get", "events"), "the pod is refused", 30)
     assert not release.uids("pods")
+
+
+@pytest.mark.parametrize(
+    ("exposure", "remedy"),
+    [
+        ("service.type=LoadBalancer", "tls.existingSecret=own"),
+        ("service.type=NodePort", "config.tls.hosts={registry.example.com}"),
+        ("service.spec.externalIPs={192.0.2.1}", "tls.existingSecret=own"),
+        ("ingress.enabled=true,ingress.host=registry.example.com", "ingress.tlsSecret=own"),
+    ],
+)
+def test_passwords_leave_the_cluster_unencrypted_only_on_request(exposure, remedy):
+    with pytest.raises(Unexpected, match="allowPlainHTTP"):
+        rendered(exposure)
+    for setting in (remedy, "tls.allowPlainHTTP=true"):
+        assert ("Service", False) in rendered(f"{exposure},{setting}")
+
+
+def test_only_the_pod_template_opens_a_registry_without_logins():
+    found = rendered("auth.enabled=false")
+    assert {"name": "ARGOSY__HTTP__OPEN", "value": "true"} in variables(found["StatefulSet", False])
+    assert "open" not in json.dumps(found["ConfigMap", False]["data"])
+    with pytest.raises(Unexpected, match="set by the chart"):
+        rendered("config.http.open=true")

@@ -71,7 +71,9 @@ def test_the_sboms_and_notices_name_what_is_linked(release):
 def test_the_image_serves_a_push_and_the_chart_names_it(release):
     image = f"argosy:{VERSION}"
     assert f"Loaded image: {image}-registry" in run("docker", "load", "--input", one(release, "*-image-*"))
-    container = run("docker", "run", "--detach", "--pull=never", "--publish", "127.0.0.1::5000", image)
+    container = run(
+        "docker", "run", "--detach", "--pull=never", "--publish", "127.0.0.1::5000", image, "serve", "--open"
+    )
     try:
         registry = client(f"http://{run('docker', 'port', container, '5000')}")
         wait_for(lambda: registry.request("GET", "/readyz").status == 200, "the node is ready", 30)

@@ -52,7 +52,7 @@ def client_of(machine, port):
 
 def serve(machine, settings="", **named):
     """Starts the node on port 80, and returns a client."""
-    start(machine, f'[http]\nlisten = ":80"\n{settings}', **named)
+    start(machine, f'[http]\nlisten = ":80"\nopen = true\n{settings}', **named)
     registry = client_of(machine, 80)
     wait_for(lambda: registry.request("GET", "/readyz").status == 200, "the node is ready", 30)
     return registry

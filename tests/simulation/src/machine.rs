@@ -185,6 +185,7 @@ impl Machine {
             ("node.region", label.unwrap_or_else(|| region.to_owned())),
             ("node.blobs", blobs.to_owned()),
             ("http.listen", format!("{}:5000", ip(self.index))),
+            ("http.open", "true".to_owned()),
             ("grpc.listen", self.grpc_address()),
             ("cluster.enroll", "true".to_owned()),
             (

@@ -18,7 +18,7 @@ pub(crate) enum Command {
     /// Turn authentication on, so that every request needs a grant. Exits with 1 if a node has not confirmed the
     /// change.
     Enable,
-    /// Let everybody pull, push and delete again. Accounts and grants are kept.
+    /// Turn logins off. Each node then serves only its own machine, unless it has http.open. Accounts and grants are kept.
     Disable,
     /// Show whether authentication is on, and the login sources of each node.
     Status,
@@ -76,7 +76,7 @@ pub(crate) async fn run(
             report(
                 format,
                 change,
-                "authentication is off: everybody can pull, push and delete",
+                "authentication is off: each node serves only its own machine, or everybody if it has http.open = true",
             );
         }
         Command::PasswordPolicy { min_length } => {

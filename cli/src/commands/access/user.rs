@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use input::counted;
-use proto::admin::{ImportUsersRequest, PutUserRequest, RemoveAccountRequest};
+use proto::admin::{BindUserRequest, ImportUsersRequest, PutUserRequest, RemoveAccountRequest};
 use proto::resource::{Membership, User};
 use serde_json::json;
 
@@ -36,10 +36,21 @@ pub(crate) enum Command {
         /// User name.
         name: String,
     },
+    /// Give a user name and its grants to an account at the single sign-on provider.
+    ///
+    /// A first sign-on waits for this command if the name has grants or belongs to an LDAP user. The login page then
+    /// shows the command. Check that the person who sends it to you should have the name.
+    Bind {
+        /// User name.
+        name: String,
+        /// The provider's ID of the account, which is the claim `sub` of its ID tokens.
+        #[arg(allow_hyphen_values = true)]
+        id: String,
+    },
     /// Detach a user name from its single sign-on account. `get sso-identity` lists the names.
     ///
-    /// The next person who signs on under the name gets the name and its grants. The sessions and tokens of the current
-    /// account are revoked.
+    /// The sessions and tokens of the current account are revoked. The name keeps its grants, and `user bind` gives it
+    /// to another account.
     Unbind {
         /// User name.
         name: String,
@@ -144,6 +155,15 @@ pub(crate) async fn run(
         }
         Command::Unlock { name } => {
             release(endpoints, format, "user-lock", &name, "unlocked").await?
+        }
+        Command::Bind { name, id } => {
+            let done = format!("bound {}", subject("user", &name.to_lowercase()));
+            let wanted = BindUserRequest { name, subject: id };
+            report(
+                format,
+                access().await?.bind_user(request(wanted)).await?,
+                &done,
+            );
         }
         Command::Unbind { name } => {
             release(endpoints, format, "sso-identity", &name, "unbound").await?

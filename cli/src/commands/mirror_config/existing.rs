@@ -1,6 +1,7 @@
 //! Reads a machine's existing client configuration. Once the generated files are installed, the client ignores some of
 //! the existing settings, so those settings must be copied into the generated files.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use toml::{Table, Value};
@@ -106,6 +107,16 @@ pub(super) fn lines(settings: &Table, indent: &str) -> Vec<String> {
         }
     };
     settings.iter().map(line).collect()
+}
+
+/// Returns the permission bits of the group and of other users who cannot read the file. Returns 0 if it does not exist.
+pub(super) fn withheld_mode(path: &Path) -> u32 {
+    let mode = |path: &Path| Some(path.metadata().ok()?.permissions().mode());
+    let (Some(file), Some(directory)) = (mode(path), path.parent().and_then(mode)) else {
+        return 0;
+    };
+    let is_withheld = |class: &u32| file & class & 0o444 == 0 || directory & class & 0o111 == 0;
+    [0o070, 0o007].into_iter().filter(is_withheld).sum()
 }
 
 #[cfg(test)]

@@ -104,6 +104,8 @@ pub(super) struct Generated {
     pub(super) notes: Vec<String>,
     /// True if the client can still reach a mirrored registry directly.
     pub(super) can_fall_back: bool,
+    /// The permission bits that the files must not have, because their settings come from a file without those bits.
+    pub(super) withheld_mode: u32,
 }
 
 pub(super) fn is_loopback(host: &str) -> bool {

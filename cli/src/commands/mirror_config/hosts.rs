@@ -404,6 +404,12 @@ pub(super) fn generate(
 ) -> Result<Generated, String> {
     let (machine, mut generated) = (Machine::read(client, directory)?, Generated::default());
     let folder = if machine.is_docker { "certs.d/" } else { "" };
+    let sources = [
+        machine.root.join(DEFAULT_DIRECTORY).join(HOSTS_FILE),
+        directory.join("daemon.json"),
+    ];
+    generated.withheld_mode =
+        existing::withheld_mode(&sources[0]) | existing::withheld_mode(&sources[1]);
     let others = mirrors.iter().map(|mirror| &mirror.host);
     for host in others
         .filter(|host| **host != target.host)

@@ -39,7 +39,7 @@ impl Machine {
         }));
         let [first, second] = [(); 2].map(|()| {
             let generated = generate(client, self.0.path(), &target, &mirrors).unwrap();
-            let paths = write(self.0.path(), &generated.files, &target).unwrap();
+            let paths = write(self.0.path(), &generated, &target).unwrap();
             let texts = Vec::from_iter(paths.iter().flat_map(std::fs::read_to_string));
             (texts, generated.warnings.join("\n"))
         });
@@ -135,7 +135,7 @@ fn certificates_and_dockers_settings_are_repeated() {
         ..Mirror::default()
     });
     let generated = generate(Client::Docker, machine.0.path(), &target, &mirrors[1..]).unwrap();
-    write(machine.0.path(), &generated.files, &target).unwrap();
+    write(machine.0.path(), &generated, &target).unwrap();
     for host in ["b.io:5000", "10.1.1.1"] {
         let file: Table = machine
             .text(&format!("certs.d/{host}/hosts.toml"))

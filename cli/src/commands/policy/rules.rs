@@ -64,8 +64,8 @@ pub(crate) enum Signature {
         /// Refuse pulls of images that are not signed by one of these keys.
         #[arg(long)]
         require: bool,
-        /// Accounts that may pull images which the rule blocks, such as robot:signer. By default, anyone with push
-        /// access may do so if their client identifies itself as cosign or notation.
+        /// Accounts that may pull images which the rule blocks, such as robot:signer. Name your signers here,
+        /// because cosign and notation read an image before they sign it.
         #[arg(long, value_name = "SUBJECT", value_delimiter = ',')]
         exempt: Vec<String>,
     },

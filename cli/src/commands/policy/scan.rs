@@ -32,8 +32,8 @@ pub(crate) enum Command {
         /// Do not refuse pulls because of findings that have no fix yet. They are still shown.
         #[arg(long, requires = "block")]
         ignore_unfixed: bool,
-        /// Accounts that may pull images which the rule blocks, such as robot:signer. By default, anyone with push
-        /// access may do so if their client identifies itself as cosign or notation.
+        /// Accounts that may pull images which the rule blocks, such as robot:signer. Name your signers here,
+        /// because cosign and notation read an image before they sign it.
         #[arg(long, value_name = "SUBJECT", value_delimiter = ',')]
         exempt: Vec<String>,
     },

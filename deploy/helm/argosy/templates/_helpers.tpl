@@ -163,6 +163,8 @@ limits.stop_notice_ms: "{{ mul .Values.shutdown.noticeSeconds 1000 }}"
 limits.drain_ms: "{{ mul .Values.shutdown.drainSeconds 1000 }}"
 {{- if .Values.auth.enabled }}
 auth.admin_password_file: /etc/argosy/admin/password
+{{- else }}
+http.open: "true"
 {{- end }}
 {{- if .Values.tls.existingSecret }}
 tls.certificate_file: /etc/argosy/tls/tls.crt

@@ -3,10 +3,21 @@
 {{- $replicas := int .Values.replicas }}
 
 {{- $managed := include "argosy.settings" . | fromYaml | keys }}
-{{- range concat $managed (list "node.id" "node.pod_name" "grpc.advertise" "cluster.members" "cluster.wait_for_init") }}
+{{- range concat $managed (list "http.open" "node.id" "node.pod_name" "grpc.advertise" "cluster.members" "cluster.wait_for_init") }}
   {{- $path := splitList "." . }}
   {{- if hasKey (get $.Values.config (first $path) | default dict) (last $path) }}
     {{- fail (printf "config.%s is set by the chart; see values.yaml" .) }}
+  {{- end }}
+{{- end }}
+
+{{- if not .Values.tls.allowPlainHTTP }}
+  {{- $spec := .Values.service.spec | default dict }}
+  {{- $isExposed := or (has ($spec.type | default .Values.service.type) (list "LoadBalancer" "NodePort")) $spec.externalIPs }}
+  {{- if and $isExposed (eq (include "argosy.scheme" .) "http") }}
+    {{- fail "the Service would carry passwords out of the cluster without TLS; set tls.existingSecret, or set tls.allowPlainHTTP=true if a load balancer adds TLS or you accept plain text" }}
+  {{- end }}
+  {{- if and .Values.ingress.enabled (not .Values.ingress.tlsSecret) }}
+    {{- fail "the Ingress would carry passwords without TLS; set ingress.tlsSecret, or set tls.allowPlainHTTP=true if its controller adds TLS or you accept plain text" }}
   {{- end }}
 {{- end }}
 

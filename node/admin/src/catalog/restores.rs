@@ -159,6 +159,8 @@ fn restore_tag(
     );
     if before.is_some() && revision.is_none() {
         return Err(AdminError::Exists(format!("the tag {name}:{tag}")));
+    } else if before.is_some() {
+        principal.require_move(&trial.state, name, tag)?;
     }
     // When a deleted tag is restored, its newest history entry is the deletion, so read two entries to find its last
     // digest.

@@ -69,7 +69,7 @@ impl Compared for PasswordPolicy {
 
     fn losses(changed: &Changed<'_, pb::PasswordPolicy>) -> Result<Phrases> {
         let [before, after] = [changed.before, changed.after]
-            .map(|policy| policy.map_or(0, |policy| policy.min_length));
+            .map(|policy| policy.map_or(access::PASSWORD_MIN_LENGTH, |policy| policy.min_length));
         Ok(Vec::from_iter((after < before).then(|| {
             format!("now accepts passwords of fewer than {before} characters")
         })))

@@ -26,7 +26,7 @@ use crate::plan::Planner;
 use crate::teams::Authority;
 
 /// The audited resource kinds that cannot appear in documents, and therefore do not implement [`Compared`].
-const WITHOUT_ENTRY: [&str; 18] = [
+const WITHOUT_ENTRY: [&str; 19] = [
     // A removal refers to an account, and the `logins` module checks that account.
     "user-removal",
     // Secrets are compared by the operation that stores them, because a plan must not read the secrets of other
@@ -47,6 +47,7 @@ const WITHOUT_ENTRY: [&str; 18] = [
     "logout",
     "lost-regions",
     "release",
+    "scan-source",
     "snapshot-export",
     "snapshot-import",
     "storage-import",

@@ -217,17 +217,7 @@ fn keeps_less(before: &RetentionRule, after: &RetentionRule) -> Option<String> {
 fn exempt_faults<B>(entry: &Entry<'_, B>, exempt: &[String]) -> Result<Phrases> {
     let (view, logins) = (entry.view, entry.comparison.logins);
     let is_open = !resource::is_login_required(view)?;
-    if exempt.is_empty() {
-        let who = if is_open {
-            "anybody"
-        } else {
-            "whoever may push"
-        };
-        return Ok(vec![format!(
-            "has no exempt subjects, so {who} can read refused images by sending the User-Agent of cosign or notation; \
-             name your signers with --exempt"
-        )]);
-    } else if is_open {
+    if is_open && !exempt.is_empty() {
         return Ok(vec!["exempts nobody until authentication is on".to_owned()]);
     }
     let mut phrases = Vec::new();
@@ -261,11 +251,9 @@ fn exempt_faults<B>(entry: &Entry<'_, B>, exempt: &[String]) -> Result<Phrases> 
     Ok(phrases)
 }
 
-/// Returns a warning phrase if a rule exempts an additional subject. Returns `None` if the list was empty before,
-/// because the new list then tightens the rule: with an empty list, anybody with push access could become exempt by
-/// sending the right User-Agent.
+/// Returns a warning phrase if a rule exempts an additional subject.
 fn exempts_more(before: &[String], after: &[String]) -> Option<String> {
-    let added = first_added(before, after).filter(|_| !before.is_empty())?;
+    let added = first_added(before, after)?;
     Some(format!(
         "now lets {added} pull the images that the rule refuses"
     ))

@@ -205,6 +205,10 @@ impl Governance {
         {
             self.registry.require_deletes()?;
         }
+        // An owner's pattern does not cover the scanner's database.
+        for one in &past.publish.repositories {
+            principal.require(&one.repository, access::Role::Push)?;
+        }
         let planner = planner_of(past, warnings);
         let publish = std::mem::take(&mut past.publish);
         self.commit(principal, (publish, BTreeSet::new()), planner, dry_run)

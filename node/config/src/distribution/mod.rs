@@ -159,6 +159,10 @@ impl Translator {
         {
             self.imply("http.absolute_urls", true);
             self.imply("registry.deletes_enabled", false);
+            let is_login = |key: &str| key.starts_with("auth.") || key.starts_with("token_server.");
+            if !self.out.values.iter().any(|(key, ..)| is_login(key)) {
+                self.imply("http.open", true);
+            }
             if self.out.is_in_image {
                 self.imply("http.listen", "[::]:5000");
             }

@@ -228,7 +228,7 @@ impl TestCluster {
     /// Opens a stopped node again and joins.
     pub(super) async fn start(&mut self, node: u64) -> Result<(), StartError> {
         self.open(node).await?;
-        self.node(node).join().await
+        self.node(node).join().await.map(drop)
     }
 
     pub(super) fn running(&self) -> impl Iterator<Item = &Arc<RaftNode>> {

@@ -28,15 +28,7 @@ pub(super) fn load(
 
 /// Whether the precondition holds of a tag that points to `current`.
 pub(super) fn check(precondition: &Precondition, current: Option<Digest>) -> Result<(), Rejection> {
-    let holds = match precondition {
-        Precondition::None => true,
-        Precondition::Matches(digests) => current.is_some_and(|current| digests.contains(&current)),
-        Precondition::Exists => current.is_some(),
-        Precondition::Absent => current.is_none(),
-        // Whether a push moves the tag depends on its manifest, and is checked there.
-        Precondition::CreateOnly(inner) => return check(inner, current),
-    };
-    if holds {
+    if precondition.holds(current) {
         Ok(())
     } else {
         Err(Rejection::PreconditionFailed { current })

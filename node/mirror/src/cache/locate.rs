@@ -95,7 +95,7 @@ impl Cache {
         let is_local = match member.filter(|one| !one.digest.is_empty() || !one.fetching.is_empty())
         {
             Some(member) => member.repository == name.as_str(),
-            None => query::repository_exists(view, name)?,
+            None => table.is_reserved(name) || query::repository_exists(view, name)?,
         };
         let location = if is_local {
             Location::Local(name.clone())

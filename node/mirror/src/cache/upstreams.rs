@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use access::Permissions;
 use metadata::cached::is_cached;
 use metadata::event;
 use metadata::ids::LogIndex;
@@ -25,6 +26,7 @@ pub struct Upstreams;
 impl Kind for Upstreams {
     type Body = Upstream;
     const NAME: &'static str = "upstream";
+    const MAX_BYTES: usize = trust::pem::RESOURCE_MAX_BYTES;
 
     fn validate(name: &str, _: &Upstream) -> std::result::Result<(), Invalid> {
         if RepositoryName::parse(name).is_err() || name.contains('/') || name.len() > 64 {
@@ -101,6 +103,8 @@ pub(super) struct Table {
     pub(super) entries: Vec<Arc<Entry>>,
     /// True if there are no upstreams or image sets, so that repository names need no resolution.
     pub(super) is_plain: bool,
+    /// The grants that make a name somebody's own.
+    pushers: Permissions,
 }
 
 /// A repository of an upstream.
@@ -179,7 +183,16 @@ impl Table {
         )
     }
 
+    /// Returns true if the name lies within an owner's or pusher's pattern, other than `*`. A stranger could publish an
+    /// image under that name in a public registry, so only a local repository may serve it.
+    pub(super) fn is_reserved(&self, name: &RepositoryName) -> bool {
+        self.pushers.best(name).is_some()
+    }
+
     pub(super) fn by_default(&self, name: &RepositoryName) -> Option<Target> {
+        if self.is_reserved(name) {
+            return None;
+        }
         Target::new(
             self.entries
                 .iter()
@@ -278,6 +291,11 @@ impl Cache {
             let is_plain =
                 entries.is_empty() && resource::list::<SetVersions>(view, "", None, 1)?.is_empty();
             let table = Arc::new(Table {
+                pushers: if entries.is_empty() {
+                    Permissions::default()
+                } else {
+                    Permissions::of_pushers(view)?
+                },
                 revision,
                 entries,
                 is_plain,
@@ -376,9 +394,8 @@ mod tests {
             ..Upstream::default()
         };
         let table = Table {
-            is_plain: false,
-            revision: None,
             entries: vec![Entry::new("corp".to_owned(), settings, Some(LogIndex(1)))],
+            ..Table::default()
         };
         let name = RepositoryName::parse("library/nginx").unwrap();
         let chosen = table.choose(&name, Some("docker.io")).unwrap();
@@ -423,6 +440,7 @@ mod tests {
             )
         };
         let table = Table {
+            pushers: Permissions::default(),
             is_plain: false,
             revision: None,
             entries: vec![

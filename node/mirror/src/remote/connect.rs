@@ -155,7 +155,8 @@ impl Connector {
 /// Validates an endpoint and reduces its URL to scheme, host and port. Returns the registry's host as it appears in
 /// image names, such as `docker.io`.
 pub fn normalize_endpoint(endpoint: &mut RemoteEndpoint) -> std::result::Result<String, Invalid> {
-    authorities(endpoint)?;
+    endpoint.ca_pem = trust::pem::only_certificates(endpoint.ca_pem.as_bytes())
+        .map_err(|error| Invalid(format!("invalid CA: {error}")))?;
     if !endpoint.username.is_empty() && !endpoint.credential_helper.is_empty() {
         return Err(Invalid(
             "use either a username or a credential helper".to_owned(),

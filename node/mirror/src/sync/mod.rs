@@ -41,6 +41,7 @@ pub struct Progress;
 impl Kind for Rules {
     type Body = SyncRule;
     const NAME: &'static str = "sync";
+    const MAX_BYTES: usize = trust::pem::RESOURCE_MAX_BYTES;
 
     fn feature_level(rule: &SyncRule) -> u32 {
         if follows_source(rule)

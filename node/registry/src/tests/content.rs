@@ -17,6 +17,7 @@ pub(super) fn caller() -> Caller {
         host: String::new(),
         source_time: None,
         permit: None,
+        may_delete: true,
         subject: "alice".into(),
         min_revision: None,
         wish: None,

@@ -182,6 +182,19 @@ fn abort_on_panic() {
     }));
 }
 
+/// Keeps the node's data and printed secrets away from the other users of the machine.
+fn protect_files(command: &Command) {
+    if !matches!(command, Command::Man { .. }) {
+        trust::private::restrict_new_files();
+    }
+    if matches!(
+        command,
+        Command::Setup(_) | Command::Config(ConfigCommand::Convert(_))
+    ) {
+        trust::private::restrict_output();
+    }
+}
+
 fn main() -> ExitCode {
     abort_on_panic();
     node::commit::set(COMMIT);
@@ -190,6 +203,7 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(error) => return refuse_arguments(&error),
     };
+    protect_files(&arguments.command);
     match arguments.command {
         Command::Setup(command) => runtime().map_or_else(
             |code| code,

@@ -29,6 +29,9 @@ pub(crate) struct Settings {
     /// Listen address of the registry API (http.listen).
     #[arg(long)]
     http: Option<String>,
+    /// While authentication is off, let everybody pull, push and delete, and not only this machine (http.open).
+    #[arg(long)]
+    open: bool,
     /// Listen address for peers and clusterctl (grpc.listen).
     #[arg(long)]
     grpc: Option<String>,
@@ -90,6 +93,7 @@ impl Settings {
             ("node-id", "node.id", self.node_id),
             ("data", "node.data_dir", self.data),
             ("http", "http.listen", self.http),
+            ("open", "http.open", self.open.then(|| true.to_string())),
             ("grpc", "grpc.listen", self.grpc),
             ("log-format", "telemetry.format", self.log_format),
             ("log-level", "telemetry.level", self.log_level),

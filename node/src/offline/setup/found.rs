@@ -64,15 +64,7 @@ async fn secure(
         work,
     )?;
     let operator = &Principal::Operator;
-    admin
-        .add_user(operator, "admin", password)
-        .await
-        .map_err(failed)?;
-    admin
-        .add_grants(operator, "user:admin", "admin", &["*".to_owned()])
-        .await
-        .map_err(failed)?;
-    admin.enable_auth(operator).await.map_err(failed)?;
+    admin.secure(operator, password).await.map_err(failed)?;
     Autopilot::new(raft.clone(), work.clone())
         .enable_by_default()
         .await

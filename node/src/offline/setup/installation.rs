@@ -207,16 +207,12 @@ impl<'a> Installation<'a> {
         if is_for_service {
             self.give_to_service()?;
         }
-        let raw = &self.config.raw;
-        let has_secret = !raw.bucket.secret_access_key.0.is_empty();
-        self.write(
-            self.machine.config.clone(),
-            &self.text.clone(),
-            if has_secret { 0o600 } else { 0o644 },
-        )?;
-        if has_secret && is_for_service {
-            run(Command::new("chown")
-                .arg(format!("{SERVICE_USER}:"))
+        // The file is private from the start, because operators add the keys of buckets and mirrors to it later.
+        let mode = if is_for_service { 0o640 } else { 0o600 };
+        self.write(self.machine.config.clone(), &self.text.clone(), mode)?;
+        if is_for_service {
+            run(Command::new("chgrp")
+                .arg(SERVICE_USER)
                 .arg(&self.machine.config))?;
         }
         self.mark.iter().try_for_each(Mark::remove)?;

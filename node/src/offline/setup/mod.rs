@@ -12,7 +12,6 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use ipnet::IpNet;
-use rand::distr::{Alphanumeric, SampleString as _};
 use toml::Table;
 use trust::{ClusterSecret, Invitation, TokenError, TrustError};
 
@@ -22,6 +21,7 @@ pub use self::restore::Restored;
 pub use self::source::Source;
 use crate::assemble::StartupError;
 use crate::assemble::enroll::{self, RedeemError};
+pub use crate::assemble::opening::random_password;
 use crate::config::shared::{self, set};
 use crate::config::{Config, ConfigError};
 
@@ -194,11 +194,6 @@ pub struct Joining {
     /// The configuration sections that the token does not carry. The operator must copy them from the node that issued
     /// the token.
     pub other_sections: String,
-}
-
-/// Generates an alphanumeric password with about 140 bits of entropy.
-pub fn random_password() -> String {
-    Alphanumeric.sample_string(&mut rand::rng(), 24)
 }
 
 fn plan<'a>(

@@ -314,11 +314,7 @@ async fn complete(
         notes.push("Retention is paused until you run `clusterctl retention resume`.".to_owned());
     }
     if access.mode().map_err(failed)? == Mode::Open {
-        notes.push(
-            "Warning: this registry needs no login, because authentication was off in the \
-             registry that was backed up."
-                .to_owned(),
-        );
+        notes.push(secure(admin).await?);
     }
     node.membership
         .autopilot
@@ -333,6 +329,24 @@ async fn complete(
         notes,
         fill_step: fill_step(source, report),
     })
+}
+
+/// Turns authentication on in a registry that had none, and returns the message for the operator.
+async fn secure(admin: &admin::Admin) -> Result<String, SetupError> {
+    let password = super::random_password();
+    let is_new = admin
+        .secure(&Principal::Cluster, password.clone())
+        .await
+        .map_err(failed)?;
+    let login = if is_new {
+        format!("Log in as admin. The password is not shown again.\n    Password: {password}")
+    } else {
+        "The user admin keeps the earlier password, and has the role admin on *.".to_owned()
+    };
+    Ok(format!(
+        "The old registry had no authentication. This one requires a login, so add accounts and \
+         grants for your clients. {login}"
+    ))
 }
 
 fn fill_step(source: &Source, report: &Value) -> Option<String> {

@@ -22,6 +22,9 @@ pub(crate) enum Finding {
     /// A node of another cluster is at the address of this member.
     OtherCluster(NodeId),
     OtherSecret(NodeId),
+    /// A peer with another secret is at the address of this member, and no voter of this node's cluster responds. The
+    /// cluster has probably rotated its secret without this node.
+    Expelled(NodeId),
     /// A restored or recovered copy of this registry runs at the given node's address, although this cluster still has
     /// a quorum.
     Rival(NodeId, String),
@@ -42,7 +45,7 @@ impl Finding {
                  restoring or recovering this registry; stop that cluster, or move it to another \
                  address"
             ),
-            Finding::OtherSecret(node) => format!(
+            Finding::OtherSecret(node) | Finding::Expelled(node) => format!(
                 "the peer at the address of node {node} has a different secret or CA; this node's \
                  log explains how to rejoin the cluster"
             ),
@@ -95,9 +98,15 @@ pub(super) fn conclude(own: &Lineage, answers: &[(Option<NodeId>, Answer)]) -> O
         }
     }
     findings.retain(|finding| !(may_live && matches!(finding, Finding::Successor(_))));
-    findings
-        .into_iter()
-        .min_by_key(|finding| !matches!(finding, Finding::Successor(_)))
+    let findings = findings.into_iter().map(|finding| match finding {
+        Finding::OtherSecret(node) if !may_live => Finding::Expelled(node),
+        finding => finding,
+    });
+    findings.min_by_key(|finding| match finding {
+        Finding::Successor(_) => 0,
+        Finding::Expelled(_) => 1,
+        _ => 2,
+    })
 }
 
 /// Finds the members' addresses at which a different cluster responded. Returns each such member's ID with that
@@ -295,7 +304,24 @@ mod tests {
                 "{letters}"
             );
         }
-        assert_eq!(conclusion("X-"), Some(Finding::OtherSecret(NodeId(2))));
         assert_eq!(conclusion("sfx-V"), None);
+    }
+
+    #[test]
+    fn another_secret_expels_a_node_only_if_no_voter_of_its_own_responds() {
+        for letters in ["X-", "XE", "XF"] {
+            assert_eq!(
+                conclusion(letters),
+                Some(Finding::Expelled(NodeId(2))),
+                "{letters}"
+            );
+        }
+        for letters in ["XV", "XQ"] {
+            assert_eq!(
+                conclusion(letters),
+                Some(Finding::OtherSecret(NodeId(2))),
+                "{letters}"
+            );
+        }
     }
 }

@@ -282,16 +282,11 @@ async fn account(call: Extension<Call>) -> Result<Response> {
     } else {
         Vec::new()
     };
-    let sso = call
-        .services
-        .access
-        .options()
-        .sso
-        .as_ref()
-        .filter(|_| person.is_some_and(|person| person.oidc_groups.is_some()));
-    let is_allowed = |days: &u64| {
-        sso.is_none_or(|sso| (1..=sso.token_max_lifetime.as_secs() / 86_400).contains(days))
-    };
+    let signed_on = person.filter(|person| person.oidc_groups.is_some());
+    let longest = signed_on.map(|person| call.services.access.sso_token_lifetime(person.name));
+    let longest = longest.transpose()?;
+    let is_allowed =
+        |days: &u64| longest.is_none_or(|longest| (1..=longest.as_secs() / 86_400).contains(days));
     let content = TokensPage {
         items,
         next: None,
