@@ -4,13 +4,13 @@
 const WRITE_PUBLIC_FILES: [&str; 4] =
     ["man", "mirror-config", "snapshot import", "snapshot keygen"];
 
-/// The commands that print a secret or images, which users redirect to a file.
+/// The commands that print a secret, which users redirect to a file.
 const PRINT_SECRETS: [&str; 5] = [
     "certs new",
     "member token",
     "robot add",
-    "snapshot export",
     "token create",
+    "webhook add",
 ];
 
 /// Prepares the process for `command`, such as `backup create`.

@@ -59,10 +59,11 @@ pub enum StartupError {
     Unfinished(std::path::PathBuf),
     /// An earlier release served other machines without a login, and this one would turn them away.
     #[error(
-        "this node listens on {listen} without authentication. The earlier release served everybody there, \
-         but this release would serve only its own machine. The data is unchanged. Choose one of these:\n  \
+        "other machines reach this node on {listen} without authentication. The earlier release served \
+         them, but this release would serve only its own machine. The data is unchanged. Choose one of these:\n  \
          - Require logins: add a user with a grant, run `clusterctl auth enable`, and start this node again. \
-         To run those commands, first start this node with --http 127.0.0.1:{port}.\n  \
+         To run those commands, first start this node with --http 127.0.0.1:{port} and \
+         ARGOSY__HTTP__OPEN=false.\n  \
          - Let everybody pull, push and delete, as before: add --open, or set http.open = true \
          (ARGOSY__HTTP__OPEN=true).\n  \
          - Serve only this machine: set http.open = false.\n  \

@@ -70,10 +70,14 @@ impl Config {
             && !self.raw.tls.client_certificate_required
     }
 
-    /// Returns true if other machines can connect to the registry's port.
-    pub fn listens_beyond_loopback(&self) -> bool {
-        let address = self.raw.http.listen.rsplit_once(':');
+    /// Returns true if other machines can connect to the registry's port, or if the settings show a proxy for them.
+    pub fn is_reached_from_elsewhere(&self) -> bool {
+        let http = &self.raw.http;
+        let address = http.listen.rsplit_once(':');
+        let url = http.external_url.parse::<http::Uri>().unwrap_or_default();
         !address.is_some_and(|(host, _)| input::is_loopback(host))
+            || !http.trusted_proxies.is_empty()
+            || url.host().is_some_and(|host| !input::is_loopback(host))
     }
 
     fn sends_ldap_in_clear(&self) -> bool {
@@ -169,6 +173,19 @@ mod tests {
                 .to_string()
                 .contains("localhost")
         );
+    }
+
+    #[test]
+    fn a_proxy_before_a_loopback_listener_counts_as_the_network() {
+        for (key, value, expected) in [
+            ("HTTP__LISTEN", "[::]:5000", true),
+            ("HTTP__TRUSTED_PROXIES", "127.0.0.1", true),
+            ("HTTP__EXTERNAL_URL", "https://registry.example", true),
+            ("HTTP__EXTERNAL_URL", "http://localhost:5000", false),
+        ] {
+            let config = load(&[("HTTP__LISTEN", "127.0.0.1:5000"), (key, value)]).unwrap();
+            assert_eq!(config.is_reached_from_elsewhere(), expected, "{value}");
+        }
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub fn random_password() -> String {
 /// Refuses to start if this node served other machines without a login under an earlier release, and would now turn
 /// them away. A rolling upgrade then halts at its first node, which can still be rolled back.
 pub(super) fn check_upgrade(config: &Config, state: &dyn StateStore) -> Result<(), StartupError> {
-    if !config.leaves_access_undecided() || !config.listens_beyond_loopback() {
+    if !config.leaves_access_undecided() || !config.is_reached_from_elsewhere() {
         return Ok(());
     }
     let mut was_open = false;

@@ -140,6 +140,7 @@ COMMANDS = {
     "upstream add --ttl": ("duration", f"upstream add a a.test --ttl {{}} {OFFLINE}"),
     "usage PATTERN": ("repository pattern", "usage {}"),
     "user add NAME": ("user", "user add {} --password-stdin"),
+    "user bind NAME": ("user", "user bind {} id"),
     "user disable NAME": ("user", "user disable {} --dry-run"),
     "user enable NAME": ("user", "user enable {} --dry-run"),
     "user passwd NAME": ("user", "user passwd {} --password-stdin"),

@@ -14,7 +14,7 @@ from harness.cluster import Cluster, wait_for
 from harness.governance import denied, docker_push, refused
 from harness.images import root_file_system, tar_of
 from harness.logins import PASSWORD, add_user, bearer, caller
-from harness.probes import admin, attempt
+from harness.probes import admin
 from harness.registry import OCI_CONFIG, OCI_EMPTY, OCI_INDEX, OCI_LAYER, descriptor, encode, expect, sha256
 from harness.shell import run
 
