@@ -121,12 +121,12 @@ def test_only_the_certificates_of_a_large_bundle_are_kept_and_a_login_stays_priv
     default.parent.mkdir(parents=True)
     default.write_text('[host."https://old.example"]\nheader = { authorization = "Basic hush" }\n')
     default.chmod(0o600)
-    with Cluster(1) as cluster:
-        (node,) = cluster.nodes
-        admin(node, "upstream", "add", "hub", node.url, "--namespace", "docker.io", "--ca-file", bundle)
+    with Cluster(1) as cluster, Cluster(1) as other:
+        (node,), url = cluster.nodes, other.nodes[0].url
+        admin(node, "upstream", "add", "hub", url, "--namespace", "docker.io", "--ca-file", bundle)
         admin(node, "webhook", "add", "hook", node.url, "--action", "none", "--ca-file", bundle)
         document = (
-            f"[[upstream]]\nname = 'b'\nurl = '{node.url}'\nca = '''{own.key_file.read_text()}{own.file.read_text()}'''"
+            f"[[upstream]]\nname = 'b'\nurl = '{url}'\nca = '''{own.key_file.read_text()}{own.file.read_text()}'''"
         )
         (tmp_path / "upstream.toml").write_text(document)
         admin(node, "apply", "-f", tmp_path / "upstream.toml")

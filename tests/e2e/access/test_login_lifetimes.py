@@ -3,6 +3,7 @@
 import html
 import re
 import shlex
+import time
 from urllib.parse import urlencode
 
 import pytest
@@ -136,7 +137,8 @@ def test_without_a_refresh_token_a_personal_token_lasts_a_day(timed):
         assert ping(token, node) == 200
         shift(DAY + 60)
         wait_for(lambda: ping(token, node) == 401, "the token expires", 10)
-        assert [one["is_expired"] for one in admin(node, "token", "list")] == [True]
+        (listed,) = admin(node, "token", "list")
+        assert listed["expires_unix_ms"] / 1000 <= time.time() + DAY
 
 
 @pytest.mark.parametrize("claim", ["", 'user_claim = "preferred_username"\n'], ids=["default", "chosen"])

@@ -146,7 +146,7 @@ def container(site, image):
     """To a container, its host is another machine."""
     (port,), name = free_ports(1), f"argosy-test-{secrets.token_hex(4)}"
     site.stack.callback(run, "docker", "rm", "--force", "--volumes", name, check=False)
-    run("docker", "run", "--detach", "--name", name, "--publish", f"127.0.0.1:{port}:5000", image)
+    run("docker", "run", "--pull=never", "--detach", "--name", name, "--publish", f"127.0.0.1:{port}:5000", image)
     site.near, site.far = (), ()
     site.near_url, site.far_url = f"http://localhost:{port}", f"http://{bridge_address('IPAddress', name)}:5000"
     return name
@@ -173,6 +173,8 @@ def registry_image(site):
 
 
 def compose(site):
+    # Compose would look for a missing image in a public registry.
+    run("docker", "image", "inspect", IMAGE)
     ports, project = free_ports(3), f"argosy-test-{secrets.token_hex(4)}"
     variables = {f"ARGOSY_PORT_{number}": str(port) for number, port in enumerate(ports, 1)}
     has_plug_in = run("docker", "compose", "version", check=False).returncode == 0
