@@ -188,6 +188,7 @@ impl Access {
             .find_map(|(_, source)| *source)
             .or_else(|| installed::own_secret().map(Source::Secret))
             .or_else(|| installed::socket().map(Source::Socket))
+            .or_else(|| installed::container_secret().map(Source::Secret))
     }
 }
 

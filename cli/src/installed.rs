@@ -29,6 +29,12 @@ pub(crate) fn own_secret() -> Option<&'static Path> {
     Some(Path::new(OWN_SECRET)).filter(|path| path.exists() && (!is_installed() || is_running()))
 }
 
+/// Returns the secret file that a node has generated in Argosy's container image, if this process runs there.
+pub(crate) fn container_secret() -> Option<&'static Path> {
+    std::env::var_os("ARGOSY_IN_CONTAINER")?;
+    Some(Path::new("/data/secret")).filter(|path| path.exists())
+}
+
 /// Returns the service's admin socket. Returns `None` if it does not exist, or if it was left behind by a killed node.
 pub(crate) fn socket() -> Option<&'static Path> {
     let is_stale = || {

@@ -113,7 +113,7 @@ pub(crate) fn host_hint(words: &[OsString]) -> Option<String> {
         let (host, rest) = word.split_once('/').filter(|_| is_name)?;
         let is_host = host.starts_with(char::is_alphanumeric) && host.contains(['.', ':']);
         let is_network = rest.parse::<u8>().is_ok();
-        (is_host && !is_network && !rest.starts_with('/'))
+        (is_host && !is_network && rest.starts_with(char::is_alphanumeric))
             .then(|| format!("if {host} is this registry, leave out the host: {rest}"))
     })
 }

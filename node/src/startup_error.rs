@@ -59,8 +59,9 @@ pub enum StartupError {
     Unfinished(std::path::PathBuf),
     /// An earlier release served other machines without a login, and this one would turn them away.
     #[error(
-        "other machines reach this node on {listen} without authentication. The earlier release served \
-         them, but this release would serve only its own machine. The data is unchanged. Choose one of these:\n  \
+        "other machines reach this node on {listen}, directly or through a proxy, without authentication. \
+         The earlier release served them, but this release would serve only its own machine. \
+         The data is unchanged. Choose one of these:\n  \
          - Require logins: add a user with a grant, run `clusterctl auth enable`, and start this node again. \
          To run those commands, first start this node with --http 127.0.0.1:{port} and \
          ARGOSY__HTTP__OPEN=false.\n  \

@@ -249,7 +249,7 @@ class Tour:
                 node = cluster.nodes[0]
                 wait_for(lambda: "argosy_backup_interval_seconds gauge" in interface.metrics(node), "a schedule", 30)
                 # These requests come from background jobs, the last of which writes the reserve.
-                wait_for(lambda: any(key.endswith("/argosy/reserve") for key in store.names()), "the reserve", 60)
+                wait_for(lambda: store.names("argosy/reserve"), "the reserve", 60)
                 self.names.update(metrics(node))
 
     def govern(self) -> None:

@@ -94,6 +94,7 @@ pub(crate) const ROOMS: &[Room] = &[
             "rand",
             "rcgen",
             "reqwest",
+            "rustix",
             "rustls-native-certs",
             "rustls-pki-types",
             "rustls-webpki",

@@ -28,7 +28,7 @@ impl Access {
             .clone();
         if !(1..=SUBJECT_MAX_BYTES).contains(&subject.len()) {
             return Err(Invalid(format!(
-                "the account has no valid `sub` claim, which has 1 to {SUBJECT_MAX_BYTES} bytes"
+                "the account's ID (its `sub` claim) must have 1 to {SUBJECT_MAX_BYTES} bytes"
             )));
         }
         Ok(SsoIdentity { issuer, subject })

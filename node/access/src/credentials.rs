@@ -22,8 +22,8 @@ pub enum Credentials {
 }
 
 impl Credentials {
-    /// Reads a bearer token as a personal, robot or session token if it has that form. Only `/v2/` does not accept
-    /// those as bearer tokens.
+    /// Reads a bearer token as a personal, robot or session token if it has that form. Every endpoint except `/v2/`
+    /// accepts those as bearer tokens.
     #[must_use]
     pub fn with_any_bearer(self) -> Credentials {
         match self {

@@ -64,16 +64,6 @@ metadata::plain_kind! {
     }
 }
 
-metadata::plain_kind! {
-    /// The repository that holds the database of each node's scanner, keyed by node ID.
-    pub(crate) ScanSources(pb::ScanSource) = "scan-source",
-    const FEATURE_LEVEL: u32 = CLOSED_LEVEL;
-    const IN_BACKUPS: bool = false;
-    fn summary(body: &pb::ScanSource) -> String {
-        body.repository.clone()
-    }
-}
-
 /// What the single sign-on provider last said about each user, keyed by name.
 pub(crate) struct SsoLogins;
 

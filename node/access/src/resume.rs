@@ -1,5 +1,5 @@
-//! Resumes a session. Its login source is asked again as often as the holder of a bearer token has to log in, so that
-//! a session does not outlive its account.
+//! Resumes a session. The login source is checked again every `auth.token_lifetime_ms`, so that a session does not
+//! outlive its account.
 
 use std::sync::Arc;
 

@@ -1,21 +1,20 @@
-//! Keeps wide grants from writing the scanner's database, which decides what every scan finds.
+//! Prevents writes to the scanner's database through wildcard grants. That database decides what every scan finds.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use metadata::feature_level::{self, CLOSED_LEVEL};
-use metadata::ids::NodeId;
+use metadata::policy::{ScanSources, scan_databases};
 use metadata::view::{MetadataView, ViewError};
-use metadata::{log, query, resource};
+use metadata::{log, resource};
 use oci::RepositoryName;
 use proto::resource::ScanSource;
 
-use crate::kinds::ScanSources;
 use crate::{Access, AccessError, Role, Rule};
 
 /// The end of the message that refuses a write under a wide grant.
-pub const GUARDED: &str = ", from an administrator's grant that names this repository without a *, because it holds \
-    the scanner's database";
+pub const GUARDED: &str = "; this repository holds the scanner's database, so an administrator must grant that role on \
+    its exact name, without a *";
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -31,13 +30,10 @@ pub(crate) struct ScanGuard {
 impl ScanGuard {
     /// Loads the repositories that the members have recorded.
     pub(crate) fn load(view: &dyn MetadataView) -> Result<ScanGuard, ViewError> {
-        let mut guard = ScanGuard::default();
-        for source in resource::list::<ScanSources>(view, "", None, usize::MAX)? {
-            if !query::is_removed(view, NodeId(source.name.parse().unwrap_or(0)))? {
-                guard.repositories.push(source.body.repository);
-            }
-        }
-        Ok(guard)
+        Ok(ScanGuard {
+            repositories: scan_databases(view)?,
+            ..ScanGuard::default()
+        })
     }
 
     /// Takes note of a grant that an administrator has made.

@@ -39,7 +39,7 @@ fn check(known: &SsoLogin, token_issued_ms: Option<u64>, now_ms: u64) -> Result<
     if known.is_refused {
         Err("has ended the login of")
     } else if token_issued_ms.is_some_and(is_stale) {
-        Err("has gone a day without confirming")
+        Err("has not, in the last day, confirmed")
     } else {
         Ok(())
     }

@@ -47,9 +47,16 @@ impl Admin {
                 .push(format!("the list is truncated to {ROLES_MAX} entries"));
         }
         if !resource::is_login_required(view)? {
-            let note = "authentication is off, so anybody may pull, push and delete";
+            let note = "authentication is off, so every client that a node serves may pull, push and delete";
             access.notes.push(note.to_owned());
         }
+        let mut databases = metadata::policy::scan_databases(view)?.into_iter();
+        access.notes.extend(databases.find(|name| pattern.overlaps(name)).map(|name| {
+            format!(
+                "{name} holds the scanner's database, so only administrators and their grants on that exact \
+                 name allow more than pulls there"
+            )
+        }));
         let options = self.access.options();
         let sources = options.login_sources();
         let has_groups = access

@@ -24,8 +24,9 @@ const USES_INTERVAL: Duration = Duration::from_secs(5);
 const USE_PRECISION_MS: u64 = 600_000;
 const USES_AT_ONCE: usize = 1000;
 const LIFETIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
-const NO_REFRESH_TOKEN: &str = "the token expires in a day, because the single sign-on provider issued no refresh \
-    token; an administrator can add offline_access to oidc.scopes";
+const NO_REFRESH_TOKEN: &str = "the token expires in a day, because the cluster has no refresh token for you; sign on \
+    again, and if that does not help, ask an administrator to check that oidc.scopes has offline_access and that the \
+    upgrade is finalized";
 
 /// A newly created token. This is the only time that its secret is available.
 pub struct CreatedToken {
@@ -308,17 +309,12 @@ impl Admin {
             .person()
             .filter(|_| principal.name() == owner.to_string());
         let oidc_groups = person.and_then(|person| person.oidc_groups);
-        let lifetime =
-            (request.lifetime_ms > 0).then(|| Duration::from_millis(request.lifetime_ms));
         let mut warnings = Vec::new();
         if let Some(person) = person.filter(|person| person.oidc_groups.is_some()) {
-            self.check_oidc_lifetime(lifetime)?;
-            let longest = self.access.sso_token_lifetime(person.name)?;
-            if lifetime > Some(longest) {
-                request.lifetime_ms = longest.as_secs() * 1000;
-                warnings.push(NO_REFRESH_TOKEN.to_owned());
-            }
+            warnings.extend(self.limit_oidc_lifetime(person.name, &mut request.lifetime_ms)?);
         }
+        let lifetime =
+            (request.lifetime_ms > 0).then(|| Duration::from_millis(request.lifetime_ms));
         check_lifetime(lifetime)?;
         let (new, issued_unix_ms) = (personal::generate(), self.now_ms());
         let mut reply = CreateTokenReply {
@@ -340,12 +336,8 @@ impl Admin {
             let created = owner.created(view)?.or(oidc_groups.map(|_| ABSENT));
             let created = created
                 .ok_or_else(|| AdminError::NotFound(format!("the local account {owner}")))?;
-            (reply.warnings).extend(idle_patterns(
-                view,
-                &owner,
-                oidc_groups,
-                &request.repositories,
-            )?);
+            let idle = idle_patterns(view, &owner, oidc_groups, &request.repositories)?;
+            reply.warnings.extend(idle);
             let token = AccessToken {
                 owner: owner.to_string(),
                 owner_created: created.0,
@@ -371,21 +363,24 @@ impl Admin {
         Ok(reply)
     }
 
-    fn check_oidc_lifetime(&self, lifetime: Option<Duration>) -> Result<()> {
-        let longest = self
-            .access
-            .options()
-            .sso
-            .as_ref()
-            .map_or(Duration::ZERO, |sso| sso.token_max_lifetime);
-        if lifetime.is_some_and(|lifetime| lifetime <= longest) {
-            return Ok(());
+    /// Shortens the lifetime of a single sign-on user's token if the provider cannot confirm the user later. Returns a
+    /// warning in that case.
+    fn limit_oidc_lifetime(&self, user: &Name, lifetime_ms: &mut u64) -> Result<Option<String>> {
+        let sso = self.access.options().sso.as_ref();
+        let longest = sso.map_or(Duration::ZERO, |sso| sso.token_max_lifetime);
+        let wanted = Duration::from_millis(*lifetime_ms);
+        if wanted.is_zero() || wanted > longest {
+            return Err(Invalid(format!(
+                "a token of an OIDC user must expire, and can be valid for at most {} hours",
+                longest.as_secs() / 3600
+            ))
+            .into());
         }
-        Err(Invalid(format!(
-            "a token of an OIDC user must expire, and can be valid for at most {} hours",
-            longest.as_secs() / 3600
-        ))
-        .into())
+        let confirmable = self.access.sso_token_lifetime(user)?;
+        Ok((wanted > confirmable).then(|| {
+            *lifetime_ms = confirmable.as_secs() * 1000;
+            NO_REFRESH_TOKEN.to_owned()
+        }))
     }
 
     /// Revokes a token and the bearer tokens that were issued for it. `id` is either the token's ID or the full token.

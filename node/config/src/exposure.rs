@@ -130,8 +130,8 @@ impl Config {
             .filter(|(_, is_held)| *is_held && !self.is_in_image);
         warnings.extend(held.find_map(|(key, _)| match sources.get(key)? {
             Source::File(path) if is_readable_by_all(path) => Some(format!(
-                "has the secret {key} in {}, which every user of the machine can read; make the node's \
-                 user the owner of that file, and run `chmod o-rwx` on it",
+                "has the secret {key} in {}, which every user of the machine can read; give that file \
+                 the node's group, and run `chmod o-rwx` on it",
                 path.display()
             )),
             _ => None,

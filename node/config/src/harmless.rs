@@ -144,9 +144,9 @@ impl Harmless {
 mod tests {
     use super::*;
 
-    /// Every list of tables, so that their keys are found too.
+    /// Every list of tables, and every flag that can be a text, so that their keys are found too.
     const LISTS: &str = "[[cluster.members]]\nid = 1\ngrpc = 'a:1'\n[[gc.untagged]]\npattern = '*'\nmin_age_ms = 1\n\
-                         [[notifications.endpoints]]\nname = 'a'\nurl = 'http://a'";
+                         [[notifications.endpoints]]\nname = 'a'\nurl = 'http://a'\n[http]\nopen = 'localhost'";
 
     /// The document once for each text and list of texts in it, with `secret` in its place.
     fn planted(key: &str, value: &Value, secret: &str) -> Vec<(String, Value)> {

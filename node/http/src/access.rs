@@ -141,15 +141,14 @@ impl Front {
         };
         let mut is_open = gate.is_open_to(&head.parts);
         // Authentication may have been enabled while this node was down, or before it joined. The node must therefore
-        // have synced with the leader once before it turns a client away, or grants a stale read (`Argosy-Read`).
-        let is_doubtful = match &is_open {
-            Ok(is_open) => *is_open && head.caller.wish.is_some(),
-            Err(refusal) => refusal.status() == StatusCode::FORBIDDEN,
+        // be up to date before it turns a client away, and have synced once before it grants a stale read.
+        let needed = match &is_open {
+            Ok(true) if head.caller.wish.is_some() => Some(Freshness::SinceStart),
+            Err(refusal) if refusal.status() == StatusCode::FORBIDDEN => Some(Freshness::Current),
+            Ok(_) | Err(_) => None,
         };
-        if is_doubtful {
-            self.registry
-                .refresh(&head.caller, Freshness::SinceStart)
-                .await?;
+        if let Some(needed) = needed {
+            self.registry.refresh(&head.caller, needed).await?;
             is_open = gate.is_open_to(&head.parts);
         }
         if is_open? {

@@ -79,7 +79,8 @@ impl Front {
             return Ok(());
         }
         let message = "the request came from another site; if the registry is behind a proxy, make the proxy \
-             forward the Host header, or set http.external_url";
+             forward the Host header, or set http.external_url. To let that site call the API, list it in \
+             http.cors_origins";
         Err(HttpError::named(StatusCode::FORBIDDEN, "DENIED", message))
     }
 }

@@ -10,7 +10,8 @@ use ipnet::IpNet;
 use oci::ErrorCode;
 use responses::HttpError;
 
-use super::locality;
+use super::locality::{self, LastRefused};
+use super::peer::Peer;
 
 /// The error message of a node that has a login source and is waiting for the cluster to enable authentication.
 pub const PENDING: &str = "authentication is not enabled yet; it will be enabled once the cluster has a quorum and \
@@ -27,6 +28,8 @@ pub struct Gate {
     pub challenge: Challenge,
     /// The clients that are served while authentication is off.
     pub open: Open,
+    /// The last client that `open` has excluded.
+    pub refused: LastRefused,
     /// An expelled node serves nobody, because it no longer learns of revocations.
     pub expulsion: Expulsion,
     /// The networks of the proxies whose `X-Forwarded-For` header is trusted.
@@ -52,7 +55,12 @@ impl Gate {
 
     /// Fails unless the client is served while authentication is off.
     pub(super) fn require_local(&self, parts: &Parts) -> Result<(), HttpError> {
-        locality::objection(self.open, parts).map_or(Ok(()), |why| Err(locality::refusal(why)))
+        let Some(objection) = locality::objection(self.open, parts) else {
+            return Ok(());
+        };
+        self.refused
+            .record(Peer::client(parts, &self.trusted_proxies));
+        Err(locality::refusal(objection))
     }
 
     pub(super) fn is_presented(&self, credentials: &Credentials) -> bool {

@@ -67,6 +67,7 @@ pub use self::gate::{Expulsion, Gate, PENDING};
 pub use self::listener::{HttpHandler, HttpListener, HttpServer};
 pub use ::web::WebServices;
 pub use exchange::ACCESS_LOG;
+pub use locality::LastRefused;
 pub use location::Locations;
 pub use outcomes::Outcomes;
 pub use proxy_protocol::Proxies;

@@ -1,5 +1,8 @@
 //! Decides whether a client is served while authentication is off.
 
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
 use config::Open;
 use http::StatusCode;
 use http::header::HOST;
@@ -7,6 +10,8 @@ use http::request::Parts;
 use http::uri::Authority;
 use oci::ErrorCode;
 use responses::HttpError;
+use runtime::Age as _;
+use tokio::sync::watch;
 
 use super::peer::Peer;
 
@@ -19,6 +24,30 @@ const FORWARDING: [&str; 6] = [
     "x-forwarded-proto",
     "x-real-ip",
 ];
+
+/// How long `health` warns after a client was refused.
+const REPORT_TIME: Duration = Duration::from_secs(600);
+
+/// The last client that this node refused because authentication is off. Clones share the record.
+#[derive(Clone, Default)]
+pub struct LastRefused(watch::Sender<Option<(IpAddr, Instant)>>);
+
+impl LastRefused {
+    pub(super) fn record(&self, client: IpAddr) {
+        self.0.send_replace(Some((client, runtime::now())));
+    }
+
+    /// Returns a warning if a client was refused recently. It continues a sentence that begins with the node's name.
+    pub fn warning(&self) -> Option<String> {
+        let (client, at) = (*self.0.borrow())?;
+        (at.age() < REPORT_TIME).then(|| {
+            format!(
+                "has refused a request from {client}, because it serves only its own machine while authentication \
+                 is off; run `clusterctl auth enable`, or set http.open to true or false"
+            )
+        })
+    }
+}
 
 /// Returns true unless the client called the node by a name that could belong to another machine. A web page can make
 /// its own name resolve to 127.0.0.1 (DNS rebinding), but it cannot change the name that the browser sends.
@@ -48,7 +77,7 @@ pub(super) fn objection(open: Open, parts: &Parts) -> Option<&'static str> {
         Some("this request came through a proxy")
     } else {
         (!has_local_host(parts))
-            .then_some("this request does not call the node localhost or 127.0.0.1")
+            .then_some("this request's Host is not localhost or a loopback address")
     }
 }
 

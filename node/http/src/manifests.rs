@@ -238,8 +238,15 @@ impl Front {
         let bytes = self.collect_manifest(head, body).await?;
         // The client's time to send it is not the cluster's to store it.
         head.caller.deadline = runtime::now() + self.options.request_deadline;
-        if !self.admit_again(head, repository).await? {
+        let is_create_only = !self.admit_again(head, repository).await?;
+        if is_create_only {
             precondition = Precondition::CreateOnly(Box::new(precondition));
+        }
+        if let Some(tag) =
+            (tags.iter().chain(reference.tag())).find(|tag| tag.attachment().is_some())
+        {
+            let manifest = (content_type.as_ref(), &bytes[..]);
+            (self.admit_attachment(head, (repository, tag), is_create_only, manifest)).await?;
         }
         let time = head.parts.headers.get(mirror::TAG_TIME_HEADER);
         head.caller.source_time = time.map(|time| {

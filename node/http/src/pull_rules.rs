@@ -4,7 +4,7 @@ use access::{Role, Session};
 use http::header::USER_AGENT;
 use http::{Method, StatusCode};
 use mirror::cache::Target;
-use oci::{Digest, ErrorCode, Reference, RepositoryName};
+use oci::{Digest, ErrorCode, MediaType, Reference, RepositoryName, Tag};
 use policy::{Action, Login, ManifestRequest, PolicyError, Pull};
 use registry::Freshness;
 use responses::HttpError;
@@ -38,6 +38,25 @@ impl Login for Rights<'_> {
 }
 
 impl Front {
+    /// Refuses a push after which the pull rules would keep readers from an image's signatures.
+    pub(super) async fn admit_attachment(
+        &self,
+        head: &Head,
+        (repository, tag): (&RepositoryName, &Tag),
+        is_create_only: bool,
+        manifest: (Option<&MediaType>, &[u8]),
+    ) -> Result<(), HttpError> {
+        let Some(policies) = self.policies.get().filter(|_| !head.caller.may_delete) else {
+            return Ok(());
+        };
+        self.registry
+            .refresh(&head.caller, Freshness::Current)
+            .await?;
+        let checked = policies.require_attachment((repository, tag), is_create_only, manifest);
+        let checked = Box::pin(checked).await;
+        checked.map_err(|error| HttpError::of_upstream(error, ErrorCode::ManifestBlobUnknown))
+    }
+
     pub(super) async fn admit_pull(
         &self,
         head: &Head,

@@ -105,8 +105,7 @@ pub(crate) const ATTACHMENT_TAGS_LEVEL: u32 = 7;
 /// From this level on, `apply` limits the blobs that are uploaded under a quota and that no manifest references.
 pub(crate) const QUOTA_UPLOADS_LEVEL: u32 = 8;
 
-/// From this level on, every node serves only its own machine while authentication is off, guards the scanner's
-/// database, and ends the logins that a single sign-on provider no longer confirms.
+/// The level of the kinds `scan-source` and `sso-login`. A release that supports it also enforces `http.open`.
 pub const CLOSED_LEVEL: u32 = 8;
 
 crate::plain_kind! {

@@ -5,15 +5,15 @@ mod copies;
 use oci::{Digest, RepositoryName, Tag, glob_matches};
 use proto::resource::{
     Description, ImmutableRule, LastPull, Quota, QuotaBlob, QuotaUsage, Release, ScanResult,
-    ScanStatus,
+    ScanSource, ScanStatus,
 };
 
 pub use self::copies::repositories_with;
 use crate::feature_level::{self, ATTACHMENT_TAGS_LEVEL};
-use crate::ids::LogIndex;
+use crate::ids::{LogIndex, NodeId};
 use crate::resource::{self, Invalid, Kind, Stored};
 use crate::view::{MetadataView, ViewError};
-use crate::{key, scan};
+use crate::{key, query, scan};
 
 const DESCRIPTION_MAX_CHARS: usize = 500;
 
@@ -41,6 +41,9 @@ plain_kind! {
     pub Immutables(ImmutableRule) = "immutable",
     fn feature_level(rule: &ImmutableRule) -> u32 {
         crate::feature_level::guards_if(rule.by_owner)
+    }
+    fn spares_scan_database(rule: &ImmutableRule) -> bool {
+        rule.by_owner
     }
 }
 plain_kind! {
@@ -70,6 +73,14 @@ plain_kind! {
     pub ScanStatuses(ScanStatus) = "scan-status",
     const IS_BOOKKEEPING: bool = true;
     const FEATURE_LEVEL: u32 = crate::feature_level::SCAN_STATUS_LEVEL;
+}
+plain_kind! {
+    /// The repository that holds the database of each node's scanner, keyed by node ID.
+    pub ScanSources(ScanSource) = "scan-source",
+    const FEATURE_LEVEL: u32 = feature_level::CLOSED_LEVEL;
+    fn summary(body: &ScanSource) -> String {
+        body.repository.clone()
+    }
 }
 plain_kind! {
     /// Repository descriptions, keyed by repository name. Garbage collection removes a description together with its
@@ -193,7 +204,22 @@ pub fn matching<K: Kind>(
         shared += 1;
     }
     found.retain(|rule| glob_matches(patterns(&rule.name).0, name));
+    let spares = |rule: &Stored<K::Body>| K::spares_scan_database(&rule.body);
+    if found.iter().any(spares) && scan_databases(view)?.iter().any(|one| one == name) {
+        found.retain(|rule| !spares(rule));
+    }
     Ok(found)
+}
+
+/// Returns the repositories from which the members' scanners read their database.
+pub fn scan_databases(view: &dyn MetadataView) -> Result<Vec<String>, ViewError> {
+    let mut repositories = Vec::new();
+    for source in resource::list::<ScanSources>(view, "", None, usize::MAX)? {
+        if !query::is_removed(view, NodeId(source.name.parse().unwrap_or(0)))? {
+            repositories.push(source.body.repository);
+        }
+    }
+    Ok(repositories)
 }
 
 /// Splits a referrers fallback tag or a cosign tag into the subject's digest and the suffix.

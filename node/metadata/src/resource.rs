@@ -66,6 +66,11 @@ pub trait Kind {
         ""
     }
 
+    /// Returns true if this is an owner's rule that must not freeze or delete the scanner's database.
+    fn spares_scan_database(_body: &Self::Body) -> bool {
+        false
+    }
+
     /// Validates a resource before it is proposed.
     fn validate(_name: &str, _body: &Self::Body) -> Result<(), Invalid> {
         Ok(())

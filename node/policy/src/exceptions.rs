@@ -65,7 +65,7 @@ impl ManifestRequest<'_> {
     fn hint_for_signers(&self) -> String {
         match self.login {
             Some(login) => format!(
-                "; to sign the image, have --exempt {} added to the rule",
+                "; to sign the image, ask the rule's owner to add --exempt {}",
                 input::shell_word(login.principal())
             ),
             None => {

@@ -3,6 +3,7 @@
 //!
 //! This crate must not depend on HTTP servers, gRPC, Raft or authentication.
 
+mod attachments;
 pub mod block;
 mod class;
 mod error;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use metadata::query;
 use mirror::{Result, optional};
-use oci::{Digest, RepositoryName};
+use oci::{Digest, Manifest, RepositoryName};
 
 use crate::class::Class;
 use crate::{Policies, Pull};
@@ -73,7 +73,15 @@ impl Policies {
         if class != Class::Index {
             return Ok(class == Class::Attachment);
         }
-        let index = self.manifest(pull).await?;
+        self.lists_only_attachments(pull, self.manifest(pull).await?)
+            .await
+    }
+
+    pub(crate) async fn lists_only_attachments(
+        &self,
+        pull: &Pull<'_>,
+        index: Manifest,
+    ) -> Result<bool> {
         if index.blobs().next().is_some() || index.manifests().count() > LISTED_MAX {
             return Ok(false);
         }

@@ -87,6 +87,7 @@ impl Parts<'_> {
             grpc_address: self.config.grpc_advertise.clone(),
             grpc_listen: self.config.raw.grpc.listen.clone(),
             proxies: self.proxies.clone(),
+            refused: (!self.config.is_set("http.open")).then(|| self.security.refused.clone()),
             tls_hosts: self.config.raw.tls.host_list(),
             config_warnings: (self.remotes.name_warning.clone().into_iter())
                 .chain(memory::warning(self.config, MemoryLimit::current()))

@@ -50,8 +50,8 @@ pub(super) fn explain(config: &Config) {
         ),
         Open::Localhost => tracing::warn!(
             address,
-            "anonymous access: anyone who can reach this address and calls it localhost can push, pull \
-             and delete everything, until you run `clusterctl auth enable`"
+            "anonymous access: anyone who can reach this address and sends the Host localhost can push, \
+             pull and delete everything, until you run `clusterctl auth enable`"
         ),
         Open::No => tracing::info!(
             address,

@@ -16,7 +16,7 @@ use webhook::Dispatcher;
 
 use crate::assemble::{StartupError, opening};
 use crate::config::Config;
-use crate::http::{Expulsion, Gate};
+use crate::http::{Expulsion, Gate, LastRefused};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -24,6 +24,7 @@ pub(crate) struct Security {
     pub(crate) access: Arc<Access>,
     pub(crate) admin: Admin,
     pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) refused: LastRefused,
 }
 
 impl Security {
@@ -77,6 +78,7 @@ impl Security {
             tls: tls.transpose()?,
             admin: Admin::start(raft.clone(), access.clone(), peers, work.clone()),
             access,
+            refused: LastRefused::default(),
         })
     }
 
@@ -102,6 +104,7 @@ impl Security {
             access: self.access.clone(),
             challenge: config.raw.auth.challenge,
             open: config.raw.http.open,
+            refused: self.refused.clone(),
             expulsion,
             trusted_proxies: config.trusted_proxies.clone(),
             access_log: config.raw.telemetry.access_log,

@@ -78,6 +78,8 @@ pub(crate) struct Checks {
     pub(crate) grpc_address: String,
     pub(crate) grpc_listen: String,
     pub(crate) proxies: crate::http::Proxies,
+    /// This is `None` if the operator has chosen whom the node serves without a login.
+    pub(crate) refused: Option<crate::http::LastRefused>,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) tls_hosts: String,
     /// The warnings about this node's configuration. Each continues a sentence that begins with the node's name.
@@ -216,7 +218,14 @@ impl Checks {
         findings.warnings.extend(disks);
         findings.stop_check = self.stop_check(findings.stop_check.unwrap_or_default());
         let (proxy, address) = (self.proxies.warning(), self.address_warning());
-        for text in proxy.iter().chain(&self.config_warnings).chain(&address) {
+        let is_open = matches!(self.access.mode(), Ok(access::Mode::Open));
+        let refused = (self.refused.as_ref().filter(|_| is_open)).and_then(|last| last.warning());
+        for text in proxy
+            .iter()
+            .chain(&refused)
+            .chain(&self.config_warnings)
+            .chain(&address)
+        {
             findings.warnings.push(format!("node {node} {text}"));
         }
         note_skew(&mut findings, node, self.raft.clock_skew_ms().unwrap_or(0));

@@ -9,7 +9,7 @@ pub fn restrict_new_files() {
     rustix::process::umask(inherited | Mode::RWXO);
 }
 
-/// Leaves standard output to its owner alone, if the shell has redirected it to a file. Call this function before
+/// If standard output is redirected to a file, makes that file accessible only to its owner. Call this function before
 /// printing a secret.
 pub fn restrict_output() {
     let output = std::io::stdout();

@@ -124,7 +124,14 @@ impl Call {
         needs_quorum: bool,
     ) -> Result<(), HttpError> {
         let refreshed = self.server.refresh(parts, needs_quorum).await;
-        if !self.server.is_open_to(parts)? {
+        let is_open = match self.server.is_open_to(parts) {
+            // An outdated node does not know whether authentication is still off.
+            Err(refusal) if refusal.status() == http::StatusCode::FORBIDDEN => {
+                return refreshed.and(Err(refusal));
+            }
+            outcome => outcome?,
+        };
+        if !is_open {
             self.who = Principal::Client(self.session(parts, takes_cookie).await?);
         }
         // Mark the caller as identified even if the refresh failed, so that the error page can show their menu.

@@ -130,7 +130,8 @@ def test_only_the_certificates_of_a_large_bundle_are_kept_and_a_login_stays_priv
         )
         (tmp_path / "upstream.toml").write_text(document)
         admin(node, "apply", "-f", tmp_path / "upstream.toml")
-        assert [one["ca"] for one in admin(node, "get", "upstream")["upstream"]] == [own.file.read_text(), certificates]
+        stored = admin(node, "get", "upstream")["upstream"]
+        assert [one["ca"].strip() for one in stored] == [own.file.read_text().strip(), certificates.strip()]
         assert "PRIVATE" not in attempt(node, "--output=json", "webhook", "list").stdout
         flags = ("--to", tmp_path / "certs.d", "--url", "https://registry.test", "--ca-file", bundle)
         admin(node, "mirror-config", "containerd", *flags)

@@ -40,7 +40,7 @@ def test_every_kind_of_revocation(stable_leader, level):
         admin(node, "grant", "add", "group:devs", "pull", "team/*")
         revokes(ann, 403, lambda: admin(node, "group", "remove", "devs", "ann"))
         admin(node, "grant", "add", "authenticated", "pull", "*")
-        revokes(ann, 401, lambda: set_password(node, "passwd", "ann", "another"))
+        revokes(ann, 401, lambda: set_password(node, "passwd", "ann", "another password"))
         first, second = (admin(node, "token", "create", "ann") for _ in range(2))
         revokes(basic("ann", first["token"]), 401, lambda: admin(node, "token", "revoke", first["id"]))
         revokes(

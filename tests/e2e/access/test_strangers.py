@@ -15,6 +15,7 @@ import yaml
 
 from harness.cluster import Cluster, binary, wait_for
 from harness.daemons import daemon
+from harness.logins import set_password
 from harness.machines import Machines, end_all
 from harness.ports import free_ports
 from harness.probes import admin
@@ -164,6 +165,9 @@ def image(site):
         wait_for(lambda: status((), "GET", url) == 200, "admin logs in", 60)
         run("docker", "restart", "--time=200", name)
     site.far_url = f"http://{bridge_address('IPAddress', name)}:5000"
+    wait_for(lambda: status((), "GET", url) == 200, "admin logs in", 60)
+    reset = ("docker", "exec", "--interactive", name, "clusterctl", "user", "passwd", "admin", "--password-stdin")
+    run(*reset, stdin="a second password")
     site.stack.callback(lambda: len(passwords(name)) == 1 or pytest.fail("the password was shown again"))
 
 
@@ -254,9 +258,22 @@ def test_a_refusal_names_both_ways_out_and_each_works(site):
     (error,) = json.loads(run(*site.far, "curl", "-sS", f"{site.far_url}/v2/"))["errors"]
     assert re.search("clusterctl auth enable.*--open", error["message"])
     assert allowed(site.near, site.near_url, "X-Forwarded-For: 192.0.2.1") == NOTHING
-    for words in ("grant add anonymous maintain *", "auth enable"):
+
+    def warns_after(words):
         run(*site.near, binary("clusterctl"), *words.split(), cwd=site.home, **NO_SECRET)
+        health = run(*site.near, binary("clusterctl"), "health", cwd=site.home, check=False, **NO_SECRET)
+        return "has refused a request from" in health.stdout + health.stderr
+
+    assert [warns_after(words) for words in ("grant add anonymous maintain *", "auth enable")] == [True, False]
     assert allowed(site.far, site.far_url) == EVERYTHING
 
     site.serve("--open", "--data=open", "--http=:5001", "--grpc=127.0.0.1:5101")
     wait_for(lambda: allowed(site.far, f"http://{HERE}:5001") == EVERYTHING, "the open node serves", 60)
+
+
+def test_a_restore_says_that_the_old_admin_is_disabled(site):
+    with Cluster(1) as old:
+        set_password(old.nodes[0], "add", "admin", "an old password")
+        admin(old.nodes[0], "user", "disable", "admin")
+        admin(old.nodes[0], "backup", "create", "--to", site.home / "backups")
+        assert "clusterctl user enable admin" in init(site, "--restore", site.home / "backups")

@@ -232,7 +232,6 @@ SHORTHANDS = {"auth password-policy", "edge set", "user unlock", "user unbind"}
 WITHOUT_PLANS = {
     *(
         "user add",
-        "user bind",
         "auth enable",
         "auth disable",
         "autopilot enable",

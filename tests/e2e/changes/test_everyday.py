@@ -7,7 +7,7 @@ from e2e.changes.test_empty import on_terminal
 from harness import artifacts, pki
 from harness.cluster import wait_for
 from harness.logins import add_user, basic, caller, remote
-from harness.probes import admin, attempt, samples
+from harness.probes import admin, attempt
 from harness.receiver import receiver
 from harness.registry import expect
 from harness.rest import Api
@@ -122,7 +122,8 @@ def test_a_quota_warns_its_owners_once(node, root, name):
     assert [one["target"] for one in warnings()] == [f"{name}/*"]
     for path in ("/ui/", f"/ui/repositories/{name}/app", f"/ui/namespaces?pattern={name}/*"):
         assert "nearly full" in browser.request("GET", path).body.decode(), path
-    assert (samples(node)["argosy_quotas_nearly_full"], series in samples(node)) == (1, False)
+    owners_page = browser.request("GET", "/metrics").body.decode()
+    assert ("argosy_quotas_nearly_full 1" in owners_page, series in owners_page) == (True, False)
     assert series in registry.request("GET", "/metrics").body.decode()
     assert "quota" not in attempt(node, "health").stdout.replace("quotas", "")
     admin(node, "quota", "remove", f"{name}/*")

@@ -6,7 +6,7 @@ from harness import artifacts, pki
 from harness.cluster import Cluster, wait_for
 from harness.governance import denied, refused
 from harness.logins import add_robot, caller, remote
-from harness.probes import admin, wait_for_level
+from harness.probes import admin, attempt, wait_for_level
 from harness.registry import OCI_MANIFEST, encode, expect, sha256
 from harness.signatures import cosign, public_key
 
@@ -62,6 +62,9 @@ def test_who_may_remove_a_signature(secured, name, tmp_path, role, is_immutable,
     expect(store(entry, other), 201)
     copied = remote(node.url, token, "tag", "copy", f"{name}@{sha256(first.body)}", f"{name}:{tag}")
     assert (copied.returncode == 0) == may_remove, copied.stderr
+    # With a real layer beside the signatures, a signature rule would refuse the manifest as an unsigned image.
+    layer = registry.manifest(name, "v1").json()["layers"][0]
+    assert store(entry, other, layer).status == (201 if may_remove else 403)
     assert store(other).status == (201 if may_remove else 403)
 
 
@@ -78,6 +81,30 @@ def test_only_exact_grants_write_the_scanners_database_on_any_node(secured):
             denied(registry.manifest(database, "2", "DELETE"))
             expect(registry.manifest(database, "2"), 200)
     refused(secured[1], "auth", "can-i", "robot:wide", "push", database)
+    assert "scanner's database" in attempt(node, "grant", "list", database).stderr
+
+
+def test_an_owners_rules_skip_the_scanners_database(secured):
+    node, names = secured[0], ("security/trivy-db", "security/tool")
+    wait_for(lambda: admin(node, "audit", "list", "--action", "scan-source.*"), "the setting is recorded", 10)
+    token = admin(node, "robot", "add", "ruler")["token"]
+    admin(node, "grant", "add", "robot:ruler", "owner", "security/*")
+    registry = caller(add_robot(node, "updater", "admin", "*"), node)
+
+    def owner(*words):
+        done = remote(node.url, token, *words)
+        assert done.returncode == 0, done.stderr
+        return done.stderr
+
+    for name in names:
+        artifacts.image(registry, name, "old")
+        artifacts.image(registry, name, "fixed")
+    owner("immutable", "add", "security/*", "fixed")
+    owner("retention", "add", "security/*", "--tags", "old", "--keep-tags", "nothing")
+    owner("retention", "run", "security/*")
+    assert [registry.manifest(name, "old").status for name in names] == [200, 404]
+    assert [registry.manifest(name, "fixed", "DELETE").status for name in names] == [202, 403]
+    assert "allows only pulls" in owner("grant", "add", "authenticated", "push", names[0])
 
 
 def test_a_teams_name_never_comes_from_the_default_upstream(cluster, name):

@@ -155,9 +155,9 @@ def test_accounts_and_operations(secured):
     user.call("DELETE", f"tokens/{robot['id']}", status=404)
     with_token = Api(node, f"Bearer {own['token']}")
     with_token.call("POST", "tokens", {"lifetime_ms": 0}, 403)
-    with_token.call("PUT", "users/rest/password", {"password": "other"}, 403)
-    user.call("PUT", "users/rest/password", {"password": "other"})
-    assert (ping(basic("rest"), node), ping(basic("rest", "other"), node)) == (401, 200)
+    with_token.call("PUT", "users/rest/password", {"password": "other password"}, 403)
+    user.call("PUT", "users/rest/password", {"password": "other password"})
+    assert (ping(basic("rest"), node), ping(basic("rest", "other password"), node)) == (401, 200)
     for path in ("grants?subject=group:rest&role=pull&repositories=team/*", "robots/rest", "users/rest"):
         assert root.call("DELETE", path)["changed"]
 

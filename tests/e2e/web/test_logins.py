@@ -95,10 +95,10 @@ def test_a_user_manages_their_tokens_and_password(page, secured):
     submit(page, "Confirm")
     expect(page.get_by_role("heading", name="No tokens")).to_be_visible()
     assert ping(token, secured.nodes[2]) == 401
-    submit(page, "Change password", Current_password="wrong", New_password="new one")
+    submit(page, "Change password", Current_password="wrong", New_password="a new one")
     expect(page.get_by_role("status")).to_contain_text("current password is wrong")
-    submit(page, "Change password", Current_password=PASSWORD, New_password="new one")
-    log_in(page, "own", "new one")
+    submit(page, "Change password", Current_password=PASSWORD, New_password="a new one")
+    log_in(page, "own", "a new one")
     expect(page.get_by_role("link", name="team/app")).to_be_visible()
 
 

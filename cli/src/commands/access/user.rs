@@ -38,8 +38,8 @@ pub(crate) enum Command {
     },
     /// Give a user name and its grants to an account at the single sign-on provider.
     ///
-    /// A first sign-on waits for this command if the name has grants or belongs to an LDAP user. The login page then
-    /// shows the command. Check that the person who sends it to you should have the name.
+    /// A first sign-on is refused until you run this command if the name has grants or belongs to an LDAP user. The
+    /// login page then shows the command. Check that the person who sends it to you should have the name.
     Bind {
         /// User name.
         name: String,
@@ -158,12 +158,8 @@ pub(crate) async fn run(
         }
         Command::Bind { name, id } => {
             let done = format!("bound {}", subject("user", &name.to_lowercase()));
-            let wanted = BindUserRequest { name, subject: id };
-            report(
-                format,
-                access().await?.bind_user(request(wanted)).await?,
-                &done,
-            );
+            let wanted = request(BindUserRequest { name, subject: id });
+            report(format, access().await?.bind_user(wanted).await?, &done);
         }
         Command::Unbind { name } => {
             release(endpoints, format, "sso-identity", &name, "unbound").await?

@@ -24,6 +24,11 @@ impl Compared for Grants {
         let fault = mistaken
             .or_else(impossible)
             .or(outranked(entry.view, entry.body)?);
+        let is_idle = entry.body.by_owner
+            && entry.body.role != "pull"
+            && metadata::policy::scan_databases(entry.view)?.contains(&entry.body.repositories);
+        let fault =
+            fault.or_else(|| is_idle.then(|| format!("allows only pulls{}", access::GUARDED)));
         let is_for_pushes = ["create", "push"].contains(&entry.body.role.as_str());
         let unpushable =
             is_for_pushes.then(|| patterns::only_caches(entry.view, &entry.body.repositories));

@@ -85,7 +85,10 @@ async fn a_weaker_scan_rule_is_warned_of() {
             change(json!({}), json!({ "exempt": "robot:signer,robot:ci" })),
             "now lets robot:ci pull",
         ),
-        (change(json!({ "exempt": null }), json!({})), ""),
+        (
+            change(json!({ "exempt": null }), json!({})),
+            "now lets robot:signer pull",
+        ),
         (
             change(json!({ "every": "1h" }), json!({ "every": "2h" })),
             "less often than every 1h",

@@ -29,6 +29,9 @@ metadata::plain_kind! {
     fn feature_level(rule: &RetentionRule) -> u32 {
         metadata::feature_level::guards_if(rule.by_owner || rule.untagged_ms > 0)
     }
+    fn spares_scan_database(rule: &RetentionRule) -> bool {
+        rule.by_owner
+    }
     fn summary(rule: &RetentionRule) -> String {
         if rule.untagged_ms > 0 {
             return format!("after {}", humantime::format_duration(Duration::from_millis(rule.untagged_ms)));

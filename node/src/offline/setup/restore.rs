@@ -315,6 +315,13 @@ async fn complete(
     }
     if access.mode().map_err(failed)? == Mode::Open {
         notes.push(secure(admin).await?);
+        let first = access::Subject::account("user:admin").map_err(failed)?;
+        if log::read(&*node.raft, |view| first.is_disabled(view)).map_err(failed)? {
+            notes.push(
+                "The user admin is disabled until you run `clusterctl user enable admin`."
+                    .to_owned(),
+            );
+        }
     }
     node.membership
         .autopilot
