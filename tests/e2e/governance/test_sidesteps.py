@@ -100,7 +100,7 @@ def test_an_owners_rules_skip_the_scanners_database(secured):
         artifacts.image(registry, name, "old")
         artifacts.image(registry, name, "fixed")
     owner("immutable", "add", "security/*", "fixed")
-    owner("retention", "add", "security/*", "--tags", "old", "--keep-tags", "nothing")
+    owner("retention", "add", "security/*", "old", "--keep-tags", "nothing")
     owner("retention", "run", "security/*")
     assert [registry.manifest(name, "old").status for name in names] == [200, 404]
     assert [registry.manifest(name, "fixed", "DELETE").status for name in names] == [202, 403]
