@@ -242,12 +242,9 @@ impl Front {
         if is_create_only {
             precondition = Precondition::CreateOnly(Box::new(precondition));
         }
-        if let Some(tag) =
-            (tags.iter().chain(reference.tag())).find(|tag| tag.attachment().is_some())
-        {
-            let manifest = (content_type.as_ref(), &bytes[..]);
-            (self.admit_attachment(head, (repository, tag), is_create_only, manifest)).await?;
-        }
+        let pushed = (repository, reference, &tags[..]);
+        let manifest = (content_type.as_ref(), &bytes[..]);
+        (self.admit_attachment(head, pushed, is_create_only, manifest)).await?;
         let time = head.parts.headers.get(mirror::TAG_TIME_HEADER);
         head.caller.source_time = time.map(|time| {
             metadata::ids::Timestamp(time.to_str().unwrap_or_default().parse().unwrap_or(0))

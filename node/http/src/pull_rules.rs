@@ -42,11 +42,13 @@ impl Front {
     pub(super) async fn admit_attachment(
         &self,
         head: &Head,
-        (repository, tag): (&RepositoryName, &Tag),
+        (repository, reference, tags): (&RepositoryName, &Reference, &[Tag]),
         is_create_only: bool,
         manifest: (Option<&MediaType>, &[u8]),
     ) -> Result<(), HttpError> {
-        let Some(policies) = self.policies.get().filter(|_| !head.caller.may_delete) else {
+        let mut tags = tags.iter().chain(reference.tag());
+        let tag = tags.find(|tag| tag.attachment().is_some() && !head.caller.may_delete);
+        let Some((policies, tag)) = self.policies.get().zip(tag) else {
             return Ok(());
         };
         self.registry
