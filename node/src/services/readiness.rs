@@ -1,6 +1,7 @@
 //! Decides whether this node is ready to serve requests.
 
-use consensus::RaftNode;
+use consensus::{MemberStatus, RaftNode};
+use metadata::ids::NodeId;
 use metadata::log::{self, Behind, MetadataLog as _, Ownership};
 use metadata::profile::BlobDuty;
 use metadata::query;
@@ -52,20 +53,22 @@ pub(super) fn of_membership_for_pulls(raft: &RaftNode, registry: &Registry) -> O
     of_raft(raft).filter(|_| raft.awaits_leader() || !registry.serves_stale_reads())
 }
 
-/// Returns true if this node is a learner and the node that it replaces at the same address is still a voter. This node
-/// must not report ready in that case, because a rolling restart or a disruption budget would count it as a voter.
 fn awaits_vote(raft: &RaftNode) -> bool {
     let status = raft.status();
-    let own = status
-        .members
-        .iter()
-        .find(|own| own.node == status.node && !own.is_voter && status.has_quorum);
-    own.is_some_and(|own| {
-        status
-            .members
-            .iter()
-            .any(|other| other.is_voter && other.grpc_address == own.grpc_address)
-    })
+    status.has_quorum && lacks_vote(status.node, &status.members, &status.voter_sets)
+}
+
+/// Returns true if `node` replaces a voter at the same address, and has not fully taken over its vote. The node must not
+/// report ready in that case, because a rolling restart or a disruption budget would count it as a voter. During joint
+/// consensus the old set of voters still needs a majority, so the node must be in every set.
+fn lacks_vote(node: NodeId, members: &[MemberStatus], voter_sets: &[Vec<NodeId>]) -> bool {
+    let Some(own) = members.iter().find(|own| own.node == node) else {
+        return false;
+    };
+    let is_replaced = |other: &MemberStatus| {
+        other.node != node && other.is_voter && other.grpc_address == own.grpc_address
+    };
+    members.iter().any(is_replaced) && !voter_sets.iter().all(|set| set.contains(&node))
 }
 
 /// Returns true if this node has finished draining, and so may be removed at any moment. Edges and witnesses are
@@ -144,4 +147,37 @@ fn of_raft(raft: &RaftNode) -> Option<String> {
             _ => "this node is catching up with the leader".to_owned(),
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replacement_waits_until_joint_consensus_has_ended() {
+        for (sets, expected) in [
+            (&[[1, 2, 3]][..], true),
+            (&[[1, 2, 3], [1, 2, 4]], true),
+            (&[[1, 2, 4]], false),
+            (&[[1, 2, 4], [1, 4, 5]], false),
+        ] {
+            let voter_sets = Vec::from_iter(sets.iter().map(|set| set.map(NodeId).to_vec()));
+            // Node 4 has the address of node 3.
+            let members =
+                [(1, 1), (2, 2), (3, 3), (4, 3), (5, 5)].map(|(node, host)| MemberStatus {
+                    node: NodeId(node),
+                    grpc_address: format!("host{host}:5100"),
+                    is_voter: sets.as_flattened().contains(&node),
+                    matched: None,
+                    lag_entries: None,
+                    last_contact_ms: None,
+                });
+            assert_eq!(
+                lacks_vote(NodeId(4), &members, &voter_sets),
+                expected,
+                "{sets:?}"
+            );
+            assert!(!lacks_vote(NodeId(1), &members, &voter_sets));
+        }
+    }
 }
