@@ -108,6 +108,19 @@ impl Class {
     }
 }
 
+/// Returns true if the blob `config` has the content of an image's config, whatever its media type is.
+pub(crate) async fn has_image_config(
+    source: &dyn Source,
+    name: &RepositoryName,
+    config: Option<Digest>,
+) -> Result<bool> {
+    let Some(config) = config else {
+        return Ok(false);
+    };
+    let _turn = LARGE_CONFIGS.acquire().await.ok();
+    Ok(Config::of(&content(source, name, &config, CONFIG_MAX_BYTES).await?) != Config::Other)
+}
+
 /// Returns true if the media types would let a runtime run the manifest. This includes every Docker manifest, because
 /// Podman does not check the config's media type in those.
 fn is_typed_as_image(manifest: &Manifest) -> bool {

@@ -7,7 +7,7 @@ from harness.cluster import Cluster, wait_for
 from harness.governance import denied, refused
 from harness.logins import add_robot, caller, remote
 from harness.probes import admin, attempt, wait_for_level
-from harness.registry import OCI_MANIFEST, encode, expect, sha256
+from harness.registry import OCI_CONFIG, OCI_MANIFEST, descriptor, encode, expect, sha256
 from harness.signatures import cosign, public_key
 
 
@@ -68,6 +68,18 @@ def test_who_may_remove_a_signature(secured, name, tmp_path, role, is_immutable,
     assert store(other).status == (201 if may_remove else 403)
 
 
+def test_a_signer_cannot_drop_the_layers_from_the_config_of_a_signature(secured, name, tmp_path):
+    registry = caller(add_robot(secured[0], name, "create", name), secured[0])
+    image = artifacts.image(registry, name, "v1")
+    cosign(registry, name, image, pki.issue(tmp_path, "key"))
+    tag = image["digest"].replace(":", "-") + ".sig"
+    first = registry.manifest(name, tag).json()
+    config = encode({"rootfs": {"type": "layers", "diff_ids": [first["layers"][0]["digest"]]}})
+    registry.push_blob(name, config)
+    registry.push_manifest(name, tag, encode({**first, "config": descriptor(OCI_CONFIG, config)}))
+    denied(registry.request("PUT", f"/v2/{name}/manifests/{tag}", {"Content-Type": OCI_MANIFEST}, encode(first)))
+
+
 def test_only_exact_grants_write_the_scanners_database_on_any_node(secured):
     node, database = secured[0], "security/trivy-db"
     wide, owner = add_robot(node, "wide", "maintain", "*"), add_robot(node, "owner", "owner", "security/*")
@@ -96,6 +108,7 @@ def test_an_owners_rules_skip_the_scanners_database(secured):
         assert done.returncode == 0, done.stderr
         return done.stderr
 
+    untagged = {name: artifacts.image(registry, name, "old")["digest"] for name in names}
     for name in names:
         artifacts.image(registry, name, "old")
         artifacts.image(registry, name, "fixed")
@@ -104,6 +117,8 @@ def test_an_owners_rules_skip_the_scanners_database(secured):
     owner("retention", "run", "security/*")
     assert [registry.manifest(name, "old").status for name in names] == [200, 404]
     assert [registry.manifest(name, "fixed", "DELETE").status for name in names] == [202, 403]
+    owner("manifest", "delete", "security/*", "--untagged")
+    assert [registry.manifest(name, untagged[name]).status for name in names] == [200, 404]
     assert "allows only pulls" in owner("grant", "add", "authenticated", "push", names[0])
 
 

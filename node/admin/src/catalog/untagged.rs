@@ -36,7 +36,7 @@ struct Doomed {
 
 fn plan(
     view: &dyn MetadataView,
-    pattern: &RepositoryPattern,
+    (principal, pattern): (&Principal, &RepositoryPattern),
     policies: Option<&Policies>,
     now_ms: u64,
 ) -> Result<(Doomed, Planner, Pulls)> {
@@ -53,6 +53,10 @@ fn plan(
         doomed.has_more = count >= PLANNED_MAX;
         // Pull-through caches are skipped: they have their own eviction, and many of their images are pulled by digest.
         if doomed.has_more || mirror::cache::is_cached(view, &name)? {
+            continue;
+        } else if let Err(error) = principal.require(&name, access::Role::Maintain) {
+            // An owner's pattern does not cover the scanner's database.
+            planner.note([format!("{name} is left out: {error}")]);
             continue;
         }
         let rounds = Contents::read(view, &name)?.map(|contents| contents.into_untagged(view));
@@ -131,8 +135,16 @@ impl Catalog {
         admin.log.require_level(PLANS_LEVEL, deadline()).await?;
         admin.read_unchecked(|_| Ok(())).await?;
         let policies = self.states.as_ref().map(|states| states.policies.clone());
+        let caller = principal.clone();
         let planned = blocking(move || {
-            admin.look(|view| plan(view, &pattern, policies.as_deref(), admin.now_ms()))
+            admin.look(|view| {
+                plan(
+                    view,
+                    (&caller, &pattern),
+                    policies.as_deref(),
+                    admin.now_ms(),
+                )
+            })
         });
         let (doomed, mut planner, pulls) = planned.await?;
         if let Some(states) = &self.states {
