@@ -5,7 +5,7 @@ use metadata::{policy, query};
 use mirror::{MirrorError, Result};
 use oci::{Manifest, ManifestKind, MediaType, RepositoryName, Tag};
 
-use crate::class::{Class, has_image_config};
+use crate::class::Class;
 use crate::{Policies, Pull};
 
 impl Policies {
@@ -32,19 +32,12 @@ impl Policies {
         if !self.is_attachment(&pull).await? {
             return Ok(());
         }
-        let config_of = |manifest: &Manifest| manifest.config().map(|config| config.digest);
-        let old_config = config_of(&self.manifest(&pull).await?);
         // The push itself reports why a manifest is invalid.
         let Ok(manifest) = Manifest::parse(media_type, body) else {
             return Ok(());
         };
         let is_attachment = if manifest.kind() == ManifestKind::Image {
-            // Cosign adds each new layer to the config. If the config had lost the earlier layers, the next signature
-            // would turn the manifest into an image.
-            let (source, config) = (self.source(), config_of(&manifest));
-            Class::of(source, repository, manifest).await? == Class::Attachment
-                && (has_image_config(source, repository, config).await?
-                    || !has_image_config(source, repository, old_config).await?)
+            Class::of(self.source(), repository, manifest).await? == Class::Attachment
         } else {
             self.lists_only_attachments(&pull, manifest).await?
         };

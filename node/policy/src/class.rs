@@ -5,6 +5,8 @@ mod sniff;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use bytes::{Bytes, BytesMut};
 use futures::TryStreamExt as _;
 use mirror::{MirrorError, Result, Source};
@@ -89,11 +91,14 @@ impl Class {
             return Ok(unattached);
         };
         // A runtime finds the layers that it has already unpacked by the diff IDs in the config, and ignores the
-        // manifest's list of layers. If the config lists other layers than the manifest, a runtime could therefore
-        // start an image that the rules block.
+        // manifest's list of layers. If the config lists a layer that the manifest lacks, a runtime could
+        // therefore start an image that the rules block.
         let names_only_its_layers = match config {
             Config::Other => true,
-            Config::Image(diff_ids) => diff_ids.as_ref() == Some(&layers),
+            Config::Image(diff_ids) => diff_ids.is_some_and(|diff_ids| {
+                let layers = BTreeSet::from_iter(&layers);
+                !diff_ids.is_empty() && diff_ids.iter().all(|id| layers.contains(id))
+            }),
         };
         if is_image && (layers.is_empty() || !names_only_its_layers) {
             return Ok(Class::Image);
@@ -106,19 +111,6 @@ impl Class {
         }
         Ok(Class::Attachment)
     }
-}
-
-/// Returns true if the blob `config` has the content of an image's config, whatever its media type is.
-pub(crate) async fn has_image_config(
-    source: &dyn Source,
-    name: &RepositoryName,
-    config: Option<Digest>,
-) -> Result<bool> {
-    let Some(config) = config else {
-        return Ok(false);
-    };
-    let _turn = LARGE_CONFIGS.acquire().await.ok();
-    Ok(Config::of(&content(source, name, &config, CONFIG_MAX_BYTES).await?) != Config::Other)
 }
 
 /// Returns true if the media types would let a runtime run the manifest. This includes every Docker manifest, because

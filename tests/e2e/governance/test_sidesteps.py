@@ -68,16 +68,29 @@ def test_who_may_remove_a_signature(secured, name, tmp_path, role, is_immutable,
     assert store(other).status == (201 if may_remove else 403)
 
 
-def test_a_signer_cannot_drop_the_layers_from_the_config_of_a_signature(secured, name, tmp_path):
-    registry = caller(add_robot(secured[0], name, "create", name), secured[0])
+def test_a_signature_stays_readable_if_its_config_lists_only_some_layers(secured, name, tmp_path):
+    node = secured[0]
+    registry = caller(add_robot(node, name, "create", name), node)
     image = artifacts.image(registry, name, "v1")
-    cosign(registry, name, image, pki.issue(tmp_path, "key"))
+    key = pki.issue(tmp_path, "key")
+    cosign(registry, name, image, key)
+    admin(node, "signature", "set", name, "--key", public_key(key), "--require")
     tag = image["digest"].replace(":", "-") + ".sig"
     first = registry.manifest(name, tag).json()
-    config = encode({"rootfs": {"type": "layers", "diff_ids": [first["layers"][0]["digest"]]}})
-    registry.push_blob(name, config)
-    registry.push_manifest(name, tag, encode({**first, "config": descriptor(OCI_CONFIG, config)}))
-    denied(registry.request("PUT", f"/v2/{name}/manifests/{tag}", {"Content-Type": OCI_MANIFEST}, encode(first)))
+    payload = b'{"critical": "of another signer"}'
+    added = {**first["layers"][0], "digest": sha256(payload), "size": len(payload)}
+    registry.push_blob(name, payload)
+
+    def store(*diff_ids):
+        config = encode({"rootfs": {"type": "layers", "diff_ids": diff_ids}})
+        registry.push_blob(name, config)
+        body = encode({**first, "config": descriptor(OCI_CONFIG, config), "layers": [*first["layers"], added]})
+        return registry.request("PUT", f"/v2/{name}/manifests/{tag}", {"Content-Type": OCI_MANIFEST}, body)
+
+    denied(store(added["digest"], sha256(b"a layer that a runtime has")))
+    expect(store(added["digest"]), 201)
+    expect(registry.manifest(name, tag), 200)
+    expect(registry.manifest(name, "v1"), 200)
 
 
 def test_only_exact_grants_write_the_scanners_database_on_any_node(secured):

@@ -140,6 +140,20 @@ fn a_config_that_could_name_cached_layers_is_an_image() {
 }
 
 #[test]
+fn a_config_may_name_the_layers_of_a_signature_in_any_number() {
+    let (own, other) = (digest(TEXT), digest(b"a layer that the runtime has"));
+    for (diff_ids, expected) in [
+        (vec![own, own], Class::Attachment),
+        (vec![own, other], Class::Image),
+        (vec![], Class::Image),
+    ] {
+        let config = json!({ "rootfs": { "diff_ids": diff_ids } }).to_string();
+        let class = class(OCI_MANIFEST, (OCI_CONFIG, &config), (COSIGN, TEXT), false);
+        assert_eq!(class, expected, "{config}");
+    }
+}
+
+#[test]
 fn podman_and_webassembly_need_no_rootfs() {
     assert_eq!(
         class(DOCKER_MANIFEST, (HELM, "{}"), (LAYER, GZIP), false),
