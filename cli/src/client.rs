@@ -54,6 +54,9 @@ pub(crate) enum CommandError {
     /// A node answered with an error.
     #[error("{0}")]
     Refused(String),
+    /// The change was not made, because it would cause harm that the user has not accepted with `--yes`.
+    #[error("{0}")]
+    Harm(String),
     /// One object of a backup store cannot be read, while others can.
     #[error("{0}")]
     Unreadable(String),
@@ -93,6 +96,7 @@ impl CommandError {
             CommandError::Unreachable(_) | CommandError::Unavailable(_) => true,
             CommandError::Usage(_)
             | CommandError::Refused(_)
+            | CommandError::Harm(_)
             | CommandError::Unreadable(_)
             | CommandError::Full(_)
             | CommandError::NodeRemoved(_)
@@ -108,6 +112,7 @@ impl CommandError {
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             CommandError::Refused(_)
+            | CommandError::Harm(_)
             | CommandError::Unreadable(_)
             | CommandError::Full(_)
             | CommandError::Unavailable(_)
@@ -129,6 +134,7 @@ impl From<tonic::Status> for CommandError {
         let code = status.metadata().get(error_code::KEY);
         match code.and_then(|code| code.to_str().ok()) {
             Some(error_code::NODE_REMOVED) => return CommandError::NodeRemoved(message),
+            Some(error_code::HARM) => return CommandError::Harm(message),
             Some(error_code::PENDING) => return CommandError::Pending(message),
             Some(server::UNREACHABLE) => return CommandError::Unreachable(message),
             _ => {}

@@ -11,7 +11,7 @@ use crate::plan::{self, Wire};
 pub(crate) struct Deletion<'a> {
     pub(crate) call: &'a str,
     pub(crate) repository: &'a str,
-    /// True if no confirmation is needed, for example because the user passed `--yes`.
+    /// True if the command names exactly what it deletes, so that only harm needs a confirmation.
     pub(crate) is_confirmed: bool,
     /// True if the affected tags are printed before the confirmation prompt.
     pub(crate) lists_effects: bool,
@@ -24,13 +24,13 @@ impl Deletion<'_> {
         &self,
         endpoints: &Endpoints,
         format: Format,
-        wanted: &(impl Wire + Clone),
+        wanted: &impl Wire,
     ) -> Result<R, CommandError> {
         let (mut review, call) = (endpoints.review().clone(), self.call);
         // The request has no deadline, because a large repository takes a long time to delete: each manifest needs its own
         // Raft log entry.
         let request = || tonic::Request::new(wanted.clone());
-        let is_reviewed = review.dry_run || !review.plan_id.is_empty();
+        let is_reviewed = review.yes || review.dry_run || !review.plan_id.is_empty();
         if self.is_confirmed || is_reviewed || !std::io::stdin().is_terminal() {
             return Ok(plan::submit(endpoints, format, call, request())
                 .await?

@@ -1,15 +1,27 @@
 //! Keeps garbage collection from deleting blobs while a command transfers them. The lease that does this is called a
 //! hold.
 
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use proto::admin::{CloseHoldRequest, OpenHoldRequest, RenewHoldRequest};
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::client::{self, CommandError, Endpoints};
 
 /// The number of times that a hold is renewed within one TTL.
 const RENEWALS: u32 = 10;
+
+/// The holds that this process has open, so that they can be released after a signal.
+static OPEN: Mutex<BTreeMap<u64, Endpoints>> = Mutex::new(BTreeMap::new());
+
+fn open() -> MutexGuard<'static, BTreeMap<u64, Endpoints>> {
+    OPEN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(crate) fn any_is_open() -> bool {
+    !open().is_empty()
+}
 
 /// Runs `work` under a hold, which keeps garbage collection from deleting blobs. `work` receives the hold's ID.
 pub(crate) async fn holding<T>(
@@ -22,31 +34,31 @@ pub(crate) async fn holding<T>(
         .await?
         .into_inner();
     let hold = opened.hold;
+    open().insert(hold, endpoints.clone());
     let outcome = tokio::select! {
         outcome = work(hold) => outcome,
         lost = renew(endpoints, hold, Duration::from_millis(opened.ttl_ms)) => Err(lost),
     };
+    release(endpoints, hold).await;
+    outcome
+}
+
+async fn release(endpoints: &Endpoints, hold: u64) {
     // Errors can be ignored here, because a hold that is not closed expires by itself.
     if let Ok(mut client) = client::backup(endpoints).await {
         let _ = client
             .close_hold(client::request(CloseHoldRequest { hold }))
             .await;
     }
-    outcome
+    open().remove(&hold);
 }
 
-/// Waits for SIGINT or SIGTERM and returns an error. The signals no longer kill the process, so a caller that selects
-/// on this future can close its hold before exiting.
-pub(crate) async fn interrupted() -> CommandError {
-    let received = async |kind| match signal(kind) {
-        Ok(mut signal) => signal.recv().await,
-        Err(_) => std::future::pending().await,
-    };
-    tokio::select! {
-        _ = received(SignalKind::interrupt()) => {}
-        _ = received(SignalKind::terminate()) => {}
+/// Releases the holds of a command that was interrupted.
+pub(crate) async fn release_all() {
+    let holds = open().clone();
+    for (hold, endpoints) in holds {
+        release(&endpoints, hold).await;
     }
-    CommandError::Refused("interrupted".to_owned())
 }
 
 /// Renews the hold periodically. Returns only when the cluster reports that the hold is no longer open.

@@ -29,6 +29,8 @@ pub(crate) struct ImageList {
     /// The line numbers of image fields whose value is not a valid image name. The values are not kept, because they
     /// could contain anything, including secrets.
     pub(crate) skipped: BTreeSet<usize>,
+    /// The line numbers of the Helm charts that the input names. They are not added to a set.
+    pub(crate) charts: BTreeSet<usize>,
 }
 
 /// Returns the equivalent ways to write the image's repository name. Docker Hub images have several, such as `nginx`

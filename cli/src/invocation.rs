@@ -118,6 +118,20 @@ pub(crate) fn host_hint(words: &[OsString]) -> Option<String> {
     })
 }
 
+/// Returns the command line with `--yes`.
+pub(crate) fn with_yes(words: &[OsString]) -> Vec<OsString> {
+    let (mut line, end) = (words.to_vec(), words.iter().position(|word| word == "--"));
+    line.insert(end.unwrap_or(words.len()), "--yes".into());
+    line
+}
+
+/// Quotes a command line for a shell. Passwords in URLs are left out.
+pub(crate) fn line(words: &[OsString]) -> String {
+    let quoted =
+        |word: &OsString| input::shell_word(&input::without_password(&word.to_string_lossy()));
+    Vec::from_iter(words.iter().map(quoted)).join(" ")
+}
+
 /// Whether a flag was typed; otherwise its value is from a variable, or a default.
 pub(crate) fn is_typed(matches: &ArgMatches, flag: &str) -> bool {
     matches.value_source(flag) == Some(ValueSource::CommandLine)

@@ -1,7 +1,7 @@
 //! `clusterctl`: the tool of operators and teams. Speaks gRPC to the nodes, or gRPC-Web to the registry's port with a stored login.
 //!
-//! Exit codes: 0 done, 1 refused or failed, 2 the command line is wrong, 3 no node could be reached, 141 nobody read the output
-//! to its end.
+//! Exit codes: 0 done, 1 refused or failed, 2 the command line is wrong, 3 no node could be reached, 128 plus the number of a
+//! signal that interrupted it, 141 nobody read the output to its end.
 
 #[macro_use]
 mod print;
@@ -19,6 +19,7 @@ mod hold;
 mod holders;
 mod image_list;
 mod installed;
+mod interrupt;
 mod invocation;
 mod logins;
 mod loss;
@@ -40,6 +41,7 @@ mod values;
 mod voters;
 
 use std::ffi::OsString;
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
@@ -230,8 +232,15 @@ fn program() -> clap::Command {
 #[tokio::main(worker_threads = 4)]
 async fn main() -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
-    match run_as_typed(&words).await {
+    match interrupt::guard(run_confirmed(&words)).await {
         Ok(()) | Err(CommandError::DryRun) => ExitCode::SUCCESS,
+        Err(error @ CommandError::Harm(_)) => {
+            eprintln!(
+                "clusterctl: {error}; to go ahead, run: {}",
+                invocation::line(&invocation::with_yes(&words))
+            );
+            ExitCode::from(error.exit_code())
+        }
         Err(error) => {
             let is_reached = !error.may_pass() && !output::has_remarks();
             let hint = invocation::host_hint(&words).filter(|_| is_reached);
@@ -239,6 +248,18 @@ async fn main() -> ExitCode {
             eprintln!("clusterctl: {error}{hint}");
             ExitCode::from(error.exit_code())
         }
+    }
+}
+
+/// Runs the command. If it stops because of harm and has no plan to confirm, asks on a terminal and runs it again.
+async fn run_confirmed(words: &[OsString]) -> Result<(), CommandError> {
+    match Box::pin(run_as_typed(words)).await {
+        Err(CommandError::Harm(harm)) if std::io::stdin().is_terminal() => {
+            eprintln!("clusterctl: {harm}");
+            confirm::confirm("go ahead?", "nothing was changed")?;
+            Box::pin(run_as_typed(&invocation::with_yes(words))).await
+        }
+        outcome => outcome,
     }
 }
 

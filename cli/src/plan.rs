@@ -1,6 +1,7 @@
-//! Submits a change with the options `--dry-run`, `--strict` and `--plan`, and prints its plan (the list of its
-//! effects).
+//! Submits a change with the options `--dry-run`, `--strict`, `--plan` and `--yes`, and prints its plan (the list
+//! of its effects).
 
+use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use prost::Message;
@@ -11,6 +12,7 @@ use tonic::client::Grpc;
 use tonic::{Code, Request, Response};
 
 use crate::client::{CommandError, Connection, Endpoints};
+use crate::confirm::confirm;
 use crate::output::{self, Format, printable};
 use crate::review::Review;
 
@@ -20,9 +22,8 @@ const REPLY_MAX_BYTES: usize = 256 << 20;
 const SCANS_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// A protobuf request or response of the admin API.
-pub(crate) trait Wire: Message + Default + 'static {}
-
-impl<M: Message + Default + 'static> Wire for M {}
+pub(crate) trait Wire: Message + Clone + Default + 'static {}
+impl<M: Message + Clone + Default + 'static> Wire for M {}
 
 /// Sends the gRPC call named by `call`, such as `Content/DeleteTag`. In a dry run, prints the plan and returns
 /// `CommandError::DryRun`, which ends the command.
@@ -94,12 +95,29 @@ impl Change<'_> {
         format: Format,
         request: Request<impl Wire>,
     ) -> Result<(R, Option<Plan>), CommandError> {
-        let (reply, plan, refusal) = self.send(endpoints, request).await?;
+        let (metadata, extensions, message) = request.into_parts();
+        let request = || Request::from_parts(metadata.clone(), extensions.clone(), message.clone());
+        let (reply, plan, refusal) = self.send(endpoints, request()).await?;
         if let Some(reply) = reply {
             plan.iter().for_each(remark);
             return Ok((reply, plan));
         }
         let plan = plan.unwrap_or_default();
+        let is_harmful =
+            !refusal.is_empty() && !self.review.strict && self.review.plan_id.is_empty();
+        if is_harmful && format == Format::Table && std::io::stdin().is_terminal() {
+            print(&plan, false);
+            remark(&plan);
+            confirm("go ahead?", "nothing was changed")?;
+            let review = &Review {
+                plan_id: plan.id,
+                ..self.review.clone()
+            };
+            let (reply, plan, refusal) = Change { review, ..*self }
+                .send(endpoints, request())
+                .await?;
+            return Ok((reply.ok_or(CommandError::Refused(refusal))?, plan));
+        }
         match format {
             Format::Json => println!("{:#}", json!({ "plan": plan })),
             Format::Table => print(&plan, refusal.is_empty()),
@@ -107,6 +125,8 @@ impl Change<'_> {
         remark(&plan);
         Err(if refusal.is_empty() {
             CommandError::DryRun
+        } else if is_harmful {
+            CommandError::Harm(refusal)
         } else {
             CommandError::Refused(refusal)
         })
@@ -125,6 +145,8 @@ impl Change<'_> {
                 dry_run,
                 strict,
                 plan_id,
+                yes,
+                given_options,
             },
         ) = (endpoints.connection().await?, self.review.clone());
         let is_bare = self.works_without_plan && !strict && plan_id.is_empty();
@@ -135,6 +157,8 @@ impl Change<'_> {
             dry_run,
             strict,
             plan_id,
+            yes,
+            given_options,
         };
         let mut plans =
             PlansClient::new(connection.clone()).max_decoding_message_size(REPLY_MAX_BYTES);
@@ -255,4 +279,10 @@ fn print_effect(one: &Effect) {
 
 fn print_id(plan: &Plan) {
     println!("plan {} {}", plan.id, plan.summary());
+    if !plan.harms.is_empty() {
+        println!(
+            "the plan shows harm, so the change needs --yes or --plan {}",
+            plan.id
+        );
+    }
 }

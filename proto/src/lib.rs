@@ -17,6 +17,8 @@ pub mod error_code {
     pub const NODE_REMOVED: &str = "NODE_REMOVED";
     /// The operation waits for work that is still running, such as a scan, and has changed nothing. Sent with `ABORTED`.
     pub const PENDING: &str = "PENDING";
+    /// The change would cause harm that the caller has not accepted, so nothing was changed.
+    pub const HARM: &str = "harm";
 }
 
 /// Wraps the code generated for package `argosy.<topic>.v1`. The nesting follows the package, because

@@ -190,6 +190,7 @@ pub const OPERATIONS: &[Operation] = &[
     row("Events/Feed",                Operator, NoPlan,  &["list_events"],         &["events"]),
     row("Events/ListWebhooks",        Owner,    NoPlan,  &["list_webhooks"],       &["webhook list"]),
     row("Events/RemoveWebhook",       Owner,    Deletes, &["remove_webhook"],      &["webhook remove"]),
+    row("Events/Resume",              Operator, NoPlan,  &[],                      &["backup schedule resume", "webhook resume"]),
     row("Events/TestWebhook",         Owner,    NoPlan,  &["test_webhook"],        &["webhook test"]),
     row("Gc/DeletedManifests",        Maintain, NoPlan,  &["list_deleted_images"], &["manifest list-deleted"]),
     row("Gc/DryRun",                  Operator, NoPlan,  &["dry_run_gc"],          &["gc dry-run"]),

@@ -172,10 +172,13 @@ def assert_level_7_acts(node, recorded, remote):
     assert "chat/app" in json.loads(next(one for one in remote.posts if one.path == level7.CHAT_PATH).body)["text"]
 
 
-def assert_governed(nodes, facts, remote, snapshots):
+def assert_governed(nodes, facts, remote, snapshots, is_restored=False):
     assert_contains(governed.listings(nodes[0]), facts["listings"], "listings")
     assert_logins_work(nodes[-1], facts)
     assert_rules_act(nodes[-1], facts)
+    if is_restored:
+        assert not remote.posts
+        admin(nodes[0], "webhook", "resume")
     assert_secrets_decrypt(nodes[-1], facts, remote)
     assert_transfers_continue(nodes[-1], facts, snapshots)
     if "level7" in facts:
@@ -213,7 +216,7 @@ def test_backup_restores(release, expected, remote, snapshots, tmp_path):
         assert_same_rules(clusterctl(node, "placement", "rules"))
         assert_intact_and_writable([node], expected)
         if release.name != FIRST:
-            assert_governed([node], expected["governed"], remote, snapshots)
+            assert_governed([node], expected["governed"], remote, snapshots, is_restored=True)
 
 
 @later_releases

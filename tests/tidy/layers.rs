@@ -61,6 +61,7 @@ pub(crate) const ROOMS: &[Room] = &[
     },
     Room {
         libraries: Some(&[
+            "futures",
             "opentelemetry",
             "opentelemetry_sdk",
             "parking_lot",
@@ -270,7 +271,8 @@ pub(crate) const ROOMS: &[Room] = &[
         ..room(
             "cli",
             &[
-                "input", "oci", "trust", "objects", "proto", "airgap", "archive", "delta",
+                "input", "oci", "runtime", "trust", "objects", "proto", "airgap", "archive",
+                "delta",
             ],
         )
     },

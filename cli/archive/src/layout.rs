@@ -15,6 +15,8 @@ pub(crate) const SIGNATURE: &str = "argosy/signature.json";
 pub(crate) const REF_NAME: &str = "org.opencontainers.image.ref.name";
 /// The prefix of the `index.json` annotations that record upstream registries. The upstream's name follows the prefix.
 const UPSTREAM: &str = "argosy.upstream.";
+/// The `index.json` annotation that lists [`Inventory::incomplete`], separated by commas.
+const INCOMPLETE: &str = "argosy.incomplete";
 
 pub(crate) fn blob_path(digest: &Digest) -> String {
     format!("blobs/{}/{}", digest.algorithm(), digest.hex())
@@ -57,18 +59,26 @@ pub(crate) fn index(inventory: &Inventory) -> Vec<u8> {
         json.extend(serde_json::to_vec(&entry).unwrap_or_default());
     }
     json.push(b']');
-    if !inventory.upstreams.is_empty() {
-        let upstreams = inventory.upstreams.iter();
-        let annotations = upstreams.map(|(name, host)| (format!("{UPSTREAM}{name}"), host));
+    let upstreams = inventory.upstreams.iter();
+    let mut annotations = BTreeMap::from_iter(
+        upstreams.map(|(name, host)| (format!("{UPSTREAM}{name}"), host.clone())),
+    );
+    if !inventory.incomplete.is_empty() {
+        annotations.insert(INCOMPLETE.to_owned(), inventory.incomplete.join(","));
+    }
+    if !annotations.is_empty() {
         json.extend(br#","annotations":"#);
-        json.extend(serde_json::to_vec(&BTreeMap::from_iter(annotations)).unwrap_or_default());
+        json.extend(serde_json::to_vec(&annotations).unwrap_or_default());
     }
     json.push(b'}');
     json
 }
 
-/// Reads the annotations of `index.json`, and returns the host of each upstream registry by the upstream's name.
-pub(crate) fn upstreams(index: impl Read) -> serde_json::Result<BTreeMap<String, String>> {
+/// Reads the fields of `inventory` that are stored as annotations of `index.json`.
+pub(crate) fn read_annotations(
+    index: impl Read,
+    inventory: &mut Inventory,
+) -> serde_json::Result<()> {
     #[derive(Deserialize)]
     struct Index {
         #[serde(default)]
@@ -76,7 +86,13 @@ pub(crate) fn upstreams(index: impl Read) -> serde_json::Result<BTreeMap<String,
     }
     let Index { annotations } = serde_json::from_reader(index)?;
     let upstream = |(key, host): (String, _)| Some((key.strip_prefix(UPSTREAM)?.to_owned(), host));
-    Ok(annotations.into_iter().filter_map(upstream).collect())
+    let incomplete = annotations
+        .get(INCOMPLETE)
+        .into_iter()
+        .flat_map(|names| names.split(','));
+    inventory.incomplete = incomplete.map(str::to_owned).collect();
+    inventory.upstreams = annotations.into_iter().filter_map(upstream).collect();
+    Ok(())
 }
 
 /// Returns a repository's entries for `index.json`. Tagged manifests come first and are named `repository:tag`.

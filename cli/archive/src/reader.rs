@@ -56,7 +56,7 @@ fn read(tree: Tree, parts: &[Part]) -> Result<Archive> {
         return Err(ArchiveError::Damaged(format!("{MARKER} was changed")));
     }
     let mut inventory = Inventory::read(BufReader::new(files.open(INVENTORY)?), inventory_bytes)?;
-    inventory.upstreams = upstreams(&mut files)?;
+    read_annotations(&mut files, &mut inventory)?;
     if parts
         .first()
         .is_some_and(|part| part.key != key || part.trailer.snapshot != inventory.id)
@@ -95,11 +95,11 @@ fn read(tree: Tree, parts: &[Part]) -> Result<Archive> {
     })
 }
 
-fn upstreams(files: &mut Files<'_>) -> Result<BTreeMap<String, String>> {
+fn read_annotations(files: &mut Files<'_>, inventory: &mut Inventory) -> Result<()> {
     // `index.json` can be larger than the inventory, because it repeats the repository name and the media type for each
     // tag.
     let index = files.open(INDEX)?.take(8 * Inventory::MAX_BYTES);
-    layout::upstreams(BufReader::new(index))
+    layout::read_annotations(BufReader::new(index), inventory)
         .map_err(|error| ArchiveError::Damaged(format!("{INDEX}: {error}")))
 }
 

@@ -37,6 +37,10 @@ pub(crate) enum Command {
         /// Delete every image that no tag, index or image set needs.
         #[arg(long, conflicts_with = "digest")]
         untagged: bool,
+        /// With --untagged: spare the images that clients have pulled in the last seven days, and those that never had a
+        /// tag and are less than an hour old.
+        #[arg(long, requires = "untagged")]
+        spare_in_use: bool,
     },
     /// List deleted manifests and how long they can still be restored.
     ListDeleted {
@@ -86,22 +90,25 @@ pub(crate) async fn run(
             repository,
             untagged,
         } => {
-            list(
-                endpoints,
-                format,
-                ListManifestsRequest {
-                    repository,
-                    untagged,
-                    after: None,
-                },
-            )
-            .await
+            let wanted = ListManifestsRequest {
+                repository,
+                untagged,
+                after: None,
+            };
+            list(endpoints, format, wanted).await
         }
         Command::Delete {
             repository,
             untagged: true,
+            spare_in_use,
             ..
-        } => delete_untagged(endpoints, format, repository).await,
+        } => {
+            let wanted = DeleteUntaggedRequest {
+                repositories: repository,
+                spares_in_use: spare_in_use,
+            };
+            delete_untagged(endpoints, format, wanted).await
+        }
         Command::Delete {
             repository, digest, ..
         } => {
@@ -202,10 +209,16 @@ async fn delete(
 async fn delete_untagged(
     endpoints: &Endpoints,
     format: Format,
-    repositories: String,
+    wanted: DeleteUntaggedRequest,
 ) -> Result<(), CommandError> {
     // No deadline: each manifest is a log entry.
-    let wanted = tonic::Request::new(DeleteUntaggedRequest { repositories });
+    // A node of version 0.6.0 would ignore the field, and delete the images that are in use.
+    if wanted.spares_in_use && client::status(endpoints).await?.feature_level < 8 {
+        return Err(CommandError::Refused(
+            "--spare-in-use needs feature level 8; upgrade every node".to_owned(),
+        ));
+    }
+    let wanted = tonic::Request::new(wanted);
     let done: DeleteUntaggedReply =
         plan::submit(endpoints, format, "Content/DeleteUntagged", wanted)
             .await?

@@ -34,6 +34,9 @@ pub(crate) enum Command {
         /// Show how many copies would be created and dropped, without changing the rules.
         #[arg(long)]
         dry_run: bool,
+        /// Go ahead even if content would leave its regions, or if the file has no rules.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Show missing and misplaced copies per rule, and the blobs stored in only one region or zone.
     Status,
@@ -60,9 +63,9 @@ pub(crate) async fn run(
     let mut client = client::placement(endpoints).await?;
     match command {
         Command::Rules => rules(&mut client, format).await,
-        Command::Set { file, dry_run } => {
+        Command::Set { file, dry_run, yes } => {
             let file = RulesFile::read(&file)?;
-            set(endpoints, &mut client, file, dry_run, format).await
+            set(endpoints, &mut client, file, (dry_run, yes), format).await
         }
         Command::Status => {
             let reply = status(&mut client).await?;
@@ -136,7 +139,7 @@ async fn set(
     endpoints: &Endpoints,
     client: &mut PlacementClient<Channel>,
     file: RulesFile,
-    dry_run: bool,
+    (dry_run, yes): (bool, bool),
     format: Format,
 ) -> Result<(), CommandError> {
     let expected_revision = match file.revision {
@@ -148,6 +151,7 @@ async fn set(
         expected_revision,
         rules: rules.collect(),
         dry_run,
+        yes,
     }));
     let reply = reply.await?.into_inner();
     if dry_run {

@@ -39,9 +39,6 @@ pub(crate) enum Command {
     Delete {
         /// Repository name.
         repository: String,
-        /// Do not ask for confirmation on a terminal.
-        #[arg(long, short)]
-        yes: bool,
     },
 }
 
@@ -72,15 +69,12 @@ pub(crate) async fn run(
                     .into_inner(),
             );
         }
-        Command::Delete {
-            repository: name,
-            yes,
-        } => {
+        Command::Delete { repository: name } => {
             let wanted = RepositoryRequest { name };
             let deletion = Deletion {
                 call: "Content/DeleteRepository",
                 repository: &wanted.name,
-                is_confirmed: yes,
+                is_confirmed: false,
                 lists_effects: false,
             };
             let deleted: DeleteRepositoryReply =

@@ -55,7 +55,7 @@ pub(crate) async fn run(
         } => {
             let done = format!("routed {network} to the region {region}");
             let mut entry = json!({ "network": network, "region": region });
-            // Send `clients_trust_ca` only if it is true, because version 0.4.0 rejects that key.
+
             if clients_trust_ca {
                 entry["clients_trust_ca"] = true.into();
             }

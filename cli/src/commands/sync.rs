@@ -23,7 +23,7 @@ const OUTAGE_LONGEST: Duration = Duration::from_secs(60);
 pub(crate) enum Command {
     /// Add a rule that copies images from or to another registry, with their signatures and other referrers.
     Add(Box<Add>),
-    /// Run a rule now and wait for it. Exits with 1 if an image could not be copied.
+    /// Run a rule now and wait for it. Exits with 1 if an image could not be copied, or a tag is in conflict.
     Run {
         /// Rule name.
         name: String,
@@ -31,7 +31,8 @@ pub(crate) enum Command {
         #[arg(long)]
         no_wait: bool,
     },
-    /// Compare source and destination, with all manifests, referrers and blobs. Exits with 1 if they differ.
+    /// Compare source and destination, with all manifests, referrers and blobs. Exits with 1 if they differ, or if a
+    /// pattern of the rule matches nothing.
     ///
     /// Nothing is copied. Tags that exist only at the destination are ignored, unless the rule would prune them.
     Verify {
@@ -67,7 +68,7 @@ pub(crate) struct Add {
         long = "repos",
         value_name = "PATTERN",
         value_delimiter = ',',
-        required = true
+        required_unless_present = "replace"
     )]
     repositories: Vec<String>,
     /// Only these tags, such as 'v*'.
@@ -97,10 +98,17 @@ pub(crate) struct Add {
     /// Limit the rule's total blob transfer rate, in bytes per second, such as 5MB.
     #[arg(long, value_name = "SIZE", value_parser = input::bytes_per_second)]
     max_rate: Option<u64>,
-    /// Do not overwrite tags that already exist at the destination.
+    /// Never move a tag that already exists at the destination, not even one that this rule has set.
     #[arg(long)]
     no_overwrite: bool,
-    /// Replace all settings of an existing rule.
+    /// Also overwrite tags that somebody has changed at the destination. By default, such a tag is left alone and
+    /// reported as a conflict.
+    #[arg(long, conflicts_with = "no_overwrite")]
+    overwrite: bool,
+    /// With --to: also push repositories that a placement rule confines to some regions.
+    #[arg(long, conflicts_with = "from")]
+    ignore_residency: bool,
+    /// Change an existing rule. It keeps the options that you omit.
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -175,12 +183,12 @@ pub(crate) async fn run(
 }
 
 async fn add_rule(endpoints: &Endpoints, format: Format, add: Add) -> Result<(), CommandError> {
-    // A node of version 0.2.0 would store the rule but silently drop these options.
-    if (add.follow || add.prune || add.max_rate.is_some() || !add.only.platforms.is_empty())
-        && crate::client::status(endpoints).await?.feature_level < 4
+    // A node of version 0.6.0 would store the rule but silently drop these options.
+    if (add.overwrite || add.ignore_residency)
+        && crate::client::status(endpoints).await?.feature_level < 8
     {
         return Err(CommandError::Refused(
-            "--follow, --prune, --max-rate and --platform need feature level 4; upgrade every node"
+            "--overwrite and --ignore-residency need feature level 8; upgrade every node"
                 .to_owned(),
         ));
     }
@@ -200,13 +208,18 @@ async fn add_rule(endpoints: &Endpoints, format: Format, add: Add) -> Result<(),
         add_prefix: add.prefix.unwrap_or_default(),
         interval_ms: add.every.unwrap_or(0),
         no_overwrite: add.no_overwrite,
+        overwrites: add.overwrite,
+        ignores_residency: add.ignore_residency,
     };
-    let next = if rule.on_events || rule.interval_ms > 0 {
+    let next = if add.replace {
+        "see `clusterctl sync status"
+    } else if rule.on_events || rule.interval_ms > 0 {
         "the rule is running; see `clusterctl sync status"
     } else {
         "start the rule with `clusterctl sync run"
     };
-    let done = format!("added sync {0}; {next} {0}`", add.name);
+    let verb = if add.replace { "saved" } else { "added" };
+    let done = format!("{verb} sync {0}; {next} {0}`", add.name);
     let (password, proxy) = (add.connection.password()?, add.connection.proxy);
     let add = AddSyncRequest {
         name: add.name,
@@ -277,22 +290,30 @@ async fn wait(
             print_failures("failed", &last);
         }
     }
-    match last.failed_tags {
-        0 => Ok(()),
-        failed => Err(CommandError::Refused(format!(
+    match (last.failed_tags, last.conflicting_tags) {
+        (0, 0) => Ok(()),
+        (0, conflicts) => Err(CommandError::Refused(format!(
+            "the run is incomplete, because of tags in conflict ({conflicts}); push the right image to the side that lacks it"
+        ))),
+        (failed, _) => Err(CommandError::Refused(format!(
             "the run is incomplete: {failed} failed"
         ))),
     }
 }
 
 fn counts(run: &SyncRun) -> String {
-    let pruned = if run.pruned_tags > 0 {
-        format!(", {} pruned", run.pruned_tags)
-    } else {
-        String::new()
-    };
+    let others = [
+        (run.pruned_tags, "pruned"),
+        (run.conflicting_tags, "in conflict"),
+    ]
+    .into_iter();
+    let others = String::from_iter(
+        others
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, what)| format!(", {count} {what}")),
+    );
     format!(
-        "tags: {} copied ({}), {} unchanged, {} failed{pruned}",
+        "tags: {} copied ({}), {} unchanged, {} failed{others}",
         run.copied_tags,
         output::size(run.copied_bytes),
         run.unchanged_tags,
@@ -303,8 +324,8 @@ fn counts(run: &SyncRun) -> String {
 fn warn_of_conflicts(conflicts: &[proto::resource::SyncConflict]) {
     for conflict in conflicts.iter().filter(|conflict| !conflict.is_settled) {
         let warning = format!(
-            "{}:{} is not copied, because both clusters have moved the tag: it is {} at the source \
-             and {} at the destination. Push the right image under that tag to either cluster",
+            "{}:{} is not copied, because somebody has changed the tag at the destination: it is {} at the source \
+             and {} at the destination. Push the right image under that tag, so that both have it",
             conflict.repository, conflict.tag, conflict.source_digest, conflict.destination_digest
         );
         output::remark("warning", &warning);

@@ -54,9 +54,6 @@ pub(crate) enum Command {
         /// Tag or pattern, such as 'pr-17-*', unless given as REPOSITORY:TAG. If one matching tag cannot be deleted, no
         /// tag is deleted.
         tag: Option<String>,
-        /// Do not ask for confirmation on a terminal before deleting by a pattern.
-        #[arg(long, short)]
-        yes: bool,
     },
     /// Show the digests a tag has pointed to, newest first.
     History {
@@ -94,13 +91,9 @@ pub(crate) async fn run(
             sort,
         } => list(endpoints, format, repository, search, sort).await?,
         Command::Copy { source, target } => copy(endpoints, format, source, target).await?,
-        Command::Delete {
-            repository,
-            tag,
-            yes,
-        } => {
+        Command::Delete { repository, tag } => {
             let (repository, tag) = reference::with_tag(&repository, tag.as_deref())?;
-            delete(endpoints, format, DeleteTagRequest { repository, tag }, yes).await?;
+            delete(endpoints, format, DeleteTagRequest { repository, tag }).await?;
         }
         Command::History {
             repository,
@@ -277,14 +270,13 @@ async fn delete(
     endpoints: &Endpoints,
     format: Format,
     wanted: DeleteTagRequest,
-    yes: bool,
 ) -> Result<(), CommandError> {
     let DeleteTagRequest { repository, tag } = &wanted;
     let is_pattern = tag.contains('*');
     let deletion = Deletion {
         call: "Content/DeleteTag",
         repository,
-        is_confirmed: yes || !is_pattern,
+        is_confirmed: !is_pattern,
         lists_effects: true,
     };
     let DeleteTagReply { tags } = deletion.submit(endpoints, format, &wanted).await?;

@@ -49,7 +49,7 @@ pub(crate) struct Add {
     /// Evict images that were not pulled for this long; 0 keeps them.
     #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = values::period_or_zero_ms)]
     max_idle: u64,
-    /// Replace all settings of an existing upstream. Its cache stays.
+    /// Change an existing upstream. It keeps its cache, and the options that you omit.
     #[arg(long)]
     replace: bool,
     #[command(flatten)]

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use proto::admin::{
-    AddWebhookReply, AddWebhookRequest, ListWebhooksRequest, RemoveWebhookRequest,
+    AddWebhookReply, AddWebhookRequest, ListWebhooksRequest, RemoveWebhookRequest, ResumeRequest,
     TestWebhookRequest, WebhookStatus,
 };
 use serde_json::json;
 
-use super::access::change;
+use super::access::{change, report};
 use super::policy;
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
@@ -32,6 +32,8 @@ pub(crate) enum Command {
         /// Webhook name.
         name: String,
     },
+    /// Resume the webhooks that a restore has paused. They then deliver the events since the backup.
+    Resume,
     /// Allow team owners to send webhooks to a host. `get allowed-host` lists the allowed hosts.
     Allow {
         /// A host or pattern, such as ci.example.com, '*.example.com' or 10.0.0.5:8080.
@@ -73,7 +75,7 @@ pub(crate) struct Add {
     /// While the endpoint fails, keep this many events and drop older ones. The default is 100000.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     max_backlog: Option<u64>,
-    /// Replace all settings of an existing webhook. It keeps its secret and its backlog, and retries at once.
+    /// Change an existing webhook. It keeps its secret, its backlog and the options that you omit, and retries at once.
     #[arg(long)]
     replace: bool,
 }
@@ -84,30 +86,16 @@ pub(crate) async fn run(
     command: Command,
 ) -> Result<(), CommandError> {
     match command {
-        Command::Add(add) => {
-            let name = add.name.clone();
-            let added = plan::submit(
-                endpoints,
-                format,
-                "Events/AddWebhook",
-                request(add.into_request()?),
-            );
-            let AddWebhookReply { secret } = added.await?.into_inner();
-            match format {
-                Format::Json => println!(
-                    "{:#}",
-                    json!({ "name": name, "secret": Some(&secret).filter(|text| !text.is_empty()) })
-                ),
-                Format::Table if secret.is_empty() => {
-                    println!("changed webhook {name}; it keeps its secret")
-                }
-                Format::Table => {
-                    eprintln!("added webhook {name}; its signing secret is shown only this once:");
-                    println!("{secret}");
-                }
-            }
-        }
+        Command::Add(arguments) => add(endpoints, format, arguments).await?,
         Command::Test { name } => test(endpoints, format, name).await?,
+        Command::Resume => {
+            let wanted = request(ResumeRequest {
+                webhooks: true,
+                backups: false,
+            });
+            let change = client::events(endpoints).await?.resume(wanted).await?;
+            report(format, change, "the webhooks are resumed");
+        }
         Command::Allow { host } => {
             let (entry, done) = (json!({ "host": host }), format!("allowed {host}"));
             policy::set(endpoints, format, "allowed-host", entry, &done).await?;
@@ -144,6 +132,31 @@ pub(crate) async fn run(
                 &done,
             )
             .await?;
+        }
+    }
+    Ok(())
+}
+
+async fn add(endpoints: &Endpoints, format: Format, add: Add) -> Result<(), CommandError> {
+    let name = add.name.clone();
+    let added = plan::submit(
+        endpoints,
+        format,
+        "Events/AddWebhook",
+        request(add.into_request()?),
+    );
+    let AddWebhookReply { secret } = added.await?.into_inner();
+    match format {
+        Format::Json => println!(
+            "{:#}",
+            json!({ "name": name, "secret": Some(&secret).filter(|text| !text.is_empty()) })
+        ),
+        Format::Table if secret.is_empty() => {
+            println!("changed webhook {name}; it keeps its secret")
+        }
+        Format::Table => {
+            eprintln!("added webhook {name}; its signing secret is shown only this once:");
+            println!("{secret}");
         }
     }
     Ok(())
@@ -193,6 +206,7 @@ fn row(one: &WebhookStatus) -> [String; 7] {
         one.backlog.to_string(),
         one.dropped.to_string(),
         match one.failures {
+            _ if one.is_paused => "paused by a restore".to_owned(),
             0 => "ok".to_owned(),
             failures => format!("failed {failures} times: {}", one.last_error),
         },

@@ -127,6 +127,33 @@ impl Finder<'_> {
         true
     }
 
+    /// Records an item of a list under the key `images`, as Hauler, Zarf and kustomize write it.
+    fn listed(&mut self, item: &Node) -> Found {
+        let name = item.text().or_else(|| {
+            ["newName", "name"]
+                .into_iter()
+                .find_map(|key| text_of(item, key))
+        });
+        let Some(name) =
+            name.filter(|_| item.get("image").is_none() && item.get("repository").is_none())
+        else {
+            self.in_parts(item);
+            return self.below("images", item, true);
+        };
+        let tag = ["newTag", "tag"]
+            .into_iter()
+            .find_map(|key| text_of(item, key));
+        let digest = text_of(item, "digest").map(|digest| format!("@{digest}"));
+        let reference = digest
+            .or(tag.map(|tag| format!(":{tag}")))
+            .unwrap_or_default();
+        match ImageName::parse(&format!("{name}{reference}")) {
+            Ok(image) => self.note_likely(&image, item.line),
+            Err(_) => self.list.skipped.extend([item.line]),
+        }
+        Ok(())
+    }
+
     fn note_likely(&mut self, image: &ImageName, line: usize) {
         self.list.likely.entry(image.to_string()).or_insert(line);
     }
@@ -243,6 +270,14 @@ impl Finder<'_> {
             // Skip these keys. Image names under them, such as a schema's examples and defaults, are not images that
             // run.
             "openAPIV3Schema" | "managedFields" | "labels" => {}
+            "images" if !value.items().is_empty() => value
+                .items()
+                .iter()
+                .try_for_each(|item| self.listed(item))?,
+            "chart" | "charts" | "helmCharts" if !self.is_embedded => {
+                self.list.charts.insert(value.line);
+                self.below(key, value, true)?;
+            }
             "annotations" => {
                 let named = value
                     .entries()

@@ -40,7 +40,8 @@ fn image(label: &str, word: &str) -> Option<ImageName> {
             .trim_end_matches(':')
             .to_ascii_lowercase()
             .ends_with("image");
-        return (is_labelled && image.host.is_some()).then_some(image);
+        return ((is_labelled || word.starts_with("oci://")) && image.host.is_some())
+            .then_some(image);
     }
     let is_version = tag
         .as_str()

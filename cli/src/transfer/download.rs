@@ -56,6 +56,9 @@ impl Cut {
                     notes.warnings.extend(more.warnings);
                     notes.layers.extend(more.layers);
                     notes.upstreams.extend(more.upstreams);
+                    notes
+                        .incomplete_repositories
+                        .extend(more.incomplete_repositories);
                 }
                 other => break other,
             }
@@ -63,6 +66,9 @@ impl Cut {
         let mut inventory =
             Inventory::read(&json[..], json.len() as u64).map_err(archive::ArchiveError::from)?;
         inventory.upstreams.extend(notes.upstreams.drain());
+        inventory
+            .incomplete
+            .append(&mut notes.incomplete_repositories);
         Ok(Cut {
             inventory,
             json,

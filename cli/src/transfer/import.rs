@@ -4,7 +4,6 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use archive::{Archive, ArchiveError};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -16,15 +15,12 @@ use tokio::time::Instant;
 use super::layers::{self, LayerError};
 use super::{blocking, upload};
 use crate::client::{self, CommandError, ELECTION_TIME, Endpoints};
-use crate::hold::{holding, interrupted};
+use crate::hold::holding;
 use crate::holders::Holders;
 use crate::progress::Progress;
 
 /// The number of blobs that are uploaded concurrently.
 const PARALLEL: usize = 4;
-/// After a signal, the process has this long to release its hold on garbage collection. It then exits, even if the hold
-/// is still open.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of an import.
 pub(crate) struct Outcome {
@@ -73,20 +69,13 @@ pub(crate) async fn run(
             inventory_bytes: archive.inventory_bytes(),
             tag_unix_ms: archive.tag_unix_ms.clone(),
             upstreams: archive.inventory.upstreams.clone().into_iter().collect(),
+            incomplete_repositories: archive.inventory.incomplete.clone(),
             ..options
         },
         checked: RefCell::default(),
         damaged: RefCell::default(),
         sent: Cell::default(),
     };
-    // Force an exit shortly after a signal. Nothing else listens for signals between attempts, and a thread that
-    // verifies files cannot be cancelled.
-    tokio::spawn(async {
-        let error = interrupted().await;
-        tokio::time::sleep(CLOSE_TIMEOUT).await;
-        eprintln!("clusterctl: {error}");
-        std::process::exit(1)
-    });
     let report = loop {
         // After a retryable error, keep retrying for as long as an election may take. Start that period again if more
         // blobs were uploaded in the meantime.
@@ -173,12 +162,7 @@ impl Import<'_> {
                 Ok(None)
             }
         };
-        let committed = holding(&self.endpoints, async |_| {
-            tokio::select! {
-                committed = work => committed,
-                error = interrupted() => Err(error),
-            }
-        });
+        let committed = holding(&self.endpoints, async |_| work.await);
         match Box::pin(committed).await? {
             Some(report) if report.status() == ImportStatus::Ready => {
                 Err(CommandError::Unavailable(format!(

@@ -96,24 +96,22 @@ impl Admin {
         let file = Htpasswd::parse(htpasswd)?;
         self.change(principal, |view| {
             let mut plan = Proposal {
-                warnings: file.warnings,
+                warnings: crate::plan::hints(file.warnings),
                 ..Proposal::default()
             };
             for (name, password_hash) in file.users {
                 let user = pb::User { password_hash };
                 match resource::get::<Users>(view, name.as_str())? {
-                    None if resource::get::<Locks>(view, name.as_str())?.is_some() => plan.warnings.push(format!(
+                    None if resource::get::<Locks>(view, name.as_str())?.is_some() => plan.hint([format!(
                         "user {name} was removed and is not imported; to let them in again, first run `clusterctl user unlock {}`", name.quoted()
-                    )),
+                    )]),
                     None => plan.commands.push(resource::put::<Users>(
                         name.as_str(),
                         user,
                         Some(ABSENT),
                     )?),
                     Some(stored) if stored.body == user => {}
-                    Some(_) => plan
-                        .warnings
-                        .push(format!("user {name} exists and keeps the current password")),
+                    Some(_) => plan.hint([format!("user {name} exists and keeps the current password")]),
                 }
             }
             Ok(plan)
@@ -167,8 +165,15 @@ impl Admin {
                     return Err(AdminError::Exists(Subject::Robot(name).to_string()));
                 }
                 Some(stored) => {
-                    if robot.team.is_empty() {
-                        robot.team = stored.body.team;
+                    let (review, old) = (&self.review, stored.body);
+                    if robot.team.is_empty() && !review.is_given("team") {
+                        robot.team = old.team;
+                    }
+                    review.keep("description", &mut robot.description, &old.description);
+                    if let Some((new, old)) = robot.oidc.as_mut().zip(old.oidc)
+                        && new.issuer == old.issuer
+                    {
+                        review.keep("jwks_file", &mut new.jwks, &old.jwks);
                     }
                     stored.revision
                 }
@@ -177,12 +182,8 @@ impl Admin {
                     ABSENT
                 }
             };
-            Ok(vec![resource::put::<Robots>(
-                name.as_str(),
-                robot,
-                Some(expected),
-            )?]
-            .into())
+            let put = resource::put::<Robots>(name.as_str(), robot, Some(expected))?;
+            Ok(Proposal::from(vec![put]).replacing())
         })
         .await
     }

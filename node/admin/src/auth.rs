@@ -104,7 +104,7 @@ impl Admin {
             let allows = options.htpasswd_role.is_some() || options.token_server.is_some();
             if !allows && resource::list::<Grants>(view, "", None, 1)?.is_empty() {
                 let warning = "there are no grants, so nobody can pull or push; add one with `clusterctl grant add`";
-                plan.warnings.push(warning.to_owned());
+                plan.hint([warning.to_owned()]);
             }
             Ok(plan)
         })

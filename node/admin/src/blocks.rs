@@ -141,6 +141,17 @@ fn platforms(
     Ok(found)
 }
 
+/// Fails if `digest` is that of a layer or config in the matching repositories, because such a block would refuse no pull.
+fn refuse_blob(view: &dyn MetadataView, pattern: &str, digest: &str) -> Result<()> {
+    let is_covered = |name: &RepositoryName| glob_matches(pattern, name.as_str());
+    if query::is_linked_by(view, &Digest::parse(digest)?, is_covered)? {
+        return Err(Invalid(format!(
+            "{digest} is an image ID or a layer, and only a manifest can be blocked; `clusterctl find {digest}` lists the images that have it"
+        )).into());
+    }
+    Ok(())
+}
+
 /// Fills in the list of platform manifests in each block that `change` writes. A block needs its own list, because the
 /// blocked index may be deleted while its platform manifests remain. Returns a note for each blocked digest that is not
 /// stored.
@@ -159,6 +170,9 @@ pub(crate) fn complete(
     {
         let (pattern, digest) = patterns(&put.name);
         let found = platforms(view, pattern, Digest::parse(digest)?)?;
+        if found.is_none() {
+            refuse_blob(view, pattern, digest)?;
+        }
         *is_stored.entry(digest.to_owned()).or_default() |= found.is_some();
         let earlier = resource::get::<Blocks>(view, &put.name)?.map(|stored| stored.body.platforms);
         let mut all = found.unwrap_or_default();
@@ -188,6 +202,15 @@ impl Governance {
     #[crate::boxed]
     pub async fn block(&self, principal: &Principal, image: &str, reason: &str) -> Result<Change> {
         let (authority, mut notes) = (principal.authority()?, Vec::new());
+        let typed = TypedImage::parse(image);
+        if let (Ok(name), Some(Ok(tag)), None) = (
+            RepositoryName::parse(&typed.name()),
+            typed.tag.as_deref().map(oci::Reference::parse),
+            &typed.digest,
+        ) {
+            authority.require(name.as_str())?;
+            Box::pin(self.cache.refresh_tag(&name, &tag)).await?;
+        }
         let prepared = self.admin.prepare(principal, |view| {
             let (_, digest) = resolve(view, &authority, image)?;
             let (mut change, mut added) = (ChangeResources::default(), 0);
@@ -262,7 +285,7 @@ impl Governance {
         let mut prepared = Box::pin(self.note_rules(principal, prepared.await?, false)).await?;
         prepared
             .planner
-            .warn(remaining.map(|refusal| format!("pulls stay refused, because {refusal}")));
+            .hint(remaining.map(|refusal| format!("pulls stay refused, because {refusal}")));
         self.admin.commit(principal, prepared).await
     }
 

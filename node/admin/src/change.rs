@@ -9,7 +9,7 @@ use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, Stopped};
 
 use crate::comparison::{Comparison, Intent};
-use crate::plan::{self, Planner};
+use crate::plan::{self, Planner, Warning};
 use crate::{Admin, AdminError, Principal, Result, deadline, documents};
 
 /// The maximum number of concurrent Raft proposals. Concurrent proposals can be committed in one batch.
@@ -51,13 +51,24 @@ pub(crate) struct Proposal {
     /// A command that is proposed after all others have been committed, so that an interrupted change can be retried.
     pub(crate) last: Option<Command>,
     /// Extra warnings, in addition to the ones derived from comparing the changed resources.
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Warning>,
     /// Data that is hashed into the plan's ID but is not shown in the plan.
     pub(crate) hidden: String,
     pub(crate) intent: Intent,
 }
 
 impl Proposal {
+    /// Adds each text as a [`Warning::Hint`].
+    pub(crate) fn hint(&mut self, texts: impl IntoIterator<Item = String>) {
+        self.warnings.extend(plan::hints(texts));
+    }
+
+    /// Marks the proposal as one that replaces whole resources, unless it comes from a command.
+    pub(crate) fn replacing(mut self) -> Proposal {
+        self.intent.replaces = true;
+        self
+    }
+
     /// Merges all commands into one `ChangeResources`. Returns `None` if any command is not a resource change.
     pub(crate) fn merged(&self) -> Option<ChangeResources> {
         let mut all = ChangeResources::default();
@@ -149,6 +160,7 @@ impl Admin {
                 states: [view, &plan::state_after(view, &resources)],
                 authority: authority.as_ref(),
                 intent: &proposal.intent,
+                is_named: !proposal.intent.replaces || self.review.is_command(),
                 logins: self.access.options(),
                 now_ms: self.now_ms(),
             };

@@ -53,7 +53,7 @@ pub enum AdminError {
     #[error("{0} already exists")]
     Exists(String),
     /// The object already exists, and the request did not ask to replace it.
-    #[error("{0} already exists; to change it, repeat all its settings with --replace")]
+    #[error("{0} already exists; to change it, add --replace")]
     Replaceable(String),
     /// The cluster's current state or configuration does not allow the operation.
     #[error("{0}")]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use access::Role;
 use access::kinds::SsoIdentities;
-use metadata::command::Command;
+use metadata::command::{ChangeResources, Command};
 use metadata::imageset::ImageSets;
 use metadata::policy::Quotas;
 use metadata::resource::Kind as _;
@@ -17,10 +17,13 @@ use oci::{Reference, RepositoryName};
 use policy::Policies;
 use policy::retention::Retentions;
 use policy::scan::Scans;
+use policy::signature::Signatures;
+use prost::Message as _;
 use proto::admin::{
     AppliedResource, ApplyReply, ApplyRequest, DescribedResource, ImageVerdict, NameKind,
     NameReading, ReadNameRequest,
 };
+use proto::resource::SignatureRule;
 use registry::Registry;
 use tokio::sync::Semaphore;
 
@@ -32,7 +35,21 @@ use crate::{
     Admin, Change, Principal, Result, blocking, blocks, documents, names, plan, remotes, removal,
 };
 
+const BLANK_INPUT: &str =
+    "the input names no kind of resource, so there is nothing to apply or prune";
+
 static FORECASTS: Semaphore = Semaphore::const_new(2);
+
+/// Returns a note if the change saves a signature rule that refuses no pulls.
+fn optional_signatures(change: &ChangeResources) -> Option<String> {
+    let put = change
+        .puts
+        .iter()
+        .find(|put| put.kind == Signatures::NAME)?;
+    let rule = SignatureRule::decode(put.body.clone()).ok()?;
+    let note = "this rule does not refuse any pulls; to refuse unsigned images, add --require";
+    (!rule.is_required).then(|| note.to_owned())
+}
 
 /// The service for resource documents, policies, image sets and releases. Clones share the same state.
 #[derive(Clone)]
@@ -207,12 +224,10 @@ impl Governance {
         let is_blank = lists.is_empty();
         let (mut listed, mut notes) = (Vec::new(), Vec::new());
         let prepared = self.admin.prepare(principal, |view| {
-            let mut changes = documents::changes(view, &authority, lists, request.prune)?;
+            let mut changes =
+                documents::changes(view, (&authority, &self.admin.review), lists, request.prune)?;
             if is_blank {
-                changes.warnings.push(
-                    "the input names no kind of resource, so there is nothing to apply or prune"
-                        .to_owned(),
-                );
+                changes.hint([BLANK_INPUT.to_owned()]);
             }
             imagesets::complete(view, &self.cache, &authority, sets, &mut changes)?;
             remotes::complete_document(view, &self.cache, &mut changes)?;
@@ -225,9 +240,10 @@ impl Governance {
                 self.registry.require_deletes()?;
             }
             if puts(Scans::NAME) && !self.policies.has_scanner() {
-                changes
-                    .warnings
-                    .push("no scanner is configured; set scan.trivy on every node".to_owned());
+                changes.hint(["no scanner is configured; set scan.trivy on every node".to_owned()]);
+            }
+            if self.admin.review.is_command() {
+                changes.notes.extend(optional_signatures(&changes.command));
             }
             (listed, notes) = (changes.listed, changes.notes);
             let is_changed = listed.iter().any(|one| one.action != "keep");
@@ -244,7 +260,7 @@ impl Governance {
                     } else {
                         changes.cleared
                     },
-                    ..Intent::default()
+                    replaces: true,
                 },
                 ..Proposal::default()
             })
@@ -275,13 +291,13 @@ impl Governance {
         };
         // Limit concurrent forecasts, because each one loads all tags of a repository into memory.
         let turn = FORECASTS.acquire().await.ok();
-        let (governance, caller) = (self.clone(), principal.clone());
+        let governance = self.clone();
         let noted = blocking(move || {
             let admin = &governance.admin;
             let pulls = admin.look(|view| {
                 plan::note_rules(
                     view,
-                    (&governance, &caller),
+                    &governance,
                     &prepared.resources,
                     (admin.now_ms(), is_preview),
                     &mut prepared.planner,

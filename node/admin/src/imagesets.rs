@@ -9,13 +9,11 @@ use std::time::Duration;
 use metadata::difference;
 use metadata::ids::LogIndex;
 use metadata::imageset::{self, ImageSets, Members, Progress, SetVersions};
-use metadata::query::{self, Attachments, browse};
+use metadata::query::{self, browse};
 use metadata::resource::{self, Invalid, Kind as _};
 use metadata::view::MetadataView;
 use mirror::cache::{Cache, Location, Upstreams};
-use oci::{
-    DOCKER_HUB, Digest, ImageName, Platforms, Reference, RepositoryName, glob_matches, host_prefix,
-};
+use oci::{DOCKER_HUB, ImageName, Platforms, Reference, glob_matches, host_prefix};
 use policy::scan::Scans;
 use policy::signature::Signatures;
 use prost::Message as _;
@@ -28,11 +26,9 @@ pub(crate) use self::status::note_findings;
 use crate::documents::{self, Changes, parse};
 use crate::plan::some_images;
 use crate::teams::Authority;
-use crate::{AdminError, Governance, Principal, Result};
+use crate::{AdminError, Governance, Principal, Result, Review};
 
 const KEEP_TIMEOUT: Duration = Duration::from_secs(60);
-/// The maximum number of manifests that are read to find the platforms of one image.
-const MANIFESTS_MAX: usize = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The options that `imageset apply` has in addition to those of a plain `apply`.
@@ -48,37 +44,12 @@ pub(crate) struct SetOptions {
 struct Gaps {
     hosts: BTreeSet<String>,
     absent: Vec<String>,
-    /// Indexes that have none of the set's platforms.
+    /// Indexes that lack one of the set's platforms.
     unmatched: Vec<String>,
     outside: Vec<String>,
     /// The images in `outside` that name one of the team's repositories, but with a registry host that this cluster
     /// does not recognize as its own.
     misnamed: Vec<String>,
-}
-
-/// Returns true if the image is a multi-platform index that has none of the wanted platforms. Nested indexes are
-/// checked too.
-fn misses_platforms(
-    view: &dyn MetadataView,
-    name: &RepositoryName,
-    digest: Digest,
-    platforms: &Platforms,
-) -> Result<bool> {
-    let mut misses = false;
-    for (digest, record, _) in
-        query::closure(view, name, [digest], Attachments::None, MANIFESTS_MAX)?.manifests
-    {
-        if record.is_index
-            && let Some(index) = query::parsed_manifest(view, name, &digest)?
-            && index.manifests().any(|child| child.platform.is_some())
-        {
-            if !platforms.miss(&index) {
-                return Ok(false);
-            }
-            misses = true;
-        }
-    }
-    Ok(misses)
 }
 
 fn gaps(view: &dyn MetadataView, cache: &Cache, name: &str, set: &ImageSet) -> Result<Gaps> {
@@ -106,7 +77,7 @@ fn gaps(view: &dyn MetadataView, cache: &Cache, name: &str, set: &ImageSet) -> R
         }
         if let Some(name) = location.repository().filter(|_| !platforms.is_all())
             && let Some(digest) = difference::resolve(view, name, &image.reference)?
-            && misses_platforms(view, name, digest, &platforms)?
+            && imageset::unoffered_platform(view, name, digest, &platforms)?.is_some()
         {
             gaps.unmatched.push(text.clone());
         }
@@ -152,7 +123,7 @@ fn add_upstreams(
         entries.push(json!({ "name": name, "url": format!("https://{host}") }));
     }
     let lists = parse::resources(&[("", &json!({ Upstreams::NAME: entries }).to_string())])?;
-    let added = documents::changes(view, &Authority::Admin, lists, false)?;
+    let added = documents::changes(view, (&Authority::Admin, &Review::default()), lists, false)?;
     changes.command.puts.extend(added.command.puts);
     changes.listed.extend(added.listed);
     Ok(())
@@ -237,7 +208,7 @@ pub(crate) fn complete(
                     .namespace,
             );
         }
-        changes.warnings.extend(hosts.iter().map(|host| {
+        changes.hint(hosts.iter().map(|host| {
             let hint = if host == DOCKER_HUB { "; an image name without a host refers to Docker Hub, unless this cluster has a repository of that name" } else { "" };
             format!("the image set {name} names {host}, which has no upstream; add one, or use --add-upstreams{hint}")
         }));
@@ -255,26 +226,22 @@ fn note_images(name: &str, set: &ImageSet, gaps: &Gaps, changes: &mut Changes) {
     } = gaps;
     let team = &set.team;
     if let Some(some) = some_images(&gaps.absent) {
-        changes
-            .warnings
-            .push(format!("the cluster lacks {some}, of the image set {name}"));
+        changes.hint([format!("the cluster lacks {some}, of the image set {name}")]);
     }
     if let Some(some) = some_images(&gaps.unmatched) {
-        changes.warnings.push(format!(
-            "the image set {name} selects no platform of {some}"
-        ));
+        changes.hint([format!(
+            "the image set {name} selects a platform that is missing from {some}"
+        )]);
     }
     if let Some(some) = some_images(misnamed) {
-        changes.warnings.push(format!(
+        changes.hint([format!(
             "the image set {name} does not keep {some}, because this registry does not know that host as its own; leave out the host"
-        ));
+        )]);
     }
     if let Some(some) = some_images(outside) {
         let text = format!("the image set {name} covers only {team}, and leaves out {some}");
         if outside.len() == set.images.len() && misnamed.is_empty() {
-            changes
-                .warnings
-                .push(format!("{text}, so it keeps nothing"));
+            changes.hint([format!("{text}, so it keeps nothing")]);
         } else {
             changes.notes.push(text);
         }

@@ -52,7 +52,7 @@ impl Admin {
             return Ok(());
         } else if principal.session().is_none() {
             let is_locked_out = left.is_empty() && resource::is_login_required(view)?;
-            plan.warnings.extend(is_locked_out.then(|| {
+            plan.hint(is_locked_out.then(|| {
                 "this removes the last administrator, so only an operator's credentials can then administer the cluster".to_owned()
             }));
             return Ok(());

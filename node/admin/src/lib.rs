@@ -37,6 +37,7 @@ mod remotes;
 mod removal;
 mod repository_access;
 pub mod requests;
+mod resume;
 mod retention;
 mod retention_pause;
 mod routes;

@@ -114,6 +114,19 @@ impl Principal {
         Ok(self.session().map_or(Ok(None), Session::catalog)?)
     }
 
+    /// Returns true if the principal may see the names of a repository's images, and their vulnerabilities.
+    pub(crate) fn sees_findings(&self, repository: &RepositoryName) -> bool {
+        self.is_auditor() || self.require(repository, Role::Pull).is_ok()
+    }
+
+    /// Returns a note if the principal's rights limit a search. It does not depend on what the search left out.
+    pub(crate) fn narrowed_search(&self) -> Option<String> {
+        let is_limited = self
+            .session()
+            .is_some_and(|session| !session.has_global(Role::Pull));
+        is_limited.then(|| "only the repositories that you may pull were searched".to_owned())
+    }
+
     /// Checks that the principal may see and restore deleted images. This always fails while authentication is off,
     /// because `/v2/` gives no access to deleted images either.
     pub fn require_restore(&self, repository: &RepositoryName) -> Result<()> {

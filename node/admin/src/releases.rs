@@ -1,5 +1,6 @@
 //! Releases, which update many tags across repositories atomically, in one log entry. A rollback is also one log entry.
 
+mod attachments;
 mod checks;
 mod commit;
 mod copy;
@@ -51,13 +52,15 @@ struct Draft<'a> {
     view: &'a dyn MetadataView,
     publish: Publish,
     copied: BTreeSet<(RepositoryName, Digest)>,
+    /// The tags of signatures and other attachments that only gain entries.
+    extended: BTreeSet<(RepositoryName, Tag)>,
     promoted: Vec<Promoted>,
     tags: BTreeMap<RepositoryName, BTreeMap<Tag, TagUpdate>>,
     /// The released images, as (source repository, digest, target repository).
     released: Vec<(RepositoryName, Digest, RepositoryName)>,
     /// The notes to add to the plan.
     notes: Vec<String>,
-    warnings: Vec<String>,
+    hints: Vec<String>,
 }
 
 impl Draft<'_> {
@@ -85,6 +88,7 @@ impl Draft<'_> {
         self.copy(from, to, digest)?;
         self.released.push((from.clone(), digest, to.clone()));
         let before = self.set(to, tag.clone(), Some(digest))?;
+        self.extended.remove(&(to.clone(), tag.clone()));
         let shown = before.map(|before| before.to_string());
         if expected.is_some_and(|expected| expected != before) {
             return Err(AdminError::Precondition(format!(
@@ -172,8 +176,7 @@ impl Draft<'_> {
                  is stored"
             )));
         }
-        // Do not overwrite signature tags that already exist in the target repository.
-        let is_new = |tag: &Tag| Ok(query::tag(view, to, tag)?.is_none());
+        let is_new = |tag: &Tag| attachments::adds_entries(view, [from, to], tag);
         let roots = (from != to && !self.copied.contains(&(to.clone(), root))).then_some(root);
         let closure = query::closure(
             view,
@@ -211,8 +214,11 @@ impl Draft<'_> {
             }
         }
         for (tag, attached) in closure.tags {
+            self.extended.insert((to.clone(), tag.clone()));
             self.set(to, tag, Some(attached))?;
         }
+        self.hints
+            .extend(attachments::left_behind(view, [from, to], root)?);
         if self.copied.len() > MANIFESTS_MAX {
             return Err(Invalid(format!(
                 "the release is too large: it may copy at most {} between repositories; split it \
@@ -255,6 +261,7 @@ impl Governance {
             self.may_release_to(principal, &one.target.0)?;
         }
         for one in &moves {
+            Box::pin(self.cache.refresh_tag(&one.source.0, &one.source.1)).await?;
             Box::pin(self.cache.fetch_attachments(&one.source.0, &one.source.1)).await?;
         }
         let released = self.publish(principal, &name, request.dry_run, |draft| {
@@ -333,18 +340,21 @@ impl Governance {
                     view,
                     publish: Publish::default(),
                     copied: BTreeSet::new(),
+                    extended: BTreeSet::new(),
                     promoted: Vec::new(),
                     tags: BTreeMap::new(),
                     released: Vec::new(),
                     notes: Vec::new(),
-                    warnings: Vec::new(),
+                    hints: Vec::new(),
                 };
                 let (release, revision) = plan(&mut draft)?;
                 for (name, tags) in &draft.tags {
-                    let mut moved = tags.values().filter(|one| one.exists);
+                    let mut moved = tags.values().filter(|one| {
+                        one.exists && !draft.extended.contains(&(name.clone(), one.tag.clone()))
+                    });
                     moved.try_for_each(|one| principal.require_move(view, name, &one.tag))?;
                 }
-                planner.warn(std::mem::take(&mut draft.warnings));
+                planner.hint(std::mem::take(&mut draft.hints));
                 let record = revision.map(|revision| {
                     let key = records::key(name, &release);
                     resource::put_command::<Releases>(&key, release.clone(), Some(revision))
@@ -362,7 +372,7 @@ impl Governance {
             let (release, publish, promoted, released) = planned.await?;
             self.check_blocks(&released)?;
             if !dry_run && !self.admin.review.is_preview() {
-                planner.warn(Box::pin(self.scan_first(&released)).await?);
+                planner.hint(Box::pin(self.scan_first(&released)).await?);
             }
             // Look for pending scans before checking the pull rules, so that a scan that finishes in between is not
             // missed.

@@ -1,5 +1,6 @@
 //! Upstreams of the pull-through cache, and sync rules.
 
+mod kept;
 mod sync_rules;
 
 use std::collections::BTreeMap;
@@ -18,9 +19,9 @@ use proto::admin::{AddUpstreamRequest, UpstreamStatus};
 use proto::resource::{RemoteEndpoint, RemoteSecret, SyncProgress, SyncRule, Upstream};
 
 use crate::change::Proposal;
-use crate::comparison::Intent;
+
 use crate::documents::Changes;
-use crate::plan::Action;
+use crate::plan::{Action, Warning};
 use crate::{Admin, AdminError, Change, Principal, Result};
 
 /// The maximum number of upstreams, and also of sync rules.
@@ -84,6 +85,7 @@ fn complete(view: &dyn MetadataView, cache: &Cache, puts: &mut Vec<PutResource>)
         Vec::from_iter(all.filter_map(|(name, upstream)| upstream.is_default.then_some(name)));
     for PutResource { kind, name, .. } in puts.clone() {
         if let Some(rule) = rules.get(&name).filter(|_| kind == Rules::NAME) {
+            refuse_two_way_overwrite(rule, &rules)?;
             puts.push(resource::put_command::<Progress>(
                 &name,
                 fresh_progress(view, &name, rule)?,
@@ -107,6 +109,35 @@ fn complete(view: &dyn MetadataView, cache: &Cache, puts: &mut Vec<PutResource>)
         }
     }
     Ok(())
+}
+
+/// Fails if `rule` and another rule copy the same repositories in opposite directions, and one of them overwrites. The
+/// rules check again for each tag, because the other cluster may have the opposite rule.
+fn refuse_two_way_overwrite(rule: &SyncRule, rules: &BTreeMap<String, SyncRule>) -> Result<()> {
+    let url = |rule: &SyncRule| rule.endpoint.clone().unwrap_or_default().url;
+    let keeps_names = |rule: &SyncRule| rule.strip_prefix.is_empty() && rule.add_prefix.is_empty();
+    let overlap = |one: &[String], other: &[String]| {
+        one.is_empty()
+            || other.is_empty()
+            || one
+                .iter()
+                .any(|one| other.iter().any(|other| oci::globs_overlap(one, other)))
+    };
+    let opposite = rules.iter().find(|(_, other)| {
+        other.is_push != rule.is_push
+            && (rule.overwrites || other.overwrites)
+            && [rule, other]
+                .iter()
+                .all(|one| keeps_names(one) && !one.no_overwrite)
+            && url(other) == url(rule)
+            && overlap(&rule.repositories, &other.repositories)
+            && overlap(&rule.tags, &other.tags)
+    });
+    opposite.map_or(Ok(()), |(name, _)| {
+        Err(AdminError::Precondition(format!(
+            "the sync rule {name} copies in the opposite direction, so neither rule can have --overwrite"
+        )))
+    })
 }
 
 fn own_upstream(url: &str) -> AdminError {
@@ -180,7 +211,7 @@ pub(crate) fn complete_document(
         // For a new entry, a missing password is only a warning, so that the output of `clusterctl get` can be applied
         // to a new cluster.
         if *expected == Some(ABSENT) && !std::mem::take(&mut endpoint.username).is_empty() {
-            changes.warnings.push(format!("the {kind} {name} fails until `clusterctl {kind} add --replace` gives it its password"));
+            changes.warnings.push(Warning::Hint(format!("the {kind} {name} fails until `clusterctl {kind} add --replace` gives it its password")));
         }
         let checked = cache.connector().check_stored(&endpoint, &secret);
         checked.map_err(|error| Invalid(format!("the {kind} {name}: {error}")))?;
@@ -205,38 +236,6 @@ fn after<K: Kind>(
     Some(BTreeMap::from_iter(stored.chain(new)))
         .filter(|all| all.len() <= REMOTES_MAX)
         .ok_or_else(|| too_many(K::NAME))
-}
-
-/// Returns a note that lists the settings which the old upstream had and its replacement omits.
-fn omitted(old: &Upstream, new: &Upstream) -> Option<String> {
-    let given = |one: &Upstream| {
-        let endpoint = one.endpoint.clone().unwrap_or_default();
-        [
-            ("--default", one.is_default),
-            ("--ttl", one.ttl_ms != Remotes::DEFAULT_TTL_MS),
-            ("--max-size", one.max_bytes > 0),
-            (
-                "--max-idle",
-                one.max_idle_ms != Remotes::DEFAULT_MAX_IDLE_MS,
-            ),
-            ("--username", !endpoint.username.is_empty()),
-            ("--ca-file", !endpoint.ca_pem.is_empty()),
-            (
-                "--credential-helper",
-                !endpoint.credential_helper.is_empty(),
-            ),
-        ]
-    };
-    let pairs = given(old).into_iter().zip(given(new));
-    let flags =
-        Vec::from_iter(pairs.filter_map(|((flag, was), (_, is))| (was && !is).then_some(flag)));
-    (!flags.is_empty()).then(|| {
-        format!(
-            "the earlier {} no longer applies, because --replace resets every setting that is not \
-             given again",
-            flags.join(", ")
-        )
-    })
 }
 
 fn too_many(kind: &str) -> AdminError {
@@ -312,13 +311,17 @@ impl Remotes {
             request.name.to_lowercase(),
             request.upstream.unwrap_or_default(),
         );
-        let endpoint = upstream.endpoint.get_or_insert_default();
-        let namespace = normalize_endpoint(endpoint)?;
-        let login = RemoteSecret {
+        let mut login = RemoteSecret {
             password: request.password,
             proxy: request.proxy,
-            url: endpoint.url.clone(),
+            ..RemoteSecret::default()
         };
+        let namespace = normalize_endpoint(upstream.endpoint.get_or_insert_default())?;
+        if request.replace {
+            self.keep_upstream(&name, &mut upstream, &mut login).await?;
+        }
+        let endpoint = upstream.endpoint.get_or_insert_default();
+        login.url.clone_from(&endpoint.url);
         let secret = self.secret(&cache::secret_name(&name), endpoint, &login)?;
         // A failed probe is only a warning, because an air-gapped cluster can never reach its upstreams.
         let (probe, is_own) = tokio::join!(
@@ -334,24 +337,15 @@ impl Remotes {
         } else {
             upstream.namespace.to_lowercase()
         };
-        let mut reset = None;
+
         let propose = |view: &dyn MetadataView| {
             require_own_imports(view, &name, &upstream.namespace)?;
-            let before = resource::get::<Upstreams>(view, &name)?;
-            reset = before.and_then(|before| omitted(&before.body, &upstream));
             let put = put::<Upstreams>(view, &name, upstream, request.replace)?;
-            Ok(Proposal {
-                intent: Intent {
-                    notes_dropped_fields: true,
-                    ..Intent::default()
-                },
-                ..self.proposal(view, put, secret)?
-            })
+            self.proposal(view, put, secret)
         };
         let mut prepared = self.admin.prepare(principal, propose).await?;
         let failure = failure.map(|error| format!("the upstream {name} does not work: {error}"));
-        prepared.planner.warn(failure);
-        prepared.planner.note(reset);
+        prepared.planner.hint(failure);
         self.admin.commit(principal, prepared).await
     }
 
@@ -373,7 +367,8 @@ impl Remotes {
         Ok(Proposal {
             last,
             ..vec![secret].into()
-        })
+        }
+        .replacing())
     }
 
     /// Removes an upstream and its cached images.
@@ -406,19 +401,17 @@ impl Remotes {
         let keeper = self
             .admin
             .look(|view| Ok(metadata::imageset::any_keeper(view, &format!("{name}/"))?))?;
-        removal.planner.warn(
+        removal.planner.harm(
             keeper.map(|set| format!("the image set {set} names images of the upstream {name}")),
         );
-        let (mut change, cache) = (
-            self.admin.commit(principal, removal).await?,
-            self.cache.clone(),
-        );
-        // Purge the cache even if the upstream is already gone, so that an interrupted removal can be retried.
-        let purged = name.clone();
-        change.changed += self
-            .admin
-            .tracked(async move { Ok(cache.purge(&purged).await?) })
-            .await?;
+        let (remotes, caller, purged) = (self.clone(), principal.clone(), name.clone());
+        let remove = async move {
+            let mut change = remotes.admin.commit(&caller, removal).await?;
+            // Purge the cache even if the upstream is already gone, so that a failed removal can be retried.
+            change.changed += remotes.cache.purge(&purged).await?;
+            Ok(change)
+        };
+        let change = self.admin.tracked(remove).await?;
         Some(change)
             .filter(|change| change.changed > 0)
             .ok_or(AdminError::NotFound(format!("the upstream {name}")))

@@ -14,7 +14,7 @@ use policy::signature::Signatures;
 use crate::accounts::deletions;
 use crate::change::Proposal;
 use crate::documents::Changes;
-use crate::plan::state_after;
+use crate::plan::{Warning, state_after};
 use crate::teams::Authority;
 use crate::{Admin, AdminError, Change, ClusterSources, Principal, Result};
 
@@ -55,11 +55,11 @@ impl Admin {
                 _ => {}
             }
             if account.is_disabled(view)? {
-                plan.warnings.push(format!(
+                plan.hint([format!(
                     "the name {owner} stays disabled until it is enabled"
-                ));
+                )]);
             }
-            plan.warnings.extend(exemptions(view, &authority, &owner)?);
+            plan.hint(exemptions(view, &authority, &owner)?);
             Ok(plan)
         })
         .await
@@ -90,13 +90,13 @@ impl Admin {
             match Subject::account(&put.name)? {
                 account if account.created(&after)?.is_some() => {}
                 Subject::User(name) if self.access.is_in_htpasswd(&name) => {}
-                Subject::User(name) if has_sources => changes.warnings.push(format!(
-                    "user:{name} is no local account, so check the spelling"
+                Subject::User(name) if has_sources => changes.warnings.push(Warning::Hint(
+                    format!("user:{name} is no local account, so check the spelling"),
                 )),
                 account if is_command => return Err(AdminError::NotFound(account.to_string())),
-                account => changes.warnings.push(format!(
+                account => changes.warnings.push(Warning::Hint(format!(
                     "the disabled account {account} does not exist, so check the spelling"
-                )),
+                ))),
             }
         }
         Ok(())
@@ -139,11 +139,11 @@ impl Admin {
         if by_name.is_empty() && !has_sso && !is_bound {
             return Ok(());
         } else if !feature_level::is_active(view, GUARDS_LEVEL)? {
-            plan.warnings.push(format!(
+            plan.hint([format!(
                 "until all nodes are upgraded, {user} can still log in by {}; remove the name there, and end its sessions \
                  with `clusterctl auth rotate-key --revoke`",
                 Vec::from_iter(by_name.into_iter().chain(has_sso.then(|| "oidc".to_owned()))).join(" or ")
-            ));
+            )]);
             return Ok(());
         }
         plan.commands.push(resource::put::<Removals>(
@@ -157,17 +157,17 @@ impl Admin {
                 Default::default(),
                 None,
             )?);
-            plan.warnings.push(format!(
+            plan.hint([format!(
                 "{user} is now locked out of {}, until `clusterctl user unlock {}`",
                 by_name.join(" and "),
                 name.quoted()
-            ));
+            )]);
         }
         if is_bound || (has_sso && !is_local) {
-            plan.warnings.push(format!(
+            plan.hint([format!(
                 "the sessions and tokens of {user} have ended, but a new single sign-on gets the grants of their groups; \
                  remove the user at the provider too"
-            ));
+            )]);
         }
         Ok(())
     }

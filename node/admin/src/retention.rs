@@ -28,10 +28,10 @@ impl Governance {
         let has_signature_rules = self
             .admin
             .look(|view| Ok(!resource::list::<Signatures>(view, "", None, 1)?.is_empty()))?;
-        // A retention run plans each repository as it goes, so it usually needs no dry run first. A dry run is needed
-        // in two cases: if the caller's review options could stop the run, and if there are signature rules, because
-        // checking them needs the state from before the deletions.
-        if !dry_run && !self.admin.review.may_hold() && !has_signature_rules {
+        // A retention run plans each repository as it goes, so it needs a dry run first only if its plan could stop it.
+        // A run can cause harm only by deleting a signed index or the scanner's database.
+        let may_harm = has_signature_rules || self.policies.scan_database().is_some();
+        if !dry_run && !self.admin.review.may_hold() && !may_harm {
             let done = self.run_retention(principal, patterns, false, None).await?;
             self.admin
                 .admit(self.plan_of(pattern, &done).await?, false)?;
@@ -136,25 +136,13 @@ impl Governance {
             .fingerprints
             .values()
             .for_each(|hash| planner.bind(&[hash.as_bytes()]));
-        planner.warn((deletions.overruled_tags > 0).then(|| {
-            format!(
-                "an administrator's rule deletes {} that an owner has made immutable or keeps in an image set",
-                counted(deletions.overruled_tags, "tag")
-            )
-        }));
         planner.note(deletions.kept_images.iter().cloned());
-        if deletions.overruled_images > 0 {
-            let images = counted(deletions.overruled_images, "untagged image");
-            planner.warn([format!(
-                "an administrator's rule deletes {images} that an owner keeps in an image set"
-            )]);
-        }
         if let Some((name, reference)) = self.policies.scan_database()
             && tags
                 .clone()
                 .any(|one| one.repository == name.as_str() && one.tag == reference.to_string())
         {
-            planner.warn([plan::scan_database_warning(name, reference)]);
+            planner.harm([plan::scan_database_warning(name, reference)]);
         }
         if !deletions.unlisted.is_empty() {
             self.unsigned_platforms(reply, deletions)
@@ -167,7 +155,7 @@ impl Governance {
             let found = self
                 .admin
                 .look(|view| Ok(query::matching_repositories(view, &patterns, None, 1)?))?;
-            planner.warn(
+            planner.hint(
                 found
                     .is_empty()
                     .then(|| format!("no repository matches {pattern}{}", plan::hint(pattern))),

@@ -25,7 +25,7 @@ impl Governance {
         }
         for (network, route) in routes {
             let warnings = self.registry.warnings_of_route(network, &route)?;
-            prepared.planner.warn(warnings);
+            prepared.planner.hint(warnings);
         }
         Ok(())
     }

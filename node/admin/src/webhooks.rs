@@ -2,6 +2,7 @@
 
 use access::Name;
 use access::vault::Vault;
+use metadata::command::Command;
 use metadata::event;
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, ABSENT};
@@ -12,12 +13,34 @@ use proto::resource::{Webhook, WebhookProgress, WebhookSecret};
 use webhook::{DeliveryError, Progress, TestDelivery, Webhooks};
 
 use crate::change::Proposal;
+use crate::plan::harms;
 use crate::teams::Authority;
 use crate::{Admin, AdminError, Change, Principal, Result, comparison};
 
 const WEBHOOKS_MAX: usize = 64;
 /// The maximum number of webhooks of all teams together. Administrators' webhooks have a separate limit.
 const TEAM_WEBHOOKS_MAX: usize = 256;
+
+/// Returns the command that resumes a webhook, if a restore has paused it.
+pub(crate) fn resumption(view: &dyn MetadataView, name: &str) -> Result<Option<Command>> {
+    match resource::get::<Progress>(view, name)? {
+        Some(stored) if webhook::is_paused(view, name)? => Ok(Some(resource::put::<Progress>(
+            name,
+            stored.body,
+            Some(stored.revision),
+        )?)),
+        _ => Ok(None),
+    }
+}
+
+/// Returns the command that makes a new webhook begin with the next event.
+fn first_progress(view: &dyn MetadataView, name: &str) -> Result<Command> {
+    let progress = WebhookProgress {
+        cursor: event::chain(view)?.last,
+        ..WebhookProgress::default()
+    };
+    Ok(resource::put::<Progress>(name, progress, None)?)
+}
 
 fn check_room(view: &dyn MetadataView, authority: &Authority) -> Result<()> {
     let (most, whose) = if authority.is_admin() {
@@ -85,6 +108,53 @@ fn omitted(
 }
 
 impl Admin {
+    /// Completes a command's request with the options of the webhook that it replaces. Fails if a header would be kept
+    /// for another host.
+    async fn with_kept_options(
+        &self,
+        authority: &Authority,
+        name: &str,
+        request: &AddWebhookRequest,
+    ) -> Result<AddWebhookRequest> {
+        let (review, mut new) = (&self.review, request.clone());
+        let stored = self.read_unchecked(|view| Ok(resource::get::<Webhooks>(view, name)?));
+        let stored = stored
+            .await?
+            .filter(|stored| request.replace && authority.manages::<Webhooks>(stored));
+        let Some(old) = stored.map(|stored| stored.body) else {
+            return Ok(new);
+        };
+        review.keep("format", &mut new.format, &old.format);
+        review.keep("repositories", &mut new.repositories, &old.repositories);
+        review.keep("ca_file", &mut new.ca_pem, &old.ca_pem);
+        review.keep("max_backlog", &mut new.max_backlog, &old.max_backlog);
+        // The default actions follow the format.
+        if !webhook::has_default_actions(&old) {
+            review.keep("actions", &mut new.actions, &old.actions);
+        }
+        if review.keeps("headers") && review.keeps("header_file") {
+            let secret = self
+                .access
+                .vault()
+                .get(&webhook::secret_name(name))?
+                .value
+                .unwrap_or_default();
+            new.headers = WebhookSecret::decode(secret.as_slice())
+                .unwrap_or_default()
+                .headers;
+            let origin = |url: &str| Vec::from_iter(url.split('/').take(3)).join("/");
+            if !new.headers.is_empty()
+                && origin(&old.url) != origin(&webhook::definition(&new)?.url)
+            {
+                return Err(AdminError::Precondition(format!(
+                    "the stored headers are for {}, and are not sent to another host; pass the headers again, or remove them with --unset header",
+                    origin(&old.url)
+                )));
+            }
+        }
+        Ok(new)
+    }
+
     /// Adds a webhook that receives the events from now on, and returns its signing secret. Returns `None` if an
     /// existing webhook is replaced and keeps its secret.
     #[crate::boxed]
@@ -96,6 +166,7 @@ impl Admin {
         let authority = principal.authority()?;
         let name = Name::account(&request.name)?;
         let (name, vault) = (name.as_str(), self.access.vault());
+        let request = &self.with_kept_options(&authority, name, request).await?;
         let (mut definition, secret_name) =
             (webhook::definition(request)?, webhook::secret_name(name));
         let mut secret = webhook::new_secret(&request.url, &request.headers)?;
@@ -127,33 +198,29 @@ impl Admin {
             } else if existing.is_none() {
                 check_room(view, &authority)?;
             }
+
             if existing.is_none() || resource::get::<Progress>(view, name)?.is_none() {
-                let progress = WebhookProgress {
-                    cursor: event::chain(view)?.last,
-                    ..WebhookProgress::default()
-                };
-                plan.commands
-                    .push(resource::put::<Progress>(name, progress, None)?);
+                plan.commands.push(first_progress(view, name)?);
             }
             let stored = slot
                 .value
                 .and_then(|value| WebhookSecret::decode(value.as_slice()).ok());
-            if let Some(existing) = &existing {
+            if let Some(existing) = existing.as_ref().filter(|_| !self.review.is_command()) {
                 let lost = omitted(request, [&existing.body, &definition], stored.as_ref());
                 plan.warnings
-                    .extend(lost.map(|text| format!("the webhook {name} {text}")));
+                    .extend(harms(lost.map(|text| format!("the webhook {name} {text}"))));
             }
             if let Some(stored) = stored.filter(|_| existing.is_some()) {
+                // A restored cluster must not call the old receiver until somebody resumes the webhooks.
+                plan.commands
+                    .extend(resumption(view, name)?.filter(|_| stored.url != secret.url));
                 (secret.key, shown) = (stored.key, None);
             }
-            plan.commands.push(vault.put_command(
-                &secret_name,
-                &secret.encode_to_vec(),
-                Some(slot.revision),
-            )?);
+            let put = vault.put_command(&secret_name, &secret.encode_to_vec(), Some(slot.revision));
+            plan.commands.push(put?);
             let revision = existing.map_or(ABSENT, |existing| existing.revision);
             plan.last = Some(resource::put::<Webhooks>(name, definition, Some(revision))?);
-            Ok(plan)
+            Ok(plan.replacing())
         })
         .await?;
         Ok(shown)

@@ -44,6 +44,10 @@ pub struct Inventory {
     /// inventory.
     #[serde(skip)]
     pub upstreams: BTreeMap<String, String>,
+    /// The repositories of which blocked images were left out. An import prunes nothing there, because it cannot tell
+    /// those images from deleted ones. This list is stored in `index.json` too.
+    #[serde(skip)]
+    pub incomplete: Vec<String>,
 }
 
 /// A layer that the importing cluster rebuilds from a patch and a base layer. The layer itself is not in the snapshot.

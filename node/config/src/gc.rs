@@ -56,6 +56,13 @@ pub struct Untagged {
     /// How long a manifest must have been without a tag (log time).
     #[serde(deserialize_with = "values::period")]
     pub min_age_ms: u64,
+    /// A manifest that a client has pulled within this time is spared. The default is seven days, and 0 spares none.
+    #[serde(default = "in_use_ms", deserialize_with = "values::period")]
+    pub pulled_within_ms: u64,
+}
+
+fn in_use_ms() -> u64 {
+    metadata::pulls::IN_USE_MS
 }
 
 impl Default for GcSection {
@@ -98,7 +105,7 @@ impl GcSection {
             match RepositoryPattern::parse(&rule.pattern) {
                 Some(pattern) => Ok(UntaggedRule {
                     pattern,
-                    min_age_ms: rule.min_age_ms,
+                    min_age_ms: rule.min_age_ms, pulled_within_ms: rule.pulled_within_ms,
                     only_referrers: false,
                 }),
                 None => invalid(
@@ -116,6 +123,7 @@ impl GcSection {
             Ok(UntaggedRule {
                 pattern,
                 min_age_ms: self.grace_ms,
+                pulled_within_ms: 0,
                 only_referrers: true,
             })
         });

@@ -78,6 +78,9 @@ impl Front {
             login: rights.as_ref().map(|rights| rights as _),
             user_agent: headers::text(&head.parts.headers, USER_AGENT).unwrap_or_default(),
             is_head: head.parts.method == Method::HEAD,
+            is_sync: [mirror::headers::PURPOSE, mirror::headers::STORED]
+                .iter()
+                .any(|name| head.parts.headers.contains_key(*name)),
             reference,
         };
         let pull = Pull {

@@ -108,6 +108,10 @@ pub(crate) const QUOTA_UPLOADS_LEVEL: u32 = 8;
 /// The level of the kinds `scan-source` and `sso-login`. A release that supports it also enforces `http.open`.
 pub const CLOSED_LEVEL: u32 = 8;
 
+/// The level of the kind `sync-agreement`, and of the fields by which retention, scan and sync rules opt out of their
+/// safe defaults.
+pub const OPT_OUTS_LEVEL: u32 = 8;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",

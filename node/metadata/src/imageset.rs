@@ -296,6 +296,28 @@ pub fn moved_to(view: &dyn MetadataView, member: &SetMember) -> Result<Option<Di
         .filter(|current| *current != digest))
 }
 
+/// Returns a selected platform that a multi-platform image does not offer. Nested indexes count too.
+pub fn unoffered_platform(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    digest: Digest,
+    platforms: &Platforms,
+) -> Result<Option<String>, ViewError> {
+    const MANIFESTS_MAX: usize = 256;
+    if platforms.is_all() {
+        return Ok(None);
+    }
+    let mut indexes = Vec::new();
+    for (digest, record, _) in
+        query::closure(view, name, [digest], Attachments::None, MANIFESTS_MAX)?.manifests
+    {
+        if record.is_index {
+            indexes.extend(query::parsed_manifest(view, name, &digest)?);
+        }
+    }
+    Ok(platforms.unoffered(&indexes).cloned())
+}
+
 /// Returns the status of a set member, based on the current content of its repository.
 pub fn standing(
     view: &dyn MetadataView,
@@ -326,6 +348,9 @@ pub fn standing(
         )),
         None if is_failed => Standing::Stale(error),
         None if !has_tag => Standing::Stale("the image's tag was deleted".to_owned()),
-        None => Standing::Ready,
+        None => match unoffered_platform(view, &name, digest, platforms)? {
+            Some(platform) => Standing::Missing(format!("the image has no platform {platform}")),
+            None => Standing::Ready,
+        },
     })
 }

@@ -148,6 +148,18 @@ impl Reason {
         }
     }
 
+    /// Like [`Reason::stops`], for the decisions of today's jobs. Retention no longer overrides an owner's protection,
+    /// but `apply` must still judge older log entries that did.
+    pub fn holds_against(&self, deleter: Deleter) -> bool {
+        let yields =
+            deleter == Deleter::AdminRetention && !matches!(self, Reason::Retention { .. });
+        self.stops(if yields {
+            Deleter::OwnerRetention
+        } else {
+            deleter
+        })
+    }
+
     fn of_set(keep: &SetKeep, is_attached: bool) -> Reason {
         Reason::Set {
             name: keep.set.clone(),

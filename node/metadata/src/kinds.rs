@@ -176,6 +176,7 @@ pub const KINDS: &[Declaration] = &[
     // pushing old tags over newer ones.
     kind("sync-progress", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of sync rules and scheduled backups"),
     kind("backup-progress", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of sync rules and scheduled backups"),
+    kind("sync-agreement", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of sync rules and scheduled backups"),
     kind("pending-fill", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of an earlier restore"),
     kind("absent-from-store", Backup::No, Restore::Dropped, Readers::Cluster, "the progress of an earlier restore"),
     kind("scan-attempt", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),

@@ -66,6 +66,7 @@ pub mod pattern;
 pub mod placement;
 pub mod policy;
 pub mod profile;
+pub mod pulls;
 pub mod query;
 pub mod record;
 pub mod resource;

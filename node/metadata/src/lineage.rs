@@ -26,6 +26,14 @@ pub fn of(view: &dyn MetadataView) -> Result<Option<Lineage>, ViewError> {
     Ok(query::cluster(view)?.map(|cluster| resolve(cluster.cluster_id, stored)))
 }
 
+/// Returns the log index of the backup from which this cluster was last restored, if it was. A recovery and a restart
+/// from the bucket without loss continue the same cluster, and do not count.
+pub fn restored_at(view: &dyn MetadataView) -> Result<Option<LogIndex>, ViewError> {
+    let mut ancestors = of(view)?.unwrap_or_default().ancestors.into_iter();
+    let forked = ancestors.rfind(|one| one.last_event.is_none() && !one.was_recovered);
+    Ok(forked.map(|one| LogIndex(one.log_index)))
+}
+
 fn resolve(cluster_id: String, stored: Option<Lineage>) -> Lineage {
     match stored {
         Some(stored) if stored.cluster_id == cluster_id => stored,

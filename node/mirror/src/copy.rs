@@ -30,8 +30,11 @@ pub(crate) type Sibling<'a> =
 /// A check that runs before a copy moves a tag at the destination. The check can veto the move.
 #[async_trait::async_trait]
 pub(crate) trait MoveGuard: Send + Sync {
-    /// Returns true if the tag at the destination may be set to `digest`.
-    async fn allows(&self, pair: &Pair, tag: &Tag, digest: Digest) -> Result<bool>;
+    /// Returns the reason why the tag at the destination must not be set to `digest`, or `None` if it may be.
+    async fn veto(&self, pair: &Pair, tag: &Tag, digest: Digest) -> Result<Option<Copied>>;
+
+    /// Notes that the tag has `digest` on both sides. `is_written` is true if the copy has just set it.
+    async fn agreed(&self, pair: &Pair, tag: &Tag, digest: Digest, is_written: bool) -> Result<()>;
 }
 
 pub(crate) struct Copier<'a> {
@@ -90,8 +93,12 @@ impl Pair {
 pub(crate) enum Copied {
     Moved,
     Unchanged,
-    /// The tag differs at the destination, and the [`MoveGuard`] has vetoed the move.
-    Vetoed,
+    /// The tag is newer at the destination, and a rule in the other direction copies it.
+    Ahead,
+    /// Somebody has changed the tag at the destination, so it was left alone.
+    Conflict,
+    /// A block refuses the image, so it was left out.
+    Blocked,
     /// The tag is an OCI referrers fallback tag. The referrers were copied, but the tag was not, because the
     /// destination keeps its own list.
     Fallback,

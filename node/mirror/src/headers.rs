@@ -26,6 +26,9 @@ pub const UNCACHED: &str = "uncached";
 /// The response's value is a JSON object.
 pub const SYNC: &str = "argosy-sync";
 
+/// A sync rule sends this header with every request, so that its reads do not count as pulls by clients.
+pub const PURPOSE: &str = "argosy-purpose";
+
 /// Returns the text that identifies a cluster in these headers. It is a hash, so that other registries do not learn the
 /// cluster's ID.
 pub(crate) fn fingerprint(cluster_id: &str) -> String {

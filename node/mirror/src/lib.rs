@@ -8,6 +8,7 @@
 
 mod age;
 mod assumed;
+pub mod block;
 pub mod cache;
 mod copy;
 mod distribution;

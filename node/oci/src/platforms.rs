@@ -184,6 +184,16 @@ impl Platforms {
         !self.is_all() && has_platforms && self.wanted(index).is_empty()
     }
 
+    /// Returns a selected platform that none of the indexes offers. Returns `None` if they list no platforms at all.
+    pub fn unoffered(&self, indexes: &[Manifest]) -> Option<&String> {
+        let mut children = indexes.iter().flat_map(Manifest::manifests);
+        children.find(|child| child.platform.is_some())?;
+        self.0.iter().find(|name| {
+            let only = Platforms([(*name).clone()].into());
+            indexes.iter().all(|index| only.wanted(index).is_empty())
+        })
+    }
+
     /// Returns the index's child manifests, except for those that the selection leaves out.
     pub fn children(&self, index: &Manifest) -> Vec<Digest> {
         let left_out = self.left_out(index);

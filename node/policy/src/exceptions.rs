@@ -8,6 +8,9 @@ use crate::{Policies, PolicyError, Pull, Requester};
 
 /// The `User-Agent` prefix of oras. It only chooses between two refusals, and exempts nobody.
 const ORAS: &str = "oras";
+/// The `User-Agent` prefixes of containerd and Docker. They send a token with push scope in every request of a push, so
+/// a pull-only token identifies a pull.
+const RUNTIMES: [&str; 2] = ["containerd/", "docker/"];
 
 /// An action in the scope of a bearer token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +45,8 @@ pub struct ManifestRequest<'a> {
     pub user_agent: &'a str,
     /// True for a HEAD request, and false for a GET.
     pub is_head: bool,
+    /// True if a sync rule of another cluster sent the request. Such a request does not put the image in use.
+    pub is_sync: bool,
     /// The tag or digest in the request.
     pub reference: &'a Reference,
 }
@@ -77,16 +82,19 @@ impl ManifestRequest<'_> {
     }
 
     /// Chooses the error for a refused request. A HEAD request from a client that may push gets 404, unless the client
-    /// seems to be deleting. A 403 would abort a push, and a 200 would let a runtime start its cached copy of the
-    /// image.
+    /// seems to be deleting or pulling. A 403 would abort a push, and a 200 would let a runtime start its cached copy
+    /// of the image.
     fn refusal(&self, reason: String) -> PolicyError {
         // Before deleting a manifest, oras checks for it with a pull-only token. It would take a 404 to mean that the
         // manifest is already deleted.
+        let is_pull_only = self.is_scoped_for(Action::Pull) && !self.is_scoped_for(Action::Push);
         let may_be_deleting = self.is_scoped_for(Action::Delete)
-            || (self.user_agent.starts_with(ORAS)
-                && self.is_scoped_for(Action::Pull)
-                && !self.is_scoped_for(Action::Push));
-        if self.is_head && self.may_push() && !may_be_deleting {
+            || (is_pull_only && self.user_agent.starts_with(ORAS));
+        let is_pulling = is_pull_only
+            && RUNTIMES
+                .iter()
+                .any(|name| self.user_agent.starts_with(name));
+        if self.is_head && self.may_push() && !may_be_deleting && !is_pulling {
             PolicyError::Hidden(reason)
         } else {
             PolicyError::Denied(reason)
@@ -109,7 +117,13 @@ impl Policies {
         };
         let mut reason = match self.admit_for(pull, requester).await {
             Err(MirrorError::Denied(reason)) => reason,
-            outcome => return outcome.map_err(PolicyError::Unreadable),
+            Err(error) => return Err(PolicyError::Unreadable(error)),
+            Ok(()) => {
+                if !request.is_sync {
+                    self.note_pull(pull, !request.is_head);
+                }
+                return Ok(());
+            }
         };
         // A block has no exceptions.
         if request.may_push()
@@ -170,6 +184,7 @@ mod tests {
             _ => Reference::Digest(Images::digest("image")),
         };
         let request = ManifestRequest {
+            is_sync: false,
             login: login.map(|login| login as _),
             user_agent,
             is_head: method == "HEAD",
@@ -208,7 +223,10 @@ mod tests {
             (PUSHING, "GET helm/4 tag", "denied"),
             (None, "GET helm/4 digest", "denied"),
             (PUSHING, "HEAD docker/28 digest", "hidden"),
-            (WRITER, "HEAD containerd/2 tag", "hidden"),
+            (WRITER, "HEAD containerd/2 tag", "denied"),
+            (WRITER, "HEAD docker/28 tag", "denied"),
+            (PUSHING, "HEAD containerd/2 tag", "hidden"),
+            (WRITER, "HEAD crane/1 tag", "hidden"),
             (None, "HEAD containerd/2 tag", "hidden"),
             (DELETING, "HEAD skopeo/1 tag", "denied"),
         ] {

@@ -8,16 +8,17 @@ use metadata::ids::LogIndex;
 use metadata::resource::{self, Stored};
 use metadata::view::{MetadataView, ViewError};
 use metadata::{event, policy, query};
+use mirror::block::BlockCache;
 use mirror::cache::Target;
 use mirror::{MirrorError, Result, Source};
 use oci::{Digest, Manifest, MediaType, Reference, RepositoryName};
-use parking_lot::Mutex;
+
 use proto::admin::{ImageVerdict, SignatureCheck};
 use proto::resource::{ScanRule, SignatureRule};
 use quick_cache::sync::Cache;
 
 use crate::Policies;
-use crate::block::{self, Blocked};
+use crate::block;
 use crate::class::Class;
 use crate::platforms::LISTED_MAX;
 use crate::scan::{self, Scans};
@@ -126,7 +127,7 @@ impl Rules {
 
 pub(crate) struct State {
     rules: Cache<RepositoryName, Arc<Rules>>,
-    pub(crate) blocked: Mutex<Option<Arc<Blocked>>>,
+    pub(crate) blocked: BlockCache,
     /// The cached class of each manifest. The key includes the media type, because the same bytes can be pushed with
     /// different media types.
     classes: Cache<(Digest, Option<MediaType>), Class>,
@@ -138,7 +139,7 @@ impl Default for State {
     fn default() -> State {
         State {
             rules: Cache::new(REMEMBERED),
-            blocked: Mutex::default(),
+            blocked: BlockCache::default(),
             classes: Cache::new(REMEMBERED),
             verified: Cache::new(REMEMBERED),
             unsigned: Cache::new(REMEMBERED),
@@ -205,28 +206,32 @@ impl Policies {
             .await
     }
 
-    /// Like [`Policies::admit_for`], for a requester that is not exempt from any rule.
+    /// Checks the pull of a requester that is not exempt from any rule, and records it if it is allowed.
     pub async fn admit(&self, pull: &Pull<'_>) -> Result<()> {
         self.admit_for(pull, Requester::anybody(&Reference::Digest(pull.digest)))
-            .await
+            .await?;
+        self.note_pull(pull, true);
+        Ok(())
     }
 
-    /// Checks a pull against the rules, and records it if it is allowed. Returns [`MirrorError::Denied`] with the
-    /// reason if a rule refuses it.
-    pub async fn admit_for(&self, pull: &Pull<'_>, requester: Requester<'_>) -> Result<()> {
+    /// Checks a pull against the rules. Returns [`MirrorError::Denied`] with the reason if a rule refuses it.
+    pub(crate) async fn admit_for(&self, pull: &Pull<'_>, requester: Requester<'_>) -> Result<()> {
         let rules = self.rules(pull.repository)?;
         if rules.have_effect()
             && let Some(refusal) = Box::pin(self.refusal_by(&rules, pull, requester)).await?
         {
             return Err(MirrorError::Denied(refusal));
         }
+        Ok(())
+    }
+
+    pub(crate) fn note_pull(&self, pull: &Pull<'_>, is_counted: bool) {
         self.pulls.note(
             pull.repository,
             pull.digest,
-            !requester.is_head,
+            is_counted,
             self.clock.unix_ms(),
         );
-        Ok(())
     }
 
     /// Returns true if `principal` recently pushed this manifest, and therefore already knows its content.
@@ -260,7 +265,7 @@ impl Policies {
         Box::pin(self.refusal(&pull, Requester::anybody(reference))).await
     }
 
-    /// Returns the reason why the rules refuse a pull, or `None` if they allow it. Unlike [`Policies::admit_for`], this
+    /// Returns the reason why the rules refuse a pull, or `None` if they allow it. Unlike [`Policies::admit`], this
     /// does not record the pull.
     pub async fn refusal(
         &self,

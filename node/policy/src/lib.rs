@@ -30,7 +30,6 @@ pub use error::PolicyError;
 pub use exceptions::{Action, Login, ManifestRequest};
 pub use forecast::Forecast;
 pub use gate::{Pull, Requester, Rules};
-pub use pulls::recorded_pulls;
 
 const QUOTA_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -75,6 +74,7 @@ impl Policies {
             assumed: None,
         });
         work.background("record pulls", policies.clone().record_pulls(work.clone()));
+        work.background("record first pulls", policies.clone().record_first_pulls());
         work.background(
             "count quotas",
             policies.clone().resume_counting(work.clone()),

@@ -11,7 +11,7 @@ use crate::class::Class;
 use crate::{Policies, Pull};
 
 /// The maximum number of manifests that are checked for one index, including those in nested indexes.
-pub(crate) const LISTED_MAX: usize = 1024;
+pub(crate) const LISTED_MAX: usize = mirror::block::LISTED_MAX;
 
 pub(crate) struct Platform {
     pub(crate) digest: Digest,

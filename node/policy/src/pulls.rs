@@ -8,9 +8,9 @@ use std::time::Duration;
 use metadata::age::Stamp;
 use metadata::command::{ChangeResources, Command};
 use metadata::feature_level::{self, RESOURCES_LEVEL};
-use metadata::ids::LogTime;
 use metadata::log::LogError;
 use metadata::policy::{Pulls, image_name};
+use metadata::pulls::{parts, stamp};
 use metadata::resource::{ABSENT, SINGLETON};
 use metadata::view::{MetadataView, ViewError};
 use metadata::{query, resource};
@@ -30,6 +30,11 @@ const EARLY: usize = 10_000;
 /// while the log is unavailable.
 const PENDING_MAX: usize = 100_000;
 const RETRY: Duration = Duration::from_secs(5);
+/// A pull is written at once if the log has no pull of that image that is newer than this. Retention on another node
+/// could otherwise delete the image before the next interval.
+const RECENT_MS: u64 = 86_400_000;
+/// The pause after such a write, which bounds the number of log entries.
+const PAUSE: Duration = Duration::from_millis(250);
 const BATCH: usize = 1000;
 /// The maximum number of attempts to write a batch. A write is rejected if another node has updated the same counts in
 /// the meantime.
@@ -49,53 +54,16 @@ pub(crate) fn known_since(
     Ok(resource::get::<PullsSince>(view, SINGLETON)?.map(|stored| stamp(stored.body)))
 }
 
-pub(crate) fn stamp(pull: LastPull) -> Stamp {
-    Stamp {
-        unix_ms: pull.unix_ms,
-        log_time: pull.log_time_ms.map(LogTime),
-    }
-}
-
-/// Returns the manifests whose pulls count as pulls of an image: the image itself first, and then its platforms.
-fn parts(
-    view: &dyn MetadataView,
-    repository: &RepositoryName,
-    digest: Digest,
-) -> std::result::Result<Vec<Digest>, ViewError> {
-    let closure = query::closure(
-        view,
-        repository,
-        [digest],
-        query::Attachments::None,
-        usize::MAX,
-    )?;
-    let platforms = closure
-        .manifests
-        .into_iter()
-        .map(|(part, ..)| part)
-        .filter(|part| *part != digest);
-    Ok([digest].into_iter().chain(platforms).collect())
-}
-
-/// Returns the pulls of an image and of its platforms that the nodes have written to the log.
-pub fn recorded_pulls(
-    view: &dyn MetadataView,
-    repository: &RepositoryName,
-    digest: Digest,
-) -> std::result::Result<Vec<LastPull>, ViewError> {
-    let mut pulls = Vec::new();
-    for part in parts(view, repository, digest)? {
-        pulls.extend(
-            resource::get::<Pulls>(view, &image_name(repository, &part))?.map(|stored| stored.body),
-        );
-    }
-    Ok(pulls)
-}
-
 #[derive(Default)]
 pub(crate) struct State {
     pending: Mutex<HashMap<Image, LastPull>>,
+    /// The pulls that have left `pending` since the last interval began. A reader whose view is older than their write
+    /// would otherwise find them in neither place.
+    taken: Mutex<HashMap<Image, LastPull>>,
     is_due: Notify,
+    /// The images whose first pull of this interval has not been compared with the log yet.
+    unchecked: Mutex<Vec<Image>>,
+    has_unchecked: Notify,
 }
 
 impl State {
@@ -112,26 +80,71 @@ impl State {
         is_counted: bool,
         unix_ms: u64,
     ) {
-        self.add(
-            (repository.clone(), digest),
-            LastPull {
-                unix_ms,
-                count: is_counted.into(),
-                log_time_ms: None,
-            },
-        );
+        let pull = LastPull {
+            unix_ms,
+            count: is_counted.into(),
+            log_time_ms: None,
+        };
+        if self.add((repository.clone(), digest), pull) && is_counted {
+            let mut unchecked = self.unchecked.lock();
+            if unchecked.len() < PENDING_MAX {
+                unchecked.push((repository.clone(), digest));
+            }
+            self.has_unchecked.notify_one();
+        }
     }
 
-    fn add(&self, image: Image, pull: LastPull) {
+    /// Removes the pulls of the images in `only`, or of all images, from the buffer so that they can be written.
+    fn take(&self, only: Option<Vec<Image>>) -> Vec<(Image, LastPull)> {
+        let (mut pending, mut taken) = (self.pending(), self.taken.lock());
+        let pulled = match only {
+            Some(images) => Vec::from_iter(
+                images
+                    .iter()
+                    .filter_map(|image| pending.remove_entry(image)),
+            ),
+            None => {
+                *taken = HashMap::new();
+                Vec::from_iter(std::mem::take(&mut *pending))
+            }
+        };
+        taken.extend(pulled.iter().cloned());
+        pulled
+    }
+
+    /// Returns pulls to the buffer after a failed write.
+    fn put_back(&self, pulled: &[(Image, LastPull)]) {
+        for (image, pull) in pulled {
+            self.add(image.clone(), *pull);
+            self.taken.lock().remove(image);
+        }
+    }
+
+    /// Adds the pulls that this node knows of and that `stored` does not include.
+    fn complete(&self, image: &Image, stored: LastPull) -> LastPull {
+        let (pending, taken) = (self.pending(), self.taken.lock());
+        let unwritten = taken
+            .get(image)
+            .filter(|taken| stored.count == 0 || stored.unix_ms < taken.unix_ms);
+        unwritten
+            .into_iter()
+            .chain(pending.get(image))
+            .copied()
+            .fold(stored, merged)
+    }
+
+    /// Returns true if the buffer had no counted pull of the image before.
+    fn add(&self, image: Image, pull: LastPull) -> bool {
         let mut pending = self.pending();
         if let Some(known) = pending.get_mut(&image) {
-            *known = merged(*known, pull);
+            return std::mem::replace(known, merged(*known, pull)).count == 0;
         } else if pending.len() < PENDING_MAX {
             pending.insert(image, pull);
             if pending.len() == EARLY {
                 self.is_due.notify_one();
             }
         }
+        true
     }
 }
 
@@ -181,15 +194,9 @@ impl Policies {
     ) -> std::result::Result<LastPull, ViewError> {
         let stored = resource::get::<Pulls>(view, &image_name(repository, &digest))?
             .map(|stored| stored.body);
-        let pending = self
+        Ok(self
             .pulls
-            .pending()
-            .get(&(repository.clone(), digest))
-            .copied();
-        Ok(merged(
-            stored.unwrap_or_default(),
-            pending.unwrap_or_default(),
-        ))
+            .complete(&(repository.clone(), digest), stored.unwrap_or_default()))
     }
 
     /// Returns [`Policies::pulls_of`] for an image and for each platform manifest below it. A client may pull a platform
@@ -214,11 +221,40 @@ impl Policies {
         loop {
             drop(tokio::time::timeout(interval, self.pulls.is_due.notified()).await);
             job.run_next_in(Duration::ZERO);
-            while let Some(Err(_)) = job.run(self.record_pending()).await {}
+            while let Some(Err(_)) = job.run(self.record_pending(None)).await {}
         }
     }
 
-    async fn record_pending(&self) -> Result<()> {
+    /// Writes the pulls of images that were not in use, without waiting for the interval.
+    pub(crate) async fn record_first_pulls(self: Arc<Self>) {
+        loop {
+            self.pulls.has_unchecked.notified().await;
+            let images = std::mem::take(&mut *self.pulls.unchecked.lock());
+            let recent_ms = self.clock.unix_ms().saturating_sub(RECENT_MS);
+            let idle = self.local.scan(move |view| {
+                let mut idle = Vec::new();
+                for image in images {
+                    let known = resource::get::<Pulls>(view, &image_name(&image.0, &image.1))?;
+                    if known
+                        .is_none_or(|known| known.body.count == 0 || known.body.unix_ms < recent_ms)
+                    {
+                        idle.push(image);
+                    }
+                }
+                Ok(idle)
+            });
+            // After a failure the pulls stay in the buffer, and the periodic job reports the cause.
+            if let Ok(idle) = idle.await
+                && !idle.is_empty()
+            {
+                drop(self.record_pending(Some(idle)).await);
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Writes the buffered pulls of the images in `only`, or of all images.
+    async fn record_pending(&self, only: Option<Vec<Image>>) -> Result<()> {
         if !self
             .local
             .look(|view| feature_level::is_active(view, RESOURCES_LEVEL))?
@@ -228,12 +264,10 @@ impl Policies {
         if !self.local.log.has_quorum() {
             return Err(MirrorError::Unavailable(LogError::QuorumLost.to_string()));
         }
-        let pulled = Vec::from_iter(std::mem::take(&mut *self.pulls.pending()));
+        let pulled = self.pulls.take(only);
         for (number, batch) in pulled.chunks(BATCH).enumerate() {
             if let Err(error) = self.record(batch).await {
-                for (image, pull) in &pulled[number * BATCH..] {
-                    self.pulls.add(image.clone(), *pull);
-                }
+                self.pulls.put_back(&pulled[number * BATCH..]);
                 return Err(error);
             }
         }
@@ -279,5 +313,27 @@ impl Policies {
             self.local.barrier().await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use metadata::testing::images::Images;
+
+    use super::*;
+
+    #[test]
+    fn a_pull_is_counted_once_before_during_and_after_its_write() {
+        let (state, name) = (State::default(), RepositoryName::parse("app").unwrap());
+        let image = (name, Images::digest("image"));
+        let count = |stored| state.complete(&image, stored).count;
+        state.note(&image.0, image.1, true, 7);
+        assert_eq!(count(LastPull::default()), 1);
+        let failed = state.take(None);
+        assert_eq!(count(LastPull::default()), 1);
+        state.put_back(&failed);
+        assert_eq!(count(LastPull::default()), 1);
+        let written = state.take(Some(vec![image.clone()]))[0].1;
+        assert_eq!([count(LastPull::default()), count(written)], [1, 1]);
     }
 }

@@ -24,9 +24,9 @@ use oci::{Digest, RepositoryName, Tag, glob_matches};
 use proto::admin::{RetainReply, TagDecision};
 use runtime::{Job, Shutdown};
 
-pub use self::outlook::{NextRun, Outlook, expiring_rule, next_run, outlook, overruled};
+pub use self::outlook::{NextRun, Outlook, expiring_rule, next_run, outlook};
 use self::plan::{Plan, Times, decide, plan};
-pub use self::plan::{Retentions, UNTAGGED};
+pub use self::plan::{Retentions, UNTAGGED, in_use_ms};
 use crate::Policies;
 
 const LISTED_MAX: usize = 10_000;
@@ -42,27 +42,17 @@ metadata::plain_kind! {
 }
 
 fn commands(name: &RepositoryName, plan: &Plan) -> Vec<ExpireTags> {
-    let mut commands = Vec::new();
-    for overrides_owners in [false, true] {
-        let doomed = plan
-            .decisions
-            .iter()
-            .filter(|one| one.is_deleted && one.overrides_owners == overrides_owners);
-        for tags in
-            Vec::from_iter(doomed.map(|one| one.tag.clone())).chunks(MAX_EXPIRED_PER_COMMAND)
-        {
-            commands.push(ExpireTags {
-                overrides_owners,
-                ..ExpireTags::new(name.clone(), tags.to_vec(), plan.at)
-            });
-        }
-    }
+    let doomed = plan.decisions.iter().filter(|one| one.is_deleted);
+    let tags = Vec::from_iter(doomed.map(|one| one.tag.clone()));
+    let batches = tags.chunks(MAX_EXPIRED_PER_COMMAND);
+    let mut commands =
+        Vec::from_iter(batches.map(|tags| ExpireTags::new(name.clone(), tags.to_vec(), plan.at)));
     commands.extend(
         plan.untagged
             .chunks(MAX_EXPIRED_PER_COMMAND)
             .map(|images| ExpireTags {
                 untagged: images.to_vec(),
-                overrides_owners: plan.untagged_overrides_owners,
+
                 ..ExpireTags::new(name.clone(), Vec::new(), plan.at)
             }),
     );
@@ -84,11 +74,6 @@ pub struct Deletions {
     /// The first 10,000 cases in which an index is deleted but one of its platform manifests is kept, as (repository,
     /// index, platform).
     pub unlisted: Vec<(RepositoryName, Digest, Digest)>,
-    /// The number of tags that an administrator's rule deletes although an owner has made them immutable or listed them
-    /// in an image set.
-    pub overruled_tags: u64,
-    /// The number of untagged images that an administrator's rule deletes although an owner's image set lists them.
-    pub overruled_images: u64,
     /// An explanation for each of the first 10,000 images that would be deleted if an image set did not protect them.
     pub kept_images: Vec<String>,
 }
@@ -124,12 +109,6 @@ impl Tally {
         deletions
             .unlisted
             .extend(unlisted.map(|(index, platform)| (name.clone(), *index, *platform)));
-        deletions.overruled_tags += plan
-            .decisions
-            .iter()
-            .filter(|one| one.is_deleted && one.overrides_owners)
-            .count() as u64;
-        deletions.overruled_images += plan.overruled_images;
         deletions.kept_images.extend(
             plan.kept_images
                 .iter()

@@ -82,6 +82,41 @@ impl Registry {
         Ok(log::read(&*self.log, look)?)
     }
 
+    /// Describes the harm of replacing the rules with `new`: content would leave its regions, or no rule would be left.
+    ///
+    /// # Errors
+    /// [`PlacementError`].
+    pub async fn harm_of_placement_rules(
+        &self,
+        new: &[(RepositoryPattern, PlacementTerms)],
+    ) -> Result<Option<String>> {
+        self.placement_barrier().await?;
+        let look = |view: &dyn MetadataView| {
+            let (topology, anywhere) = (Topology::load(view)?, PlacementTerms::default());
+            let confining = topology
+                .rules
+                .rules
+                .iter()
+                .filter(|rule| !rule.terms.regions.is_empty());
+            let patterns = Vec::from_iter(confining.map(|rule| rule.repositories.clone()));
+            for name in query::matching_repositories(view, &patterns, None, usize::MAX)? {
+                let old = topology.terms(topology.rule_of(&name)).unwrap_or(&anywhere);
+                let rule = new.iter().find(|(pattern, _)| pattern.matches(&name));
+                if !old.covers(rule.map_or(&anywhere, |(_, terms)| terms)) {
+                    return Ok(Some(format!(
+                        "the new rules let the blobs of {name} leave {}",
+                        old.regions.join(", ")
+                    )));
+                }
+            }
+            let is_emptied = new.is_empty() && !topology.rules.rules.is_empty();
+            Ok(is_emptied.then(|| {
+                "the file has no rules, so every placement rule would be removed".to_owned()
+            }))
+        };
+        Ok(log::read(&*self.log, look)?)
+    }
+
     /// Replaces all rules, when they are still those of `expected`. Returns the new revision.
     ///
     /// # Errors

@@ -308,7 +308,7 @@ impl Backup for BackupFront {
         receive_state(&mut incoming, &mut parts).await?;
         let backup = id.clone();
         // A task of its own, because the caller may go away in the middle of it.
-        let installing = tokio::spawn(async move {
+        let installing = runtime::detached(async move {
             let installed = incoming
                 .install(&id, LEAD_TIME)
                 .await
@@ -340,7 +340,7 @@ impl Backup for BackupFront {
         let mut incoming = self.raft.receive_state_to_check().map_err(not_restored)?;
         receive_state(&mut incoming, &mut parts).await?;
         // It keeps its turn when the caller goes away.
-        let checked = tokio::spawn(async move { (incoming.check(&id).await, turn).0 }).await;
+        let checked = runtime::detached(async move { (incoming.check(&id).await, turn).0 }).await;
         let checked = checked.map_err(|error| Status::internal(error.to_string()))?;
         let problems = checked.map_err(not_restored)?;
         Ok(Response::new(wire::CheckStateReply { problems }))

@@ -20,7 +20,7 @@ impl Caller {
         let operator = || {
             extensions.get::<Bearer>().map(|_| Caller {
                 principal: Principal::Operator,
-                review: Review::default(),
+                review: Review::new(admin::ReviewOptions::default()),
             })
         };
         let caller = extensions.get().cloned().or_else(operator);

@@ -88,7 +88,11 @@ impl Content for ContentService {
         request: Request<wire::DeleteUntaggedRequest>,
     ) -> Reply<wire::DeleteUntaggedReply> {
         let (catalog, who, wanted) = open(&self.0, request)?;
-        reply(catalog.delete_untagged(&who, &wanted.repositories).await)
+        reply(
+            catalog
+                .delete_untagged_sparing(&who, &wanted.repositories, wanted.spares_in_use)
+                .await,
+        )
     }
 
     async fn set_description(

@@ -68,6 +68,10 @@ impl Events for EventsService {
         changed(admin.remove_webhook(&who, &wanted.name).await)
     }
 
+    async fn resume(&self, request: Request<wire::ResumeRequest>) -> Reply<wire::AccessChange> {
+        changed(self.0.resume(OPERATOR, request.into_inner()).await)
+    }
+
     async fn test_webhook(
         &self,
         request: Request<wire::TestWebhookRequest>,

@@ -10,6 +10,7 @@ use metadata::query::{PlacedCopy, PlacementStatus};
 use oci::{Digest, RepositoryName};
 use proto::admin as wire;
 use proto::admin::placement_server::{Placement, PlacementServer};
+use proto::error_code;
 use registry::Registry;
 use registry::placement::PlacementError;
 use tonic::{Request, Response, Status};
@@ -219,6 +220,19 @@ impl Placement for PlacementFront {
                 revision: expected.0,
                 rules: rules_reply(&status.map_err(failed)?),
             }));
+        }
+        if !request.yes
+            && let Some(harm) = self
+                .0
+                .harm_of_placement_rules(&rules)
+                .await
+                .map_err(failed)?
+        {
+            let mut status =
+                Status::failed_precondition(format!("nothing was changed, because {harm}"));
+            let code = tonic::metadata::MetadataValue::from_static(error_code::HARM);
+            status.metadata_mut().insert(error_code::KEY, code);
+            return Err(status);
         }
         let set = self.0.set_placement_rules(expected, rules, OPERATOR).await;
         Ok(Response::new(wire::SetPlacementRulesReply {

@@ -63,6 +63,8 @@ impl Plans for PlansService {
             dry_run,
             strict,
             plan_id,
+            yes,
+            given_options,
         } = request.into_inner();
         calls::admit(&principal, &call)?;
         if !calls::is_planned(&call) {
@@ -74,6 +76,8 @@ impl Plans for PlansService {
             dry_run,
             strict,
             plan_id,
+            yes,
+            given_options,
             ..ReviewOptions::default()
         });
         let caller = Caller {

@@ -70,6 +70,7 @@ impl Snapshot for SnapshotService {
             },
             base: Some(wanted.base).filter(|base| !base.is_empty()),
             ignore_residency: wanted.ignore_residency,
+            is_encrypted: wanted.is_encrypted,
             dry_run: wanted.dry_run,
             platforms: oci::Platforms::parse(&wanted.platforms).map_err(invalid)?,
             max_format: wanted.max_format,
@@ -133,6 +134,7 @@ impl Snapshot for SnapshotService {
             allow_older: wanted.allow_older,
             tag_unix_ms: wanted.tag_unix_ms,
             upstreams: wanted.upstreams.into_iter().collect(),
+            incomplete: wanted.incomplete_repositories,
         };
         let report = self
             .snapshots

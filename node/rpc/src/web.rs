@@ -113,7 +113,7 @@ impl WebCalls {
             .uri(path)
             .extension(Caller {
                 principal,
-                review: Review::default(),
+                review: Review::new(admin::ReviewOptions::default()),
             });
         if let Some(content_type) = parts.headers.get(http::header::CONTENT_TYPE) {
             // Envoy's gRPC-Web filter changes the content type to plain gRPC, so change it back. The request framing is

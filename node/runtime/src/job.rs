@@ -1,6 +1,8 @@
 //! Runs background jobs. It schedules each job, restricts jobs to the leader if needed, backs off after failures, and
 //! keeps a status that operators can list.
 
+mod pulse;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -11,6 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use self::pulse::Pulse;
 use crate::backlog::{Backlog, Estimator};
 use crate::changes::Announcer;
 use crate::{Backoff, Clock, Shutdown};
@@ -40,6 +43,8 @@ pub struct JobStatus {
     /// True if the job has been failing for longer than is tolerated, which is one minute by default. It is always
     /// false for a job whose failures are only warnings (see [`Job::advisory`]).
     pub is_failing: bool,
+    /// How long the current run has made no progress, if that is far longer than usual.
+    pub hung_for: Option<Duration>,
     /// The long-running work of the job. Work that has ended stays in the list, with no bytes left.
     pub backlogs: Vec<Backlog>,
 }
@@ -51,6 +56,7 @@ struct State {
     is_standing_by: bool,
     is_advisory: bool,
     has_advanced: bool,
+    pulse: Pulse,
     clock: Clock,
     backlogs: BTreeMap<&'static str, Estimator>,
 }
@@ -88,6 +94,7 @@ impl Jobs {
                     .tolerated_until
                     .is_some_and(|until| until <= Instant::now() && !state.is_advisory),
                 backlogs: state.backlogs(),
+                hung_for: state.pulse.hung_for(),
                 ..state.status.clone()
             })
         };
@@ -307,7 +314,7 @@ impl Job {
         let outcome = tokio::select! {
             biased;
             () = self.until_leading(false) => None,
-            outcome = Box::pin(step) => Some(outcome),
+            outcome = pulse::watch(&self.state, step) => outcome,
         };
         match &outcome {
             Some(Ok(_)) => {

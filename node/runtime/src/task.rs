@@ -16,6 +16,12 @@ pub(crate) fn erase<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
     Box::new(move || Box::new(work()))
 }
 
+/// Runs `work` in a task of its own as part of the current request, so that it goes on if the caller disconnects.
+pub fn detached<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Task<T> {
+    let work: Boxed<Output> = Box::pin(async move { Box::new(work.await) as Output });
+    Task::new(tokio::spawn(crate::RequestScope::inherit(work)))
+}
+
 /// A future for the result of a task, like a [`JoinHandle`]. Dropping it does not cancel the task.
 #[derive(Debug)]
 pub struct Task<T> {

@@ -349,23 +349,19 @@ impl AdminFront {
         Ok((client, request))
     }
 
-    /// In a task of its own: an operator who leaves does not stop it between two steps.
     async fn remove(
         &self,
         wanted: &wire::RemoveMemberRequest,
     ) -> Result<Vec<GivenUp>, MembershipError> {
-        let raft = self.parts.raft.clone();
         let node = NodeId(wanted.node_id);
         let options = RemoveOptions {
             force: wanted.force,
             allow_few: wanted.allow_few,
         };
-        let removing = tokio::spawn(runtime::RequestScope::inherit(async move {
-            let deadline = runtime::now() + REMOVE_TIME;
-            raft.remove(node, options, deadline).await
-        }));
-        let failed = |error: tokio::task::JoinError| MembershipError::Fatal(error.to_string());
-        removing.await.map_err(failed)?
+        self.parts
+            .raft
+            .remove(node, options, runtime::now() + REMOVE_TIME)
+            .await
     }
 }
 

@@ -120,11 +120,8 @@ impl Bucket for BucketService {
             },
         );
         let keeps_rules = !request.get_ref().drop_placement_rules;
-        // Run the restore in its own task, so that it is not cancelled halfway if the caller disconnects.
-        let restored =
-            tokio::spawn(async move { Box::pin(restorer.restore(load, keeps_rules)).await }).await;
-        let restored = restored
-            .map_err(|error| Status::internal(error.to_string()))?
+        let restored = Box::pin(restorer.restore(load, keeps_rules))
+            .await
             .map_err(|error| match error {
                 LoadError::Bucket(error @ BucketError::Damaged(_)) if load == Load::Complete => {
                     Status::failed_precondition(format!(

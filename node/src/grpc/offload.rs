@@ -32,6 +32,18 @@ const LIGHT: &[&str] = &[
     "Snapshot/StageBlob",
 ];
 
+/// The calls that take several steps, and record their audit event or their safeguards last. They go on if the caller
+/// disconnects. A call that has a plan needs no entry, because its service commits in a tracked task.
+const DETACHED: &[&str] = &[
+    "Admin/ChangeVote",
+    "Admin/RemoveMember",
+    "Admin/ReplaceSecret",
+    "Admin/TransferLeader",
+    "Bucket/Claim",
+    "Bucket/Leave",
+    "Bucket/Restore",
+];
+
 const PLANNED: &str = "Plans/Run";
 /// The size up to which a `Plans/Run` request is decoded in order to find the gRPC method that it wraps. Larger
 /// requests carry a whole file of resources.
@@ -90,18 +102,27 @@ pub(super) async fn offload(
         return next.run(call).await;
     };
     let is_light = LIGHT.iter().any(|start| operation.call.starts_with(start));
-    let pool = if is_light { &pools.light } else { &pools.heavy };
+
     let mut share = operation.call;
     if share == PLANNED {
         (share, *call.body_mut()) = planned_share(std::mem::take(call.body_mut())).await;
     }
-    let work = async {
+    let work = async move {
         match hit("admin_call_at_work") {
             Ok(()) => next.run(call).await,
             Err(error) => Status::unavailable(error.to_string()).into_http(),
         }
     };
-    Box::pin(pool.run(share, work)).await
+    let pooled = async move {
+        let pool = if is_light { &pools.light } else { &pools.heavy };
+        Box::pin(pool.run(share, work)).await
+    };
+    if !DETACHED.contains(&operation.call) {
+        return pooled.await;
+    }
+    runtime::detached(pooled)
+        .await
+        .unwrap_or_else(|error| Status::internal(error.to_string()).into_http())
 }
 
 #[cfg(test)]

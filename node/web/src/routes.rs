@@ -53,7 +53,7 @@ impl Routes {
             let (review, body) = operation.read(&mut parts, body)?;
             call.set_review(api::empty::review(&review, sent.path(), &parts.uri, &body));
             let outcome = self.route(parts, body, call).await;
-            api::with_plan(operation, &call.review, outcome).await
+            api::with_plan((operation, sent), &call.review, outcome).await
         } else {
             self.submit(parts, body, call).await
         }
@@ -170,7 +170,7 @@ mod tests {
             let (review, _) = operation.read(&mut parts, Bytes::new()).unwrap();
             let (outcome, is_changed) = forget(&review).await;
             assert_eq!(is_changed, query.is_empty(), "{query}");
-            let error = api::with_plan(operation, &review, outcome).await;
+            let error = api::with_plan((operation, &parts.uri), &review, outcome).await;
             assert!(error.unwrap_err().status().is_server_error(), "{query}");
         }
     }

@@ -138,11 +138,13 @@ impl Worker {
         Ok(outcome?)
     }
 
-    /// Returns the next batch to deliver. Returns `None` if the webhook was replaced or removed, which this worker may
-    /// see because it is not stopped immediately after such a change.
+    /// Returns the next batch to deliver. Returns `None` if the webhook is paused, or was replaced or removed, which
+    /// this worker may see because it is not stopped immediately after such a change.
     fn batch(&self, view: &dyn MetadataView, format: Format) -> Result<Option<Batch>, ViewError> {
         let current = resource::get::<Webhooks>(view, &self.webhook.name)?;
-        if current.is_none_or(|current| current.revision != self.webhook.revision) {
+        if current.is_none_or(|current| current.revision != self.webhook.revision)
+            || kinds::is_paused(view, &self.webhook.name)?
+        {
             return Ok(None);
         }
         let Some(stored) = resource::get::<Progress>(view, &self.webhook.name)? else {

@@ -163,6 +163,18 @@ pub(crate) fn backlog(webhook: &Webhook, progress: &WebhookProgress, last: u64) 
     last.saturating_sub(progress.cursor).min(limit)
 }
 
+/// Returns true if the webhook's progress is still that of a backup. A restored cluster may be a drill, so it calls no
+/// webhook until somebody writes the progress again.
+pub fn is_paused(view: &dyn MetadataView, name: &str) -> Result<bool, ViewError> {
+    let (progress, restored) = (
+        resource::get::<Progress>(view, name)?,
+        metadata::lineage::restored_at(view)?,
+    );
+    Ok(progress
+        .zip(restored)
+        .is_some_and(|(progress, index)| progress.revision <= index))
+}
+
 /// Returns all webhooks with their delivery progress.
 pub fn statuses(view: &dyn MetadataView) -> Result<Vec<WebhookStatus>, ViewError> {
     let last = event::chain(view)?.last;
@@ -173,6 +185,7 @@ pub fn statuses(view: &dyn MetadataView) -> Result<Vec<WebhookStatus>, ViewError
             .unwrap_or_default();
         let (backlog, webhook) = (backlog(&stored.body, &progress, last), stored.body);
         Ok(WebhookStatus {
+            is_paused: is_paused(view, &stored.name)?,
             name: stored.name,
             url: webhook.url,
             team: webhook.team,

@@ -18,5 +18,5 @@ pub use actions::{unknown_action, unmatched_actions};
 pub use dispatch::Dispatcher;
 pub use endpoint::{DeliveryError, new_secret, secret_name, signing_secret};
 pub use hosts::AllowedHosts;
-pub use kinds::{Progress, Webhooks, definition, has_default_actions, statuses};
+pub use kinds::{Progress, Webhooks, definition, has_default_actions, is_paused, statuses};
 pub use test_delivery::TestDelivery;

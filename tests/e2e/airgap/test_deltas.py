@@ -31,7 +31,7 @@ def test_attachments_follow_selected_tags_and_a_wider_selection_sends_the_rest(s
     far.admin("snapshot", "import", "2.tar", "--prune")
     assert [one["digest"] for one in far.registry.referrer_list(app, release.digest)] == [sbom.digest]
 
-    third = export("3.tar", "--since", second["id"])
+    third = export("3.tar", "--since", second["id"], "--tags", "*")
     assert (third["tags"], third["blobs"]) == (2, 4)
     far.admin("snapshot", "import", "3.tar", "--prune")
     assert far.tags(name) == source.tags(name)

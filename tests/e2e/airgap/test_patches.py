@@ -167,7 +167,7 @@ def test_a_terminated_import_lets_garbage_be_collected(source, key, export, name
         with subprocess.Popen(far.command("snapshot", "import", "2.tar"), env=environment()) as process:
             wait_for(lambda: far.admin("status")["blobs"] == 3, "the config is staged", 20)
             process.terminate()
-        assert process.returncode == 1
+        assert process.returncode == 143
         collect(far, name)
 
 

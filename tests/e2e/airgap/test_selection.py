@@ -39,7 +39,7 @@ def test_a_platform_is_left_out_and_added_later(source, far, export, name, tags)
     assert len(far.tags(name)) == 3
     pull = ["copy", "--src-tls-verify=false", f"docker://{far.cluster.nodes[0].host}/{app}:v1", "dir:pulled"]
     assert "linux/arm64 was left out" in run("skopeo", "--override-arch=arm64", *pull, check=False).stderr
-    second = export("2", *tags, "--since", first)["id"]
+    second = export("2", *tags, "--platform", "linux/amd64", "--platform", "linux/arm64", "--since", first)["id"]
     # A narrower selection deletes nothing.
     export("3", *amd64, "--since", second, "--layer-deltas")
     export("4", *amd64)
@@ -53,7 +53,11 @@ def test_sync_copies_only_the_chosen_platform(source, far, name):
     images = signed_index(source, name)
     add = ["sync", "add", name, "--from", source.cluster.nodes[0].url, "--repos", name]
     assert run(*far.command(*add, "--platform", "linux/amd46"), check=False).returncode == 2
-    for words, expected in ((["--platform", "linux/aarch64"], [1, 0, 1]), (["--replace"], [1, 1, 1])):
+    for words, expected in (
+        (["--platform", "linux/aarch64"], [1, 0, 1]),
+        (["--replace"], [1, 0, 1]),
+        (["--replace", "--unset", "platform"], [1, 1, 1]),
+    ):
         far.admin(*add, *words)
         assert far.admin("sync", "run", name)["warnings"] == []
         far.admin("sync", "verify", name)

@@ -1,4 +1,4 @@
-"""What a command names as its purpose is no warning: each example of the manual that has --strict passes."""
+"""What a command names as its purpose is no warning: the manual's routine examples pass even with --strict."""
 
 import re
 import shlex
@@ -13,7 +13,26 @@ from harness.signatures import cosign, public_key
 
 MANUAL = Path(__file__).parents[3] / "deploy"
 # In an order in which no page undoes the setting of another.
-PAGES = ("access", "teams", "repositories", "policies", "scanning", "releases", "login")
+ROUTINE = {
+    "access": ("grant add group:developers push", "grant add robot:ci create", "grant add anonymous pull"),
+    "teams": (
+        "grant add user:bob push",
+        "grant add robot:shop.ci push",
+        "apply -f shop.toml",
+        "webhook add shop.deploy",
+    ),
+    "repositories": ("tag delete team/app:v2", "manifest delete team/app@sha256:…"),
+    "policies": (
+        "immutable add 'rel/*'",
+        "retention add 'ci/*' 'pr-*'",
+        "retention run 'ci/*'",
+        "retention add 'ci/*' --untagged",
+        "apply -f rules/",
+    ),
+    "scanning": ("signature set 'prod/*' --key cosign.pub --key notation-ca.crt",),
+    "releases": ("release apply release.toml", "release rollback shop-2.4"),
+    "login": ("release apply release.toml",),
+}
 TAGGED = ("team/app:v2", "base:v1", "public/app:v1", "shop/web:v1", "shop/web:pr-1", "rel/app:v1", "ci/app:pr-1")
 
 
@@ -21,9 +40,11 @@ def page(name: str) -> str:
     return (MANUAL / "docs" / f"{name}.md").read_text()
 
 
-def examples(text: str) -> list[list[str]]:
-    lines = re.findall(r"^clusterctl (.* --strict\b.*)$", text, re.M)
-    return [shlex.split(line, comments=True) for line in lines]
+def examples(name: str) -> list[list[str]]:
+    """The first line of the page that starts with each of its routine commands, and is not a dry run."""
+    lines = [line for line in re.findall(r"^clusterctl (.*)$", page(name), re.M) if "--dry-run" not in line]
+    found = [next(line for line in lines if line.startswith(start)) for start in ROUTINE[name]]
+    return [[*(word for word in shlex.split(line, comments=True) if word != "--strict"), "--strict"] for line in found]
 
 
 def write_files(name: str, words: dict[str, str]) -> None:
@@ -40,10 +61,7 @@ def write_files(name: str, words: dict[str, str]) -> None:
         Path("rules/registry.toml").write_text(block[1])
 
 
-def test_every_strict_example_passes(tmp_path: Path) -> None:
-    with_examples = {file.stem for file in MANUAL.rglob("*.md") if examples(file.read_text())}
-    # takeover/test_from_harbor.py runs that page's example, which needs a cluster without other rules.
-    assert with_examples == {*PAGES, "from-harbor"}
+def test_every_routine_example_passes(tmp_path: Path) -> None:
     with Cluster(1) as cluster:
         node = cluster.nodes[0]
         wait_for_level(node, 6)
@@ -66,9 +84,9 @@ def test_every_strict_example_passes(tmp_path: Path) -> None:
             cosign(registry, repository, pushed, signer)
             words[key] = pushed["digest"]
 
-        for name in PAGES:
+        for name in ROUTINE:
             write_files(name, words)
-            for example in examples(page(name)):
+            for example in examples(name):
                 line = shlex.join(example).replace("sha256:…", words["…"]).replace("https://ci.example.com", node.url)
                 done = attempt(node, *shlex.split(line))
                 assert done.returncode == 0, f"{name}.md: {line}: {done.stderr}"

@@ -83,13 +83,13 @@ def test_a_release_into_refusal_and_a_dropped_protection_warn(node, registry, na
     effects = admin(node, *rule, "--require", "--dry-run")["plan"]["effects"]
     assert [(one["action"], one["target"]) for one in effects] == [("refuse", f"{app}:next")]
     admin(node, *rule, "--require")
-    assert attempt(node, *rule, "--strict").returncode == 1
+    assert attempt(node, *rule, "--no-require", "--strict").returncode == 1
     assert registry.manifest(app, "next").status == 403
 
     Path("r.json").write_text(json.dumps({"name": name, "tag": [{"source": f"{app}:next", "target": f"{app}:live"}]}))
-    assert attempt(node, "release", "apply", "r.json", "--strict").returncode == 1
+    assert attempt(node, "release", "apply", "r.json").returncode == 1
     assert digest_of(registry, app, "live") == live["digest"]
-    done = attempt(node, "release", "apply", "r.json")
+    done = attempt(node, "release", "apply", "r.json", "--yes")
     assert (done.returncode, f"{app}:live" in done.stderr, registry.manifest(app, "live").status) == (0, True, 403)
 
 
@@ -116,13 +116,13 @@ def test_a_platform_that_loses_the_signature_of_its_index_is_named(node, registr
     platform = registry.manifest(app, "multi").json()["manifests"][0]["digest"]
     registry.push_manifest(app, "amd64", registry.manifest(app, platform).body)
     admin(node, "signature", "set", app, "--key", public_key(key), "--require")
-    admin(node, "retention", "add", app, "multi", "--keep-last", "0")
+    admin(node, "retention", "add", app, "multi", "--keep-last", "0", "--pulled-within", "0", "--yes")
     cosign(registry, app, {"digest": platform}, key)
     for _ in range(3):
         assert registry.manifest(app, "multi").status == 200
         admin(node, *command.format(app, index["digest"]).split(), "--strict", "--dry-run")
     admin(node, "tag", "delete", f"{app}:{platform.replace(':', '-')}.sig")
-    for flags, code, status in ((["--strict"], 1, 200), ([], 0, 403)):
+    for flags, code, status in (([], 1, 200), (["--yes"], 0, 403)):
         done = attempt(node, *command.format(app, index["digest"]).split(), *flags)
         assert (done.returncode, platform in done.stderr) == (code, True)
         assert registry.manifest(app, "amd64").status == status
@@ -143,7 +143,7 @@ def test_a_change_that_another_entry_overrules_warns(node, registry, name):
     assert "also has the role owner" in warning(f"grant remove user:{name} pull {name}/*")
     assert remote(node.url, admin(node, "token", "create", name)["token"], "immutable", "add", app).returncode == 0
     admin(node, "retention", "add", app, "--keep-last", "1")
-    assert "an owner has made immutable" in warning(f"retention run {app}")
+    assert admin(node, "retention", "run", app, "--strict")["deleted_tags"] == 0
     admin(node, "retention", "add", app, "v*", "--keep-last", "9")
     assert "another rule may delete" in warning(f"retention remove {app} v*")
     for pattern in (app, f"{name}/*"):

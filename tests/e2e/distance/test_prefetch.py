@@ -34,7 +34,7 @@ def test_a_late_signature_and_a_lifted_rule_are_prefetched(tmp_path):
         artifacts.attach(hub.registry(), NAME, image, "application/vnd.dev.sigstore.bundle.v0.3+json")
         caches(edge, 4)
         rules.write_text('[[rule]]\nrepositories = "other"\nregions = ["hub"]\n')
-        admin(hub, "placement", "set", rules)
+        admin(hub, "placement", "set", rules, "--yes")
         caches(edge, 6)
 
 

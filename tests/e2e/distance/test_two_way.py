@@ -1,5 +1,7 @@
 """Two clusters that sync one pattern to each other."""
 
+import json
+
 import pytest
 
 from harness.cluster import wait_for
@@ -23,7 +25,7 @@ def add(owner, other, link, kind, *more):
 
 
 def warnings(*sites):
-    return [line for one in sites for line in one.admin("health")["warnings"] if "both clusters" in line]
+    return [line for one in sites for line in one.admin("health")["warnings"] if "has stopped copying" in line]
 
 
 def agree(sites, image):
@@ -50,7 +52,7 @@ def split(sites, link):
         pytest.param(((0, FOLLOW), (0, PUSH)), id="one-has-both", marks=pytest.mark.full),
     ],
 )
-def test_a_tag_that_both_have_moved_rests_until_it_is_set_again(rules):
+def test_a_tag_that_both_have_moved_rests_until_one_side_gets_the_others_image(rules):
     with site(1) as first, site(1) as second, thin_link() as link:
         sites = (first, second)
         for owner, kind in rules:
@@ -61,16 +63,20 @@ def test_a_tag_that_both_have_moved_rests_until_it_is_set_again(rules):
         first.registry.push_manifest(NAME, "latest", earlier.body)
         agree(sites, earlier)
 
-        split(sites, link)
-        agree(sites, second.registry.image(NAME, "latest"))
-        images = split(sites, link)
-        first.registry.push_manifest(NAME, "latest", images[0].body)
-        agree(sites, images[0])
+        for winner in (0, 1):
+            image = split(sites, link)[winner]
+            source, target = sites[winner].registry, sites[1 - winner].registry
+            manifest = json.loads(image.body)
+            for blob in (manifest["config"], *manifest["layers"]):
+                target.push_blob(NAME, source.request("GET", f"/v2/{NAME}/blobs/{blob['digest']}").body)
+            target.push_manifest(NAME, "latest", image.body)
+            agree(sites, image)
+        agree(sites, first.registry.image(NAME, "latest"))
 
 
-def test_a_one_way_rule_overwrites():
+def test_a_one_way_rule_may_overwrite():
     with site(1) as source, site(1) as copy, thin_link() as link:
-        add(copy, source, link, ("--from",))
+        add(copy, source, link, ("--from",), "--overwrite")
         # This rule runs in the opposite direction, but not for the same tag.
         add(source, copy, link, ("--from",), "--tags", "other")
         own, image = (one.registry.image(NAME, "latest") for one in (copy, source))
@@ -86,7 +92,7 @@ def test_a_rule_that_has_never_run_counts_as_the_opposite_direction():
         add(first, second, link, ("--from",))
         add(second, first, link, ("--from",))
         wait_for(lambda: second.admin("sync", "status")[0]["progress"]["peer_fingerprint"], "the first contact", 30)
-        first.admin("sync", "run", "from")
+        assert "conflict" in first.refusal("sync", "run", "from")
         assert [digest(one) for one in sites] == [image.digest for image in images]
         assert len(warnings(first)) == 1
 

@@ -110,14 +110,14 @@ def test_a_file_applies_whole_and_reads_back():
         assert tomllib.loads(file.read_text()) == tomllib.loads(RULES)
         assert actions() == ["keep"] * 6
         file.write_text('[[quota]]\nrepositories = "a/*"\nlimit = "2 gib"\n')
-        assert actions("--prune") == ["update", "delete"]
+        assert actions("--prune", "--yes") == ["update", "delete"]
         assert admin(node, "get", "quota") == {"quota": [{"repositories": "a/*", "limit": "2GiB"}]}
         upstream = '[[upstream]]\nname = "{}"\nurl = "http://127.0.0.1:1"\n{}\n'
         file.write_text(upstream.format("a", "default = true") + upstream.format("b", "default = true"))
         assert "second default" in refused(node, "apply", "-f", file)
         file.write_text(upstream.format("a", 'username = "ci"'))
         assert "add --replace" in refused(node, "apply", "-f", file, "--strict")
-        admin(node, "apply", "-f", file)
+        admin(node, "apply", "-f", file, "--yes")
         file.write_text(upstream.format("a", 'username = "other"'))
         assert "add --replace" in refused(node, "apply", "-f", file)
         admin(node, "check")

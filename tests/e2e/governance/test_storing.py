@@ -82,7 +82,7 @@ def test_retention_explains_itself_and_can_be_undone(cluster, name):
     signature = images["b4"]["digest"].replace(":", "-") + ".sig"
     artifacts.image(registry, app, signature)
     admin(node, "immutable", "add", app, "*-pinned")
-    admin(node, "retention", "add", f"{name}/*", "b*", "--keep-last", 2, "--keep-tags", "*-keep")
+    admin(node, "retention", "add", f"{name}/*", "b*", "--keep-last", 2, "--keep-tags", "*-keep", "--pulled-within", 0)
 
     plan = admin(node, "retention", "run", app, "--dry-run")
     assert {one["tag"]: one["reason"] for one in plan["tags"]} == {

@@ -111,9 +111,9 @@ def test_an_untagged_image_that_was_pulled_is_a_warning_and_its_attachments_go_w
         expect(registry.manifest("app", pinned["digest"]), 200)
         artifacts.image(registry, "app", "latest")
 
-        assert "pulled 1 untagged image" in str(attempt(node, "manifest", "delete", "app", "--untagged", "--strict"))
+        assert "pulled 1 untagged image" in str(attempt(node, "manifest", "delete", "app", "--untagged"))
         expect(registry.manifest("app", pinned["digest"]), 200)
-        admin(node, "manifest", "delete", "app", "--untagged")
+        admin(node, "manifest", "delete", "app", "--untagged", "--yes")
         assert parts(admin(node, "usage"), "bytes") == {"deleted": 2}
         assert admin(node, "gc", "run", "--now", "--yes")["purged_manifests"] == 3
         assert (parts(admin(node, "usage"), "stored_bytes"), file_mib(node)) == ({}, 0)

@@ -83,7 +83,7 @@ def test_the_far_side_has_exactly_the_set_under_the_original_names(near, far, ke
 def test_a_delta_asks_for_an_image_that_the_far_side_has_lost(near, far, key, name, outside, carry):
     image, reference = artifacts.image(outside, "app", "v1"), f"{name}.test/app:v1"
     carry([reference])
-    far.admin("manifest", "delete", f"{name}/app@{image['digest']}")
+    far.admin("manifest", "delete", f"{name}/app@{image['digest']}", "--yes")
     near.admin("snapshot", "export", "--key", key, "--to", "d.tar", "--since", "r.json", "--same-selection")
     assert "missing here" in far.refusal("snapshot", "import", "d.tar", "--receipt", "r.json")
     carry([reference], "--since", "r.json", "--same-selection", options=("--on-conflict", "overwrite"))

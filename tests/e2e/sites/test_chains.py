@@ -150,7 +150,8 @@ def test_a_second_tier_gets_the_whole_image_that_only_the_main_cluster_has(origi
 
 def test_collection_of_untagged_images_spares_the_earlier_image(origins, name):
     origin, repository = client(origins[0]), f"{name}/app"
-    settings = '[raft]\ntick_ms = 100\n[gc]\ninterval_ms = 200\nuntagged = [{ pattern = "*", min_age_ms = 1000 }]\n'
+    untagged = 'untagged = [{ pattern = "*", min_age_ms = 1000, pulled_within_ms = 0 }]'
+    settings = f"[raft]\ntick_ms = 100\n[gc]\ninterval_ms = 200\n{untagged}\n"
     with site(1, settings) as main:
         main.admin("upstream", "add", "up", origins[0], "--ttl", "0")
         old = artifacts.built_index(origin, repository, "v1")
@@ -159,7 +160,7 @@ def test_collection_of_untagged_images_spares_the_earlier_image(origins, name):
         assert digest_of(main.registry.manifest(f"up/{repository}", "v1", "HEAD")) == new[0]
         wait_for(lambda: main.admin("tag", "list", f"up/{repository}")[0]["digest"] == new[0], "the move", 30)
         later = main.registry.image("untagged", None)
-        wait_for(lambda: main.registry.manifest("untagged", later.digest).status == 404, "collection", 60)
+        wait_for(lambda: main.registry.manifest("untagged", later.digest, "HEAD").status == 404, "collection", 60)
         assert stored(main.registry, f"up/{repository}", "v1") == old[0]
         assert "last whole image" in str(main.admin("gc", "explain", old[0]))
 

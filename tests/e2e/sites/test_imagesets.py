@@ -311,7 +311,7 @@ def test_an_owners_set_reaches_only_the_owners_pattern(name):
         assert [registry.tag_names(one) for one in ("shop/app", "bank/app")] == [["v1", "v2"], ["v2"]]
         admin(node, "retention", "add", "*", "--keep-last", 1)
         admin(node, "retention", "run")
-        assert (registry.tag_names("shop/app"), len(stored(node, "shop/app"))) == (["v2"], 1)
+        assert (registry.tag_names("shop/app"), len(stored(node, "shop/app"))) == (["v1", "v2"], 2)
 
 
 def test_edges_hold_a_set_through_pressure_a_restart_and_an_outage(name):

@@ -186,7 +186,7 @@ def test_an_edge_that_is_cut_off_serves_the_last_whole_image_of_a_sets_tag(name)
         admin(hub, "edge", "warm", "other:stable", "--wait")
         link.bytes_per_second = 100_000
         new = {one: hub.registry().image(one, "stable", [random.randbytes(20 * MIB)]) for one in old}
-        admin(hub, "manifest", "delete", f"deleted@{old['deleted'].digest}")
+        admin(hub, "manifest", "delete", f"deleted@{old['deleted'].digest}", "--yes")
         revision = {"Argosy-Min-Revision": hub.registry().manifest("other", "stable").header("Argosy-Revision")}
 
         def pull(repository, headers=None):

@@ -185,11 +185,11 @@ def test_an_imported_image_outlasts_the_upstream_that_had_cached_it(gap):
     image = public.image("library/nginx", "1.27")
     cache_first(far, public, "1.27")
     carry("nginx:1.27")
-    far.admin("upstream", "remove", "hub")
+    far.admin("upstream", "remove", "hub", "--yes")
     assert far.registry.manifest("library/nginx", "1.27?ns=docker.io").body == image.body
     assert far.registry.blob("docker.io/library/nginx", sha256(image.config)).body == image.config
 
-    far.admin("manifest", "delete", f"hub/library/nginx@{image.digest}")
+    far.admin("manifest", "delete", f"hub/library/nginx@{image.digest}", "--yes")
     far.admin("snapshot", "import", "set.tar", "--on-conflict", "overwrite")
     assert far.registry.manifest("library/nginx", "1.27?ns=docker.io").body == image.body
 

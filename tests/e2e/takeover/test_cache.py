@@ -297,7 +297,7 @@ def test_health_warns_while_an_upstream_fails(origin):
             assert "upstream:up" not in str(admin(node, "health"))
 
 
-def test_add_tries_the_address_and_names_what_a_replacement_drops(origin):
+def test_add_tries_the_address_and_a_replacement_keeps_what_it_omits(origin):
     with Cluster(1) as cluster:
         (node,) = cluster.nodes
         wait_for_level(node, 5)
@@ -309,5 +309,7 @@ def test_add_tries_the_address_and_names_what_a_replacement_drops(origin):
         expect(cluster.registry().manifest("up/app", "v1"), 503)
         assert "up fails on node 1" in attempt(node, "upstream", "list").stderr
         assert "--replace" in attempt(node, "upstream", "add", "up", origin).stderr
-        (note,) = admin(node, "upstream", "add", "up", origin, "--replace", "--strict")["warnings"]
-        assert "--max-size no longer applies" in note
+        admin(node, "upstream", "add", "up", origin, "--replace", "--strict")
+        assert "1GiB" in attempt(node, "get", "upstream").stdout
+        admin(node, "upstream", "add", "up", origin, "--replace", "--unset", "max-size")
+        assert "1GiB" not in attempt(node, "get", "upstream").stdout

@@ -176,5 +176,7 @@ def test_what_harbor_refuses_fails_the_copy(origin, harbor, node, follow):
 
     harbor.refused.clear()
     verified = follow("Verify the copy", check=False)
-    assert verified.returncode == 0
+    assert verified.returncode == 1
     assert "library/*: it matches no repository" in verified.stdout + verified.stderr
+    admin(node, "sync", "add", "harbor", "--from", harbor.url, "--repos", "shop/*", "--replace")
+    assert follow("Verify the copy", check=False).returncode == 0

@@ -154,7 +154,7 @@ def test_an_administrator_sets_rules_and_rolls_a_release_back(page, secured):
     log_in(page, "root")
     confirm(page.get_by_role("row", name="ruled/app"), "Roll back")
     expect(page.get_by_role("status")).to_contain_text("Rolled back r1")
-    assert root.manifest("ruled/app", "live").header("Docker-Content-Digest") != old
+    assert root.manifest("ruled/app", "live", "HEAD").header("Docker-Content-Digest") != old
     # A tag that was rolled back makes no other tag older.
     artifacts.image(root, "ruled/app", "new")
 

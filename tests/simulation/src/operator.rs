@@ -128,6 +128,7 @@ impl Operator {
         };
         let mut client = PlacementClient::new(self.channel().await?);
         let request = SetPlacementRulesRequest {
+            yes: true,
             expected_revision: client
                 .status(PlacementStatusRequest {})
                 .await?

@@ -68,5 +68,6 @@ pub(super) fn read(tree: &Tree, selection: &airgap::Selection, found: &mut Found
     }
     has_tags.retain(|_, has_tags| !*has_tags);
     let untagged = Vec::from_iter(has_tags.into_keys().map(str::to_owned));
-    found.warnings.extend(untagged_warning(&untagged));
+    found.harm = untagged_warning(&untagged);
+    found.warnings.extend(found.harm.clone());
 }

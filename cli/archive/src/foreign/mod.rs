@@ -19,6 +19,7 @@ use airgap::Selection;
 use oci::distribution::{DATABASE_MARKER, DATABASE_REFUSAL};
 use oci::{Digest, MediaType, RepositoryName, Tag};
 
+use self::oci_layout::Naming;
 use crate::content::{Archive, Location};
 use crate::encryption::Identities;
 use crate::tree::Tree;
@@ -67,6 +68,8 @@ struct Found {
     unreadable: BTreeMap<Digest, String>,
     skipped: Vec<Skipped>,
     warnings: Vec<String>,
+    /// The reason why an import would give a wrong result, if there is one.
+    harm: Option<String>,
 }
 
 impl Found {
@@ -165,7 +168,8 @@ impl Catalog {
         }
         let mut found = Found::default();
         if tree.size(layout::INDEX).is_some() {
-            oci_layout::read(&tree, "", repository, &mut found)?;
+            let naming = repository.map_or(Naming::Default(None), Naming::Forced);
+            oci_layout::read(&tree, "", naming, &mut found)?;
         }
         if tree.size(docker::MANIFEST).is_some() {
             if found.roots.is_empty() {
@@ -208,6 +212,11 @@ impl Catalog {
             tree: Arc::new(tree),
             found,
         })
+    }
+
+    /// Returns the reason why importing this archive may give a wrong result, which the user must accept first.
+    pub fn harm(&self) -> Option<&str> {
+        self.found.harm.as_deref()
     }
 
     /// Records that the file of a blob cannot be read, so that [`Catalog::select`] skips the images that need it.

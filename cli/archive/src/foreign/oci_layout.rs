@@ -12,7 +12,17 @@ use crate::layout::{INDEX, REF_NAME};
 use crate::tree::Tree;
 
 const CONTAINERD_NAME: &str = "io.containerd.image.name";
-const COSIGN_KIND: &str = "dev.cosignproject.cosign/";
+/// The prefixes of the annotation `kind`, as cosign and Hauler write it.
+const KINDS: [&str; 2] = ["dev.cosignproject.cosign/", "dev.hauler/"];
+
+/// How the images of a layout get their repository.
+#[derive(Clone, Copy)]
+pub(super) enum Naming<'a> {
+    /// Every image goes to this repository.
+    Forced(&'a RepositoryName),
+    /// An image keeps the name that the layout gives it. This repository is for a layout that names none.
+    Default(Option<&'a RepositoryName>),
+}
 
 #[derive(Deserialize)]
 struct Index {
@@ -27,6 +37,9 @@ struct Entry {
     annotations: Option<BTreeMap<String, String>>,
 }
 
+/// The digests of the entries that cosign or Hauler has marked as images, by their names.
+type Images = BTreeMap<Option<String>, Digest>;
+
 impl Entry {
     fn reference(&self) -> Option<&String> {
         let annotations = self.annotations.as_ref()?;
@@ -36,10 +49,26 @@ impl Entry {
     }
 
     fn cosign_kind(&self) -> Option<&str> {
-        self.annotations
-            .as_ref()?
-            .get("kind")?
-            .strip_prefix(COSIGN_KIND)
+        let kind = self.annotations.as_ref()?.get("kind")?;
+        KINDS.iter().find_map(|prefix| kind.strip_prefix(prefix))
+    }
+
+    /// Returns the entry's tag. Hauler gives a signature or referrer the name of its image, so that name is not its tag.
+    fn tag(&self, named: Option<Tag>, images: &Images) -> Option<Tag> {
+        let image = images
+            .get(&self.reference().cloned())
+            .or(images.values().next().filter(|_| images.len() == 1));
+        let attached = self.cosign_tag(image.copied());
+        match named {
+            Some(tag) if tag.attachment().is_some() => Some(tag),
+            _ if self
+                .cosign_kind()
+                .is_some_and(|kind| !kind.starts_with("image")) =>
+            {
+                attached
+            }
+            named => named,
+        }
     }
 
     /// Returns the tag that `cosign load` would give to this signature, attestation or SBOM of `image`. `cosign save`
@@ -67,12 +96,7 @@ impl Entry {
     }
 }
 
-pub(super) fn read(
-    tree: &Tree,
-    prefix: &str,
-    repository: Option<&RepositoryName>,
-    found: &mut Found,
-) -> Result<()> {
+pub(super) fn read(tree: &Tree, prefix: &str, naming: Naming<'_>, found: &mut Found) -> Result<()> {
     let path = format!("{prefix}{INDEX}");
     let json = tree.files().read(&path, Inventory::MAX_BYTES)?;
     let index: Index = parse(&path, json.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&json))?;
@@ -83,12 +107,16 @@ pub(super) fn read(
         .iter()
         .filter_map(|entry| entry.name().ok()?.0)
         .collect();
-    let only = named.first().filter(|_| named.len() == 1);
+    let (repository, default) = match naming {
+        Naming::Forced(repository) => (Some(repository), None),
+        Naming::Default(default) => (None, default),
+    };
+    let only = named.first().filter(|_| named.len() == 1).or(default);
     let store = Store::Layout(prefix.into());
-    let image = entries
+    let images = entries
         .iter()
-        .find(|entry| matches!(entry.cosign_kind(), Some("image" | "imageIndex")));
-    let image = image.map(|entry| entry.digest);
+        .filter(|entry| matches!(entry.cosign_kind(), Some("image" | "imageIndex")));
+    let images = Images::from_iter(images.map(|entry| (entry.reference().cloned(), entry.digest)));
     for entry in entries {
         let label = entry
             .reference()
@@ -97,7 +125,7 @@ pub(super) fn read(
         match entry.name().map(|(named, tag)| {
             (
                 repository.cloned().or(named).or(only.cloned()),
-                tag.or(entry.cosign_tag(image)),
+                entry.tag(tag, &images),
             )
         }) {
             Ok((Some(repository), tag)) => found.roots.push(Root {

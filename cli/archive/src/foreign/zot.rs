@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use airgap::Selection;
 use oci::{Digest, RepositoryName};
 
+use super::oci_layout::Naming;
 use super::{Found, UNFOLLOWED_LINK, is_selected, may_select_below, oci_layout};
 use crate::content::Location;
 use crate::layout::{INDEX, MARKER};
@@ -12,9 +13,9 @@ use crate::tree::{Entry, Tree};
 
 /// The databases that zot keeps in its root directory, unless its configuration turns them off.
 const ROOT_FILES: [&str; 2] = ["cache.db", "meta.db"];
-/// The directory in which zot's packages and container images store their data. It has no leading slash, like the paths
-/// in a tar file.
-const DEFAULT_ROOT: &str = "var/lib/zot/";
+/// The directories in which zot's packages and container images store their data. They have no leading slash, like the
+/// paths in a tar file.
+const DEFAULT_ROOTS: [&str; 2] = ["var/lib/zot/", "var/lib/registry/"];
 /// The maximum number of symbolic links that are followed to reach one repository.
 const LINK_DEPTH_MAX: usize = 8;
 
@@ -36,28 +37,39 @@ pub(super) fn follow_links(tree: &mut Tree, selection: &Selection, found: &mut F
     }
 }
 
-/// Reads the OCI layouts in subdirectories. The path of a layout below zot's root directory is its repository's name.
+/// Reads the OCI layouts in subdirectories. The path of a layout below zot's root directory is its repository's name,
+/// unless the layout names its images.
 pub(super) fn read(tree: &Tree, selection: &Selection, found: &mut Found) {
     let layouts = layouts(tree);
     if layouts.is_empty() {
         return;
     }
     let root = root_in_tar(tree, &layouts);
-    found
-        .warnings
-        .extend(naming_warning(tree, &layouts).filter(|_| root.is_none()));
+    let mut warning = naming_warning(tree, &layouts).filter(|_| root.is_none());
     let root = root.unwrap_or_default();
     for directory in &layouts {
         let name = &directory[root.len()..];
-        if is_internal(name) || !is_selected(selection, name) {
+        if is_internal(name) {
             continue;
         }
-        match RepositoryName::parse(name) {
-            Ok(repository) => {
-                oci_layout::read(tree, &format!("{directory}/"), Some(&repository), found)
-                    .unwrap_or_else(|error| found.skip(name, error))
+        let (by_path, mut own) = (RepositoryName::parse(name), Found::default());
+        let naming = Naming::Default(by_path.as_ref().ok());
+        let read = oci_layout::read(tree, &format!("{directory}/"), naming, &mut own);
+        let has_names = own
+            .roots
+            .iter()
+            .any(|root| root.repository.as_str() != name);
+        if !has_names {
+            found.warnings.extend(warning.take());
+        }
+        match (read, by_path) {
+            _ if !has_names && !is_selected(selection, name) => {}
+            (Err(error), _) => found.skip(name, error),
+            (_, Err(error)) if !has_names => found.skip(name, error),
+            _ => {
+                found.roots.extend(own.roots);
+                found.skipped.extend(own.skipped);
             }
-            Err(error) => found.skip(name, error),
         }
     }
     for name in links(tree, root, selection) {
@@ -103,7 +115,7 @@ fn root_in_tar<'t>(tree: &Tree, layouts: &BTreeSet<&'t str>) -> Option<&'t str> 
     let first = layouts.first().filter(|_| !tree.is_directory())?;
     let is_root = |directory: &&str| {
         let has = |file: &&str| tree.size(&format!("{directory}{file}")).is_some();
-        (*directory == DEFAULT_ROOT || ROOT_FILES.iter().any(has))
+        (DEFAULT_ROOTS.contains(directory) || ROOT_FILES.iter().any(has))
             && layouts.iter().all(|layout| layout.starts_with(directory))
     };
     let above = first.match_indices('/').map(|(at, _)| &first[..=at]);

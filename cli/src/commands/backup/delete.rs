@@ -295,9 +295,8 @@ async fn older(
     let pruning = descent::prune(&summaries, count, cluster);
     for id in pruning.spared {
         eprintln!(
-            "clusterctl: the backups of cluster {id} were not pruned. Another cluster was restored or \
-             recovered from an earlier state of cluster {id}, so the backups made after that state hold \
-             changes that the new cluster lacks. To prune them anyway, pass --cluster {id}"
+            "clusterctl: the backups of cluster {id} were not pruned, because another cluster was restored or \
+             recovered from it. To prune them anyway, pass --cluster {id}"
         );
     }
     let complete = BTreeSet::from_iter(summaries.iter().map(|summary| &summary.id));

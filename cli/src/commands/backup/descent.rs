@@ -18,6 +18,11 @@ impl Summary {
             .is_some_and(|fork| self.log_index <= fork)
     }
 
+    /// Returns true if `later` is a newer backup of the same cluster.
+    fn is_superseded_by(&self, later: &Summary) -> bool {
+        later.continues(&self.cluster_id) && self.precedes(later)
+    }
+
     fn fork_from(&self, cluster_id: &str) -> Option<u64> {
         let ancestor = self
             .ancestors
@@ -46,12 +51,11 @@ pub(super) fn tips(all: &[Summary]) -> Vec<&Summary> {
     all.iter().filter(is_tip).collect()
 }
 
-/// Returns `tip` and all earlier backups in its history, newest first. They can be sorted by log index, because a
-/// restored cluster continues the log of its parent.
+/// Returns `tip` and the earlier backups of its cluster, newest first.
 fn line<'a>(all: &'a [Summary], tip: &Summary) -> Vec<&'a Summary> {
     let mut line = Vec::from_iter(
         all.iter()
-            .filter(|one| one.id == tip.id || one.precedes(tip)),
+            .filter(|one| one.id == tip.id || one.is_superseded_by(tip)),
     );
     line.sort_by_key(|one| Reverse((one.log_index, &one.id)));
     line
@@ -61,21 +65,22 @@ fn line<'a>(all: &'a [Summary], tip: &Summary) -> Vec<&'a Summary> {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Pruning<'a> {
     pub(super) deleted: BTreeSet<&'a str>,
-    /// The clusters that were not pruned although they have more backups than `--keep` allows. Each of these clusters
-    /// kept making backups after another cluster was restored or recovered from it.
+    /// The clusters that were not pruned although they have more backups than `--keep` allows, because another cluster
+    /// was restored or recovered from them.
     pub(super) spared: Vec<&'a str>,
 }
 
-/// Selects the backups to delete, keeping the newest `count` of every branch of history.
+/// Selects the backups to delete, keeping the newest `count` of every cluster. A restart from the bucket continues the
+/// same cluster.
 ///
-/// By default, a branch is not pruned if another cluster was restored or recovered from that branch's cluster.
-///
-/// If `cluster` is given, only that cluster's backups are pruned, including those from before its restarts from a
-/// bucket. Backups of its other ancestors are kept, because the cluster may be a test restore of a cluster that still
-/// needs them.
+/// If `cluster` is given, only that cluster's backups are pruned. Otherwise a cluster is spared if another was restored
+/// or recovered from it, because that other cluster may be a drill.
 pub(super) fn prune<'a>(all: &'a [Summary], count: usize, cluster: Option<&str>) -> Pruning<'a> {
     let (mut pruning, mut kept) = (Pruning::default(), BTreeSet::new());
-    for tip in tips(all) {
+    for tip in all
+        .iter()
+        .filter(|one| !all.iter().any(|later| one.is_superseded_by(later)))
+    {
         let line = line(all, tip);
         let (newest, older) = line.split_at(count.min(line.len()));
         // Also keep the newest `count` backups that have all their blobs, so that backups with missing blobs never push
@@ -86,10 +91,7 @@ pub(super) fn prune<'a>(all: &'a [Summary], count: usize, cluster: Option<&str>)
             .iter()
             .any(|other| other.fork_from(&tip.cluster_id).is_some());
         if cluster.map_or(!has_successor, |cluster| cluster == tip.cluster_id) {
-            let own = older
-                .iter()
-                .filter(|one| cluster.is_none() || tip.continues(&one.cluster_id));
-            pruning.deleted.extend(own.map(|one| &*one.id));
+            pruning.deleted.extend(older.iter().map(|one| &*one.id));
         } else if cluster.is_none() && !older.is_empty() {
             pruning.spared.push(&tip.cluster_id);
         }
@@ -154,14 +156,15 @@ mod tests {
     fn pruning_counts_along_one_line() {
         let forked = "a1 a2 a3 a4 b5<a2 b6<a2 b7<a2 e1 e2";
         for (words, count, cluster, deleted, spared) in [
-            ("a1 a2 b3<a2 c4<b3<a2", 2, None, "a1 a2", ""),
+            ("a1 a2 b3<a2 c4<b3<a2", 2, None, "", ""),
+            ("a1 a2 b3<a2 c4<b3<a2", 1, None, "", "a"),
             ("a1 a2 b3<a2. c4<b3.<a2.", 1, Some("c"), "a1 a2 b3", ""),
             ("a1 a2 b3<a2 c4<b3.<a2", 1, Some("c"), "b3", ""),
             (forked, 1, Some("b"), "b5 b6", ""),
             (forked, 3, Some("b"), "", ""),
             (forked, 1, Some("a"), "a1 a2 a3", ""),
             (forked, 1, Some("e"), "e1", ""),
-            (forked, 1, None, "a1 a2 b5 b6 e1", "a"),
+            (forked, 1, None, "b5 b6 e1", "a"),
             (forked, 1, Some("x"), "", ""),
         ] {
             let all = store(words);

@@ -185,7 +185,7 @@ pub(super) async fn backup_ids(place: &Place) -> Result<Vec<String>, CommandErro
     place.live_folders(BACKUPS).await
 }
 
-fn summary_path(id: &str) -> String {
+pub(super) fn summary_path(id: &str) -> String {
     format!("{BACKUPS}/{id}/backup.json")
 }
 

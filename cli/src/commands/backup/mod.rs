@@ -182,7 +182,7 @@ pub(crate) struct DeleteArguments {
     #[arg(value_name = "ID", required_unless_present = "keep")]
     ids: Vec<String>,
     /// Keep the newest N backups and delete the rest, including incomplete backups older than those kept. If the store
-    /// has backups of unrelated or diverged clusters, N backups are kept for each cluster.
+    /// has backups of several clusters, such as a restored one, N backups are kept for each cluster.
     #[arg(long, value_name = "N", conflicts_with = "ids", value_parser = parse_count)]
     keep: Option<usize>,
     /// Apply --keep only to the backups of this cluster, as scheduled backups do.

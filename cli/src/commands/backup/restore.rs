@@ -32,6 +32,12 @@ pub(super) async fn run(
 ) -> Result<(), CommandError> {
     let place = Place::open(&arguments.from)?;
     let target = target(endpoints, &arguments).await?;
+    if arguments.id.eq_ignore_ascii_case("latest")
+        && let Some(id) = begun(endpoints, &place).await?
+    {
+        eprintln!("clusterctl: resuming the restore of backup {id}");
+        arguments.id = id;
+    }
     let (backup, problems) = target.choose(&place, &arguments.id).await?;
     if arguments.id != backup.id {
         eprintln!("clusterctl: the latest backup is {}", backup.id);
@@ -50,6 +56,21 @@ pub(super) async fn run(
         claim.end().await;
     }
     done
+}
+
+/// Returns the backup from which the node was restored already. The store may have got a newer one since then.
+async fn begun(endpoints: &Endpoints, place: &Place) -> Result<Option<String>, CommandError> {
+    let mut client = client::backup(endpoints).await?;
+    for backup_id in super::layout::backup_ids(place).await?.into_iter().rev() {
+        let request = client::request(PrepareRestoreRequest {
+            backup_id: backup_id.clone(),
+        });
+        // A node that has a state refuses every other backup, and an empty node accepts any.
+        if let Ok(reply) = client.prepare_restore(request).await {
+            return Ok((!reply.get_ref().cluster_id.is_empty()).then_some(backup_id));
+        }
+    }
+    Ok(None)
 }
 
 /// Asks the node where it is and which secret it has.

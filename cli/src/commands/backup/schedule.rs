@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use input::cloud::directory_of;
 use input::counted;
-use proto::admin::{BackupScheduleStatus, GetScheduleRequest, SetScheduleRequest};
+use proto::admin::{BackupScheduleStatus, GetScheduleRequest, ResumeRequest, SetScheduleRequest};
 use proto::resource::BackupSchedule;
 use serde_json::json;
 
@@ -13,14 +13,19 @@ use crate::client::{self, CommandError, Endpoints};
 use crate::output::{self, Format};
 use crate::{backlog, values};
 
+const DEFAULT_INTERVAL_MS: u64 = 86_400_000;
+const DEFAULT_KEEP: u64 = 7;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Set the schedule, and wait for its first backup. Exits with 1 if that backup fails.
+    /// Set the schedule, and wait for its first backup. Exits with 1 if that backup fails. An existing schedule keeps
+    /// the options that you omit.
     Set(SetArguments),
     /// Show the schedule, its last backup, its last error, and the backlog of a running backup or verification.
     Status,
+    /// Resume the scheduled backups that a restore has paused.
+    Resume,
     /// Stop making scheduled backups. Existing backups are kept.
     Remove,
 }
@@ -29,18 +34,21 @@ pub(crate) enum Command {
 pub(crate) struct SetArguments {
     /// Backup store: s3://BUCKET/PREFIX, or a directory that every voter has mounted under this path.
     #[arg(long, value_name = "URL")]
-    to: String,
-    /// Time between two backups.
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = values::period_ms)]
-    every: u64,
+    to: Option<String>,
+    /// Time between two backups. The default is 24h.
+    #[arg(long, value_name = "DURATION", value_parser = values::period_ms)]
+    every: Option<u64>,
     /// Keep the newest N backups of this cluster, and delete its older backups. Other clusters' backups are not
-    /// deleted.
-    #[arg(long, value_name = "N", default_value_t = 7, value_parser = super::parse_count)]
-    keep: usize,
+    /// deleted. The default is 7.
+    #[arg(long, value_name = "N", value_parser = super::parse_count)]
+    keep: Option<usize>,
     /// Store this shell's AWS_, GOOGLE_ or AZURE_ variables in the cluster, encrypted. Otherwise each node uses its own
     /// environment.
     #[arg(long)]
     store_credentials: bool,
+    /// Delete the credentials that --store-credentials stored. Each node then uses its own environment.
+    #[arg(long, conflicts_with = "store_credentials")]
+    no_store_credentials: bool,
     /// Do not wait for the first backup.
     #[arg(long)]
     no_wait: bool,
@@ -66,6 +74,14 @@ pub(super) async fn run(
     let status = match command {
         Command::Set(arguments) => set(endpoints, arguments).await?,
         Command::Status => status(endpoints).await?,
+        Command::Resume => {
+            let wanted = client::request(ResumeRequest {
+                webhooks: false,
+                backups: true,
+            });
+            client::events(endpoints).await?.resume(wanted).await?;
+            status(endpoints).await?
+        }
         Command::Remove => {
             client::backup(endpoints)
                 .await?
@@ -108,12 +124,27 @@ async fn set(
     endpoints: &Endpoints,
     arguments: SetArguments,
 ) -> Result<BackupScheduleStatus, CommandError> {
-    // Reject a URL that contains credentials before sending it, because a node of version 0.4.0 would accept the URL
-    // and store the credentials.
-    input::cloud::require_no_login(&arguments.to)
+    input::cloud::require_no_login(arguments.to.as_deref().unwrap_or_default())
         .map_err(|error| CommandError::Usage(error.to_string()))?;
-    let scheme = arguments
-        .to
+    let known = status(endpoints).await?;
+    if arguments.to.is_none() && known.schedule.is_some() && known.progress.is_none() {
+        return Err(CommandError::Refused(
+            "scheduled backups are paused because the cluster was restored, and this change would resume them; run \
+             `clusterctl backup schedule resume` first, or name the store with --to"
+                .to_owned(),
+        ));
+    }
+    let old = known
+        .schedule
+        .or(known.progress.and_then(|progress| progress.schedule));
+    let store = arguments.to.or(old.as_ref().map(|old| old.store.clone()));
+    let store = store.ok_or_else(|| {
+        CommandError::Usage("no backups are scheduled yet, so --to is required".to_owned())
+    })?;
+    let (interval_ms, keep) = old.map_or((DEFAULT_INTERVAL_MS, DEFAULT_KEEP), |old| {
+        (old.interval_ms, old.keep)
+    });
+    let scheme = store
         .split_once("://")
         .map(|(scheme, _)| scheme)
         .filter(|scheme| *scheme != "file");
@@ -130,10 +161,11 @@ async fn set(
     }
     let request = SetScheduleRequest {
         schedule: Some(BackupSchedule {
-            store: arguments.to,
-            interval_ms: arguments.every,
-            keep: arguments.keep as u64,
+            store,
+            interval_ms: arguments.every.unwrap_or(interval_ms),
+            keep: arguments.keep.map_or(keep, |keep| keep as u64),
         }),
+        keeps_variables: !arguments.no_store_credentials,
         variables: variables
             .into_iter()
             .filter(|(name, _)| {
@@ -203,7 +235,7 @@ fn print(status: BackupScheduleStatus) {
     let Some(progress) = status.progress else {
         return println!(
             "PAUSED: this cluster was restored, which pauses scheduled backups; run `backup \
-             schedule set` to resume them"
+             schedule resume` to resume them"
         );
     };
     if !progress.last_id.is_empty() {

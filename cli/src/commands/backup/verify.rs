@@ -31,7 +31,7 @@ pub(super) async fn run(
 ) -> Result<(), CommandError> {
     let place = Place::open(&arguments.from)?;
     let mut findings = Findings::default();
-    let chosen = match &arguments.id {
+    let mut chosen = match &arguments.id {
         Some(id) if id.eq_ignore_ascii_case("latest") => {
             vec![Target::default().latest(&Summary::load_all(&place).await?)?]
         }
@@ -52,7 +52,9 @@ pub(super) async fn run(
         }
         let loader = endpoints.filter(|_| arguments.load);
         for problem in own_problems(&place, summary, loader, &mut whole).await? {
-            findings.add(format!("{}: {problem}", summary.id));
+            if !is_deleted(&place, &summary.id).await {
+                findings.add(format!("{}: {problem}", summary.id));
+            }
         }
     }
     let holders = match endpoints.filter(|_| arguments.repair) {
@@ -82,8 +84,25 @@ pub(super) async fn run(
         return Ok(());
     }
     outcome?;
+    let ids = remaining(&place, &Vec::from_iter(chosen.iter().map(|one| &one.id))).await;
+    chosen.retain(|one| ids.contains(&one.id));
     report(format, &chosen, &read, &findings);
     verdict(&arguments, &chosen, &findings)
+}
+
+/// Returns true if somebody has deleted the backup since it was listed. Its missing files are then no damage.
+async fn is_deleted(place: &Place, id: &str) -> bool {
+    matches!(Summary::load(place, id).await, Ok(None))
+}
+
+async fn remaining(place: &Place, ids: &[impl AsRef<str>]) -> Vec<String> {
+    let mut remaining = Vec::new();
+    for id in ids.iter().map(AsRef::as_ref) {
+        if !is_deleted(place, id).await {
+            remaining.push(id.to_owned());
+        }
+    }
+    remaining
 }
 
 fn verdict(
@@ -246,7 +265,10 @@ impl Reader<'_> {
                     Ok(Checked::Intact) => {}
                     Ok(Checked::Repaired) => read.repaired.push(entry.digest),
                     Ok(Checked::Damaged(problem)) => {
-                        findings.add(format!("{problem}; it belongs to {}", ids.join(", ")))
+                        let ids = remaining(self.place, ids).await;
+                        if !ids.is_empty() {
+                            findings.add(format!("{problem}; it belongs to {}", ids.join(", ")));
+                        }
                     }
                     Err(error) => {
                         failure = Some(error);
@@ -384,6 +406,7 @@ mod tests {
             writer.write(entry.line().as_bytes()).await.unwrap();
         }
         writer.finish().await.unwrap();
+        summary.save(place).await.unwrap();
         summary
     }
 
@@ -411,6 +434,27 @@ mod tests {
             assert_eq!((read.blobs, last.is_some()), expected);
         }
         assert_eq!(BTreeSet::from_iter(findings.problems).len(), 5);
+    }
+
+    #[tokio::test]
+    async fn a_backup_that_is_pruned_during_its_verification_is_not_damaged() {
+        let directory = tempfile::tempdir().unwrap();
+        let place = Place::open(directory.path().to_str().unwrap()).unwrap();
+        let summaries = [save(&place, "one", &["a"], &[]).await];
+        std::fs::remove_file(directory.path().join(layout::summary_path("one"))).unwrap();
+        let reader = Reader {
+            place: &place,
+            holders: None,
+            parallel: 2,
+            until: None,
+            reports_backlog: false,
+        };
+        let (mut read, mut findings) = (Read::default(), Findings::default());
+        reader
+            .blobs(&summaries, &mut read, &mut findings)
+            .await
+            .unwrap();
+        assert_eq!((read.blobs, findings.problems.len()), (1, 0));
     }
 
     #[tokio::test]

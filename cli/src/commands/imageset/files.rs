@@ -77,6 +77,9 @@ impl Input {
                     lines.join(", ")
                 ));
             }
+            if let Some(line) = list.charts.first() {
+                images.warnings.push(format!("{source} names Helm charts, such as on line {line}; the set leaves out those charts and their images"));
+            }
             images.all.extend(list.images);
             images.optional.extend(list.running);
             for (image, line) in list.likely {

@@ -154,14 +154,6 @@ pub(super) async fn unset(
     change(endpoints, format, "Policies/Remove", request(wanted), done).await
 }
 
-/// Adds the `exempt` list to `entry` unless the list is empty. Version 0.2.0 rejects this key even with an empty list.
-fn with_exempt(mut entry: Value, exempt: Vec<String>) -> Value {
-    if !exempt.is_empty() {
-        entry["exempt"] = exempt.into();
-    }
-    entry
-}
-
 async fn remove(endpoints: &Endpoints, format: Format, kind: &str, name: String) -> Outcome {
     let done = format!("removed the {kind} rule {name}");
     // The request has no deadline, because the node reads every tag that the rule covers, which can take a long time.

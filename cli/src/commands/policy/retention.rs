@@ -23,7 +23,8 @@ const COLUMNS: [&str; 8] = [
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Add or replace a rule. Matching tags are deleted, except those kept by the options below or by another rule.
+    /// Add or change a rule. Matching tags are deleted, except those kept by the options below or by another rule. An
+    /// existing rule keeps the options that you omit.
     Add {
         /// Repository pattern, such as 'ci/*'.
         repositories: String,
@@ -36,7 +37,8 @@ pub(crate) enum Command {
         /// Keep tags pushed within this time, such as 30d.
         #[arg(long, value_name = "DURATION")]
         pushed_within: Option<String>,
-        /// Keep tags pulled or pushed within this time.
+        /// Keep tags pulled or pushed within this time. By default, a rule keeps the images that clients have pulled in
+        /// the last seven days; 0 turns that off.
         #[arg(long, value_name = "DURATION")]
         pulled_within: Option<String>,
         /// Keep tags that match this pattern.
@@ -44,7 +46,7 @@ pub(crate) enum Command {
         keep_tags: Vec<String>,
         /// Add a rule for untagged images instead: delete images that have had no tag and no pull for this long, such
         /// as 7d.
-        #[arg(long, value_name = "DURATION", conflicts_with_all = ["tags", "keep_last", "pushed_within", "pulled_within", "keep_tags"])]
+        #[arg(long, value_name = "DURATION", conflicts_with_all = ["tags", "keep_last", "pushed_within", "keep_tags"])]
         untagged: Option<String>,
     },
     /// List the rules.
@@ -87,7 +89,7 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
             });
             let entry = untagged.map_or(
                 entry,
-                |period| json!({ "repositories": repositories, "untagged": period }),
+                |period| json!({ "repositories": repositories, "untagged": period, "pulled_within": pulled_within }),
             );
             save(endpoints, format, "retention", entry).await
         }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use serde_json::json;
 
-use super::{Outcome, connect, image, list, remove, save, with_exempt};
+use super::{Outcome, connect, image, list, remove, save};
 use crate::client::{CommandError, Endpoints, request};
 use crate::output::Format;
 use crate::reference::with_tag_pattern;
@@ -54,16 +54,20 @@ pub(crate) enum Quota {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Signature {
-    /// Set the keys that are trusted to sign the images of these repositories.
+    /// Set the keys that are trusted to sign the images of these repositories. An existing rule keeps the options that
+    /// you omit.
     Set {
         /// Repository pattern, such as 'prod/*'.
         repositories: String,
         /// A PEM file with a cosign public key, or with a notation certificate or its CA. May be repeated.
-        #[arg(long = "key", value_name = "FILE", required = true)]
+        #[arg(long = "key", value_name = "FILE")]
         keys: Vec<PathBuf>,
         /// Refuse pulls of images that are not signed by one of these keys.
-        #[arg(long)]
-        require: bool,
+        #[arg(long = "require")]
+        required: bool,
+        /// Stop refusing unsigned images. This is the same as --unset require.
+        #[arg(long, conflicts_with = "required")]
+        no_require: bool,
         /// Accounts that may pull images which the rule blocks, such as robot:signer. Name your signers here,
         /// because cosign and notation read an image before they sign it.
         #[arg(long, value_name = "SUBJECT", value_delimiter = ',')]
@@ -157,22 +161,17 @@ pub(super) async fn signature(
         Signature::Set {
             repositories,
             keys,
-            require,
+            required,
             exempt,
+            ..
         } => {
             let keys = keys
                 .iter()
                 .map(|path| read_text(Some(path)))
                 .collect::<Result<Vec<_>, _>>()?
                 .join("\n");
-            let entry = json!({ "repositories": repositories, "keys": keys, "required": require });
-            save(endpoints, format, "signature", with_exempt(entry, exempt)).await?;
-            if !require {
-                let note =
-                    "this rule does not refuse any pulls; to refuse unsigned images, add --require";
-                crate::output::remark("note", note);
-            }
-            Ok(())
+            let entry = json!({ "repositories": repositories, "keys": keys, "required": required, "exempt": exempt });
+            save(endpoints, format, "signature", entry).await
         }
         Signature::List => {
             list(

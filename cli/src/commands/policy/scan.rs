@@ -7,7 +7,7 @@ use proto::admin::{AffectedImage, FindVulnerabilityRequest, ImageVerdict, ShownF
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{Outcome, connect, image, list, remove, save, with_exempt};
+use super::{Outcome, connect, image, list, remove, save};
 use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format};
 use crate::values;
@@ -16,11 +16,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Scan the images of these repositories, now and when they are pushed. Replaces any rule with the same pattern.
+    /// Scan the images of these repositories, now and when they are pushed. An existing rule keeps the options that
+    /// you omit.
     Set {
         /// Repository pattern, such as 'prod/*'.
         repositories: String,
-        /// Scan each image again after this time, such as 24h.
+        /// Scan each image again after this time, such as 6h, or never. By default, images are scanned again daily.
         #[arg(long, value_name = "DURATION")]
         every: Option<String>,
         /// Refuse pulls of images that have a finding of this severity or worse, or that have no scan result yet.
@@ -30,7 +31,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "ID=DATE", value_delimiter = ',')]
         allow: Vec<String>,
         /// Do not refuse pulls because of findings that have no fix yet. They are still shown.
-        #[arg(long, requires = "block")]
+        #[arg(long)]
         ignore_unfixed: bool,
         /// Accounts that may pull images which the rule blocks, such as robot:signer. Name your signers here,
         /// because cosign and notation read an image before they sign it.
@@ -80,12 +81,11 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
             ignore_unfixed,
             exempt,
         } => {
-            let mut rule = json!({ "repositories": repositories, "every": every, "block": block, "allow": allow });
-            // Send `ignore_unfixed` only if it is true, because older nodes reject keys that they do not know.
-            if ignore_unfixed {
-                rule["ignore_unfixed"] = true.into();
-            }
-            save(endpoints, format, "scan", with_exempt(rule, exempt)).await
+            let rule = json!({
+                "repositories": repositories, "every": every, "block": block, "allow": allow,
+                "ignore_unfixed": ignore_unfixed, "exempt": exempt,
+            });
+            save(endpoints, format, "scan", rule).await
         }
         Command::List => {
             list(

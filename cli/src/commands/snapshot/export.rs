@@ -8,13 +8,14 @@ use archive::{Destination, Recipient, Writer, Written};
 use clap::Args;
 use input::counted;
 use proto::admin::{ExportRequest, FinishExportRequest};
+use proto::resource::SnapshotRecord;
 use serde_json::json;
 use trust::signing::SigningKey;
 
 use super::inspect::{counts, savings, summary, warn_of_sparse_indexes};
 use super::refused;
 use crate::client::{self, CommandError, Endpoints};
-use crate::hold::{holding, interrupted};
+use crate::hold::holding;
 use crate::output::{self, Format};
 use crate::platforms::PlatformFlag;
 use crate::small_files::read_input;
@@ -42,11 +43,11 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "NAME", conflicts_with_all = ["repos", "tags", "platforms"])]
     imageset: Option<String>,
     /// Export only the changes since an earlier snapshot. Give that snapshot's ID, or the receipt file that its import
-    /// wrote.
+    /// wrote. The delta keeps that snapshot's --repos, --tags, --platform or --imageset, unless you give others.
     #[arg(long, value_name = "RECEIPT|ID")]
     since: Option<String>,
-    /// Reuse the --repos, --tags, --platform or --imageset of the snapshot that --since names. By default they are not
-    /// inherited.
+    /// Fail unless --since names a snapshot that this cluster exported. A delta inherits that snapshot's selection even
+    /// without this option.
     #[arg(long, requires = "since", conflicts_with_all = ["repos", "tags", "platforms", "imageset"])]
     same_selection: bool,
     /// Send changed layers as patches, even if no receipt confirms that the importing cluster supports patches. The
@@ -98,32 +99,26 @@ async fn request(
         base: receipt.snapshot.unwrap_or_default(),
         missing: receipt.missing.iter().map(ToString::to_string).collect(),
         ignore_residency: arguments.ignore_residency,
+        is_encrypted: !arguments.recipient.is_empty(),
         dry_run: arguments.dry_run,
         max_format: if is_newest { NEWEST_FORMAT } else { FORMAT },
     };
-    if arguments.same_selection {
-        let base = super::list::fetch(endpoints)
-            .await?
-            .exported
+    if arguments.same_selection || (!request.base.is_empty() && request.imageset.is_empty()) {
+        let exported = super::list::fetch(endpoints).await?.exported;
+        match exported
             .into_iter()
-            .find(|record| record.id == request.base);
-        let base = base.ok_or_else(|| refused("--same-selection cannot be used, because --since names no snapshot that was exported \
-             from this cluster; export a full snapshot"))?;
-        // Print the selection for the operator to check, because it may come from an unsigned receipt and it decides
-        // which images leave the cluster.
-        let [repositories, tags, platforms] = [&base.repositories, &base.tags, &base.platforms]
-            .map(|list| super::list::patterns(list));
-        if base.imageset.is_empty() {
-            eprintln!(
-                "selection of {}: repositories {repositories}; tags {tags}; platforms {platforms}",
-                base.id
-            );
-        } else {
-            eprintln!("selection of {}: the image set {}", base.id, base.imageset);
+            .find(|record| record.id == request.base)
+        {
+            Some(base) => inherit(&mut request, base),
+            None if arguments.same_selection => {
+                return Err(refused(
+                    "--same-selection cannot be used, because --since names no snapshot that was exported \
+                    from this cluster; export a full snapshot",
+                ));
+            }
+            // The node refuses a base that it does not know.
+            None => {}
         }
-        request.imageset = base.imageset;
-        (request.repositories, request.tags, request.platforms) =
-            (base.repositories, base.tags, base.platforms);
     }
     // An older node would ignore `--imageset` and export all images.
     if !request.imageset.is_empty() && client::status(endpoints).await?.feature_level < 5 {
@@ -140,6 +135,35 @@ async fn request(
         ));
     }
     Ok(request)
+}
+
+/// Completes the selection of a delta with that of its base.
+fn inherit(request: &mut ExportRequest, base: SnapshotRecord) {
+    let mut lists = [
+        &mut request.repositories,
+        &mut request.tags,
+        &mut request.platforms,
+    ];
+    // Print the selection for the operator to check, because it may come from an unsigned receipt and it decides which
+    // images leave the cluster.
+    if !base.imageset.is_empty() && lists[0].is_empty() {
+        eprintln!("selection of {}: the image set {}", base.id, base.imageset);
+        request.imageset = base.imageset;
+        return;
+    }
+    for (list, kept) in lists
+        .iter_mut()
+        .zip([base.repositories, base.tags, base.platforms])
+    {
+        if list.is_empty() {
+            **list = kept;
+        }
+    }
+    let [repositories, tags, platforms] = lists.map(|list| super::list::patterns(list));
+    eprintln!(
+        "selection of {}: repositories {repositories}; tags {tags}; platforms {platforms}",
+        base.id
+    );
 }
 
 fn warn(warnings: &[String]) {
@@ -218,11 +242,7 @@ pub(super) async fn run(
     }
     let endpoints = &endpoints.with_members().await?;
     let exported = holding(endpoints, async |_| {
-        tokio::select! {
-            exported = write(endpoints, request, &to, &key) => exported,
-            // An interrupt drops the writer, which deletes the partial output.
-            error = interrupted() => Err(error),
-        }
+        write(endpoints, request, &to, &key).await
     });
     let (inventory, written) = Box::pin(exported).await?;
     record(endpoints, &inventory, &to.path).await?;

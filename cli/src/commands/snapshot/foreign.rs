@@ -27,6 +27,9 @@ pub(crate) struct Arguments {
     /// Only repositories that match, such as 'prod/*'. Repeatable.
     #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
     repos: Vec<String>,
+    /// Go ahead even if the storage looks like Harbor's, whose tags are missing or stale.
+    #[arg(long, short)]
+    yes: bool,
     #[command(flatten)]
     options: report::Options,
 }
@@ -50,6 +53,12 @@ pub(crate) async fn run(
         ..Selection::default()
     };
     let mut catalog = Catalog::open(&arguments.path, arguments.repository.as_ref(), &selection)?;
+    if let Some(harm) = catalog
+        .harm()
+        .filter(|_| !arguments.yes && !arguments.options.dry_run)
+    {
+        return Err(CommandError::Harm(format!("nothing was imported: {harm}")));
+    }
     let (mut damaged, mut sent) = (BTreeSet::new(), (0, 0));
     // A corrupt or unreadable blob is detected only when it is uploaded. In that case, repeat the import without the
     // images that need the blob.

@@ -56,6 +56,16 @@ pub(super) async fn run(
     let archive = Arc::new(arguments.source.open()?);
     let outcome = transfer::import::run(endpoints, &archive, options).await?;
     let (inventory, reply) = (&archive.inventory, &outcome.report);
+    // The receipt is written first, because a closed pipe ends the command at its first line of output.
+    let is_refused = matches!(
+        reply.status(),
+        ImportStatus::BaseMissing | ImportStatus::ContentMissing
+    );
+    let receipt = arguments
+        .receipt
+        .as_ref()
+        .filter(|_| !dry_run && !is_refused);
+    let written = receipt.map_or(Ok(()), |path| write_receipt(path, reply));
     report::print(format, &outcome, Some(&inventory.id), &[], dry_run)?;
     let removed = super::inspect::removed_manifests(inventory);
     if removed > 0 && !arguments.prune && reply.status() == ImportStatus::Imported {
@@ -75,12 +85,7 @@ pub(super) async fn run(
             reply.missing.len(),
             reply.missing.first().map_or("", String::as_str)
         ),
-        _ => {
-            return arguments
-                .receipt
-                .filter(|_| !dry_run)
-                .map_or(Ok(()), |path| write_receipt(&path, reply));
-        }
+        _ => return written,
     };
     let remedy = if dry_run {
         "repeat without --dry-run to write a receipt, which tells the source cluster what is \

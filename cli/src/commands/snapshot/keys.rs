@@ -37,7 +37,8 @@ pub(crate) enum Trust {
         /// Repositories that snapshots signed by this key may write to, such as 'prod/*'. Default: all.
         #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
         repos: Vec<String>,
-        /// If a trusted key already has this name, replace that key and its repository patterns.
+        /// If a trusted key already has this name, replace that key. It keeps its repository patterns unless you give
+        /// --repos.
         #[arg(long)]
         replace: bool,
     },

@@ -57,11 +57,31 @@ pub fn validate(schedule: &BackupSchedule) -> std::result::Result<(), Invalid> {
     }
 }
 
+/// Returns the schedule and its progress. A schedule without progress is paused.
 pub(crate) fn status(view: &dyn MetadataView) -> Result<BackupScheduleStatus> {
+    let schedule = resource::get::<Schedule>(view, SINGLETON)?.map(|stored| stored.body);
+    let mut progress = resource::get::<Progress>(view, SINGLETON)?.map(|stored| stored.body);
+    let paused = progress.take_if(|progress| progress.is_paused);
     Ok(BackupScheduleStatus {
-        schedule: resource::get::<Schedule>(view, SINGLETON)?.map(|stored| stored.body),
-        progress: resource::get::<Progress>(view, SINGLETON)?.map(|stored| stored.body),
+        schedule: schedule.or(paused.and_then(|paused| paused.schedule)),
+        progress,
     })
+}
+
+/// Returns the command that resumes the scheduled backups, if a restore has paused them.
+pub(crate) fn resumption(view: &dyn MetadataView, now_ms: u64) -> Result<Option<Command>> {
+    let BackupScheduleStatus {
+        schedule: Some(schedule),
+        progress: None,
+    } = status(view)?
+    else {
+        return Ok(None);
+    };
+    Ok(Some(resource::put::<Progress>(
+        SINGLETON,
+        fresh(&schedule, None, now_ms),
+        None,
+    )?))
 }
 
 fn has_backups(progress: &BackupProgress) -> bool {
@@ -103,6 +123,7 @@ fn last_good_ms(progress: &BackupProgress) -> u64 {
 pub fn last_good(view: &dyn MetadataView) -> std::result::Result<Option<(u64, u64)>, ViewError> {
     let progress = resource::get::<Progress>(view, SINGLETON)?.map(|stored| stored.body);
     Ok(progress
+        .filter(|progress| !progress.is_paused)
         .and_then(|progress| Some((last_good_ms(&progress), progress.schedule?.interval_ms))))
 }
 
@@ -154,7 +175,7 @@ pub(crate) fn note_overdue(findings: &mut Findings, status: &BackupScheduleStatu
         }
         _ if status.schedule.is_some() => findings.cluster_warnings.push(
             "scheduled backups are paused because the cluster was restored; run `clusterctl \
-             backup schedule set` to resume them"
+             backup schedule resume` unless this is a drill"
                 .to_owned(),
         ),
         _ => {}
@@ -166,6 +187,32 @@ impl Admin {
     #[crate::boxed]
     pub async fn backup_schedule(&self, principal: &Principal) -> Result<BackupScheduleStatus> {
         self.read(principal, status).await
+    }
+
+    /// Returns true if credentials are stored. Fails if they are for another bucket than the request's.
+    fn has_variables_for(
+        &self,
+        view: &dyn MetadataView,
+        request: &SetScheduleRequest,
+    ) -> Result<bool> {
+        let bucket =
+            |schedule: &BackupSchedule| Vec::from_iter(schedule.store.split('/').take(3)).join("/");
+        let (old, new) = (
+            status(view)?.schedule.as_ref().map(bucket),
+            request.schedule.as_ref().map(bucket),
+        );
+        let is_stored = self
+            .access
+            .vault()
+            .get(SECRET)
+            .is_ok_and(|slot| slot.value.is_some());
+        if is_stored && old != new {
+            return Err(AdminError::Precondition(
+                "the stored credentials are for another backup store; pass --store-credentials to replace them, or \
+                 --no-store-credentials to delete them".to_owned(),
+            ));
+        }
+        Ok(is_stored)
     }
 
     /// Sets or removes the schedule. The first backup starts at once.
@@ -200,7 +247,7 @@ impl Admin {
                         deletes: Vec::new(),
                     })
                 }
-                None if status(view)?.schedule.is_some() => {
+                None if resource::get::<Schedule>(view, SINGLETON)?.is_some() => {
                     resource::delete::<Schedule>(SINGLETON, None)
                 }
                 None => {
@@ -210,6 +257,15 @@ impl Admin {
                     ));
                 }
             };
+            if request.keeps_variables
+                && request.variables.is_empty()
+                && self.has_variables_for(view, request)?
+            {
+                return Ok(Proposal {
+                    last: Some(last),
+                    ..Proposal::default()
+                });
+            }
             let secret = if request.variables.is_empty() {
                 Vault::delete_command(SECRET)
             } else {

@@ -151,22 +151,21 @@ impl Admin {
             }
             let expected = Some(stored.as_ref().map_or(ABSENT, |stored| stored.revision));
             let Some(schedule) = schedule else {
-                return Ok(self
-                    .log
-                    .propose(
-                        resource::delete::<Progress>(SINGLETON, expected),
-                        "",
-                        deadline(),
-                    )
-                    .await
-                    .map(drop)?);
+                let delete = resource::delete::<Progress>(SINGLETON, expected);
+                return Ok(self.log.propose(delete, "", deadline()).await.map(drop)?);
             };
+            let is_paused = self.is_backup_paused(stored.as_ref().map(|stored| &stored.body))?;
             let (mut progress, mut outcome) =
                 (stored.map(|stored| stored.body).unwrap_or_default(), Ok(()));
             let mut is_only_verifying = false;
             let has_all_blobs = progress.awaits_blobs && self.has_all_blobs()?;
             if progress.schedule.as_ref() != Some(schedule) {
-                progress = fresh(schedule, Some(&progress), self.now_ms());
+                progress = BackupProgress {
+                    is_paused,
+                    ..fresh(schedule, Some(&progress), self.now_ms())
+                };
+            } else if progress.is_paused {
+                return Ok(());
             } else if let Some(step) = due(schedule, &progress, has_all_blobs, self.now_ms()) {
                 is_only_verifying = step == Step::Verify && progress.is_pruned;
                 outcome = self
@@ -181,13 +180,8 @@ impl Admin {
                 return Ok(());
             }
             let is_done = progress.is_pruned && progress.verified_through.is_empty();
-            self.log
-                .propose(
-                    resource::put::<Progress>(SINGLETON, progress, expected)?,
-                    "",
-                    deadline(),
-                )
-                .await?;
+            let put = resource::put::<Progress>(SINGLETON, progress, expected)?;
+            self.log.propose(put, "", deadline()).await?;
             if is_done || outcome.is_err() {
                 return outcome;
             } else if is_only_verifying {
@@ -195,6 +189,14 @@ impl Admin {
                 // must not show an earlier failure for that long.
                 job.succeeded();
             }
+        }
+    }
+
+    /// A restored cluster starts paused. It may be a drill, whose configuration still names the production store.
+    fn is_backup_paused(&self, progress: Option<&BackupProgress>) -> Result<bool> {
+        match progress {
+            Some(progress) => Ok(progress.is_paused),
+            None => self.look(|view| Ok(metadata::lineage::restored_at(view)?.is_some())),
         }
     }
 

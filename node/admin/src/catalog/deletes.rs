@@ -139,7 +139,7 @@ impl Catalog {
             .as_ref()
             .and_then(|states| states.policies.scan_database());
         if let Some((_, reference)) = database.filter(|(holder, _)| *holder == name) {
-            planner.warn([plan::scan_database_warning(&name, reference)]);
+            planner.harm([plan::scan_database_warning(&name, reference)]);
         }
         self.admin.admit(planner, false)?;
         let confirmed_at = (!self.admin.review.options().plan_id.is_empty()).then_some(planned_at);
@@ -366,7 +366,7 @@ fn plan_repository(
         planner.effect(Action::DeleteImage, format!("{name}@{digest}"), "")
     })?;
     let keeper = imageset::any_keeper(view, &format!("{name} "))?;
-    planner.warn(keeper.map(|set| {
+    planner.harm(keeper.map(|set| {
         format!(
             "{} names images of {name}",
             plan::image_set(view, caller, &set)

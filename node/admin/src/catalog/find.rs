@@ -250,6 +250,8 @@ fn find(reader: &Reader<'_>, request: &FindImagesRequest) -> Result<FoundImages>
         // and has its own text for an empty result.
         page.notes
             .extend((!request.omits_names).then(|| COVERAGE.to_owned()));
+    } else if !request.omits_names {
+        page.notes.extend(reader.caller.narrowed_search());
     }
     Ok(page)
 }

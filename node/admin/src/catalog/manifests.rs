@@ -157,7 +157,7 @@ impl Catalog {
                         .collect(),
                     image: reader.summary(&digest)?,
                     untagged_ms: since.map(|since| now.0.saturating_sub(since.0)),
-                    pulled_unix_ms: policy::recorded_pulls(view, &name, digest)?
+                    pulled_unix_ms: metadata::pulls::recorded(view, &name, digest)?
                         .iter()
                         .map(|pull| pull.unix_ms)
                         .max(),

@@ -1,11 +1,15 @@
 //! Deletes all untagged images in the repositories that match a pattern.
 
+use std::collections::BTreeSet;
+
 use futures::{StreamExt as _, stream};
 use input::counted;
+use metadata::age::Now;
 use metadata::command::{Command, DeleteManifest, Publish};
 use metadata::feature_level::PLANS_LEVEL;
 use metadata::ids::LogIndex;
 use metadata::pattern::RepositoryPattern;
+use metadata::pulls::{self, IN_USE_MS};
 use metadata::query;
 use metadata::query::usage::Contents;
 use metadata::response::Response;
@@ -23,7 +27,8 @@ use crate::{AdminError, Principal, Result, blocking, deadline};
 /// Once a plan contains this many manifests, no more repositories are added to it. The remaining repositories are left
 /// for a later request.
 const PLANNED_MAX: usize = 200_000;
-const IN_USE_MS: u64 = 7 * 86_400_000;
+/// How long a push of a multi-platform image may take.
+const PUSH_MAX_MS: u64 = 3_600_000;
 
 #[derive(Default)]
 struct Doomed {
@@ -38,13 +43,13 @@ fn plan(
     view: &dyn MetadataView,
     (principal, pattern): (&Principal, &RepositoryPattern),
     policies: Option<&Policies>,
-    now_ms: u64,
+    (now_ms, spares_in_use): (u64, bool),
 ) -> Result<(Doomed, Planner, Pulls)> {
     let names =
         query::matching_repositories(view, std::slice::from_ref(pattern), None, usize::MAX)?;
     let (mut doomed, mut planner) = (Doomed::default(), Planner::default());
     let (text, mut count, mut pulled) = (pattern.as_str(), 0, Vec::new());
-    planner.warn(
+    planner.hint(
         names
             .is_empty()
             .then(|| format!("no repository matches {text}{}", plan::hint(text))),
@@ -60,27 +65,29 @@ fn plan(
             continue;
         }
         let rounds = Contents::read(view, &name)?.map(|contents| contents.into_untagged(view));
-        for (depth, round) in rounds.transpose()?.into_iter().flatten().enumerate() {
-            for digest in &round {
-                let (image, reason) = (
-                    format!("{name}@{digest}"),
-                    if depth == 0 { "" } else { "a platform" },
-                );
-                if let Some(policies) = policies.filter(|_| depth == 0)
-                    && is_in_use(
-                        &policies.pulls_with_platforms(view, &name, *digest)?,
-                        now_ms,
-                    )
-                {
-                    pulled.push(image.clone());
+        let mut spared = BTreeSet::new();
+        for (depth, mut round) in rounds.transpose()?.into_iter().flatten().enumerate() {
+            if depth == 0 {
+                let in_use = in_use(view, policies, (&name, &round), now_ms)?;
+                if spares_in_use {
+                    let roots = in_use.into_iter().chain(being_pushed(view, &name, &round)?);
+                    let closure =
+                        query::closure(view, &name, roots, query::Attachments::None, usize::MAX)?;
+                    spared.extend(closure.manifests.into_iter().map(|(digest, ..)| digest));
+                } else {
+                    pulled.extend(in_use.iter().map(|digest| format!("{name}@{digest}")));
                 }
-                planner.effect(Action::DeleteImage, image, reason);
+            }
+            round.retain(|digest| !spared.contains(digest));
+            for digest in &round {
+                let reason = if depth == 0 { "" } else { "a platform" };
+                planner.effect(Action::DeleteImage, format!("{name}@{digest}"), reason);
             }
             count += round.len();
             doomed.rounds.push((name.clone(), round));
         }
     }
-    planner.warn(pulled.first().map(|first| {
+    planner.harm(pulled.first().map(|first| {
         let images = counted(pulled.len(), "untagged image");
         format!("clients have pulled {images} in the last week, such as {first}; a deployment may name such a digest")
     }));
@@ -105,13 +112,50 @@ fn unsigned_platforms(view: &dyn MetadataView, doomed: &Doomed) -> Result<Pulls>
     Pulls::without(view, gone)
 }
 
-/// Returns true if the image or one of its platforms was pulled in the last week. Pulls by tag count too, because a
-/// deployment often pins a digest while the image is still tagged. An image that has only had HEAD requests, as during a
-/// push, is not in use.
-fn is_in_use(pulls: &[LastPull], now_ms: u64) -> bool {
-    pulls
-        .iter()
-        .any(|pull| pull.count > 0 && now_ms.saturating_sub(pull.unix_ms) < IN_USE_MS)
+/// Returns the images that were pulled in the last week, themselves or by a platform. Pulls by tag count too, because
+/// a deployment often pins a digest while the image is still tagged. An image that has only had HEAD requests, as during
+/// a push, is not in use.
+fn in_use(
+    view: &dyn MetadataView,
+    policies: Option<&Policies>,
+    (name, images): (&RepositoryName, &[Digest]),
+    now_ms: u64,
+) -> Result<Vec<Digest>> {
+    let (now, mut found) = (Now::read(view, now_ms)?, Vec::new());
+    let is_recent = |pull: LastPull| pull.count > 0 && now.age_ms(pulls::stamp(pull)) <= IN_USE_MS;
+    for digest in images {
+        let pulls = policies.map(|policies| policies.pulls_with_platforms(view, name, *digest));
+        found.extend(
+            pulls
+                .transpose()?
+                .into_iter()
+                .flatten()
+                .any(is_recent)
+                .then_some(*digest),
+        );
+    }
+    Ok(found)
+}
+
+/// Returns the images that are new and have never had a tag. They may be the platforms of a push that is still running.
+fn being_pushed(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    images: &[Digest],
+) -> Result<Vec<Digest>> {
+    let (now, mut once_tagged, mut found) = (query::time(view)?.0, BTreeSet::new(), Vec::new());
+    query::tag_histories(view, name, |_, history| {
+        once_tagged.extend(history.iter().flat_map(|change| change.digest))
+    })?;
+    for digest in images.iter().filter(|digest| !once_tagged.contains(digest)) {
+        let since = query::manifest(view, name, digest)?.and_then(|record| record.unneeded_since);
+        found.extend(
+            since
+                .is_none_or(|since| since.plus_ms(PUSH_MAX_MS) > now)
+                .then_some(*digest),
+        );
+    }
+    Ok(found)
 }
 
 impl Catalog {
@@ -122,6 +166,18 @@ impl Catalog {
         &self,
         principal: &Principal,
         repositories: &str,
+    ) -> Result<DeleteUntaggedReply> {
+        self.delete_untagged_sparing(principal, repositories, false)
+            .await
+    }
+
+    /// Like [`Catalog::delete_untagged`]. If `spares_in_use` is true, images that are in use or still being pushed stay.
+    #[crate::boxed]
+    pub async fn delete_untagged_sparing(
+        &self,
+        principal: &Principal,
+        repositories: &str,
+        spares_in_use: bool,
     ) -> Result<DeleteUntaggedReply> {
         if repositories.contains('*') {
             principal.authority()?.require(repositories)?;
@@ -142,7 +198,7 @@ impl Catalog {
                     view,
                     (&caller, &pattern),
                     policies.as_deref(),
-                    admin.now_ms(),
+                    (admin.now_ms(), spares_in_use),
                 )
             })
         });

@@ -1,13 +1,12 @@
 //! The overview of scan results.
 
-use access::Role;
 use proto::admin::ScanOverview;
 
 use super::{Catalog, Query};
 use crate::{Principal, Result};
 
 impl Catalog {
-    /// Returns the vulnerable images in the repositories that the principal may pull from, most severe first. `search`
+    /// Returns the vulnerable images in the repositories that the principal may pull or audit, most severe first. `search`
     /// filters by a substring of the repository name.
     #[crate::boxed]
     pub async fn vulnerabilities(
@@ -27,7 +26,7 @@ impl Catalog {
         );
         self.read(principal, move |view| {
             Ok(policy::scan::overview(view, skip, |name| {
-                matches(name.as_str()) && who.require(name, Role::Pull).is_ok()
+                matches(name.as_str()) && who.sees_findings(name)
             })?)
         })
         .await

@@ -17,7 +17,7 @@ use registry::routes::Routes;
 use webhook::{AllowedHosts, Webhooks};
 
 use super::{Changed, Compared, Entry, Phrases, first_added, patterns, sync, without_remarks};
-use crate::plan::some_images;
+use crate::plan::{Warning, harms, hints, some_images};
 use crate::{Result, typos};
 
 /// If a cache limit is below this number of bytes, the user has probably forgotten the unit.
@@ -60,11 +60,9 @@ impl Compared for Webhooks {
     }
 
     // The headers are not compared here, because they are secret. `Admin::add_webhook` compares them.
-    fn losses(changed: &Changed<'_, pb::Webhook>) -> Result<Phrases> {
+    fn losses(changed: &Changed<'_, pb::Webhook>) -> Result<Vec<Warning>> {
         let replaced = changed.replaced();
-        Ok(Vec::from_iter(
-            replaced.and_then(|(old, new)| loses_tls(&old.url, &new.url)),
-        ))
+        Ok(changed.weakens(replaced.and_then(|(old, new)| loses_tls(&old.url, &new.url))))
     }
 }
 
@@ -73,10 +71,10 @@ impl Compared for AllowedHosts {
         Ok(Vec::new())
     }
 
-    fn losses(changed: &Changed<'_, pb::AllowedHost>) -> Result<Phrases> {
+    fn losses(changed: &Changed<'_, pb::AllowedHost>) -> Result<Vec<Warning>> {
         let (after, mut phrases) = (changed.comparison.states[1], Vec::new());
         if changed.removed().is_none() {
-            return Ok(phrases);
+            return Ok(Vec::new());
         }
         for webhook in resource::list::<Webhooks>(after, "", None, usize::MAX)? {
             let pb::Webhook { url, team, .. } = &webhook.body;
@@ -90,7 +88,8 @@ impl Compared for AllowedHosts {
                 ));
             }
         }
-        Ok(phrases)
+        // Removing a host revokes a permission, which must never be stopped.
+        Ok(hints(phrases))
     }
 }
 
@@ -107,7 +106,7 @@ impl Compared for Routes {
 
     // Without a route, a client downloads from the node that received its request, so changing a route never makes an
     // image unavailable.
-    fn losses(_: &Changed<'_, pb::Route>) -> Result<Phrases> {
+    fn losses(_: &Changed<'_, pb::Route>) -> Result<Vec<Warning>> {
         Ok(Vec::new())
     }
 }
@@ -126,7 +125,7 @@ impl Compared for ImageSets {
             .collect())
     }
 
-    fn losses(changed: &Changed<'_, pb::ImageSet>) -> Result<Phrases> {
+    fn losses(changed: &Changed<'_, pb::ImageSet>) -> Result<Vec<Warning>> {
         if let Some(removed) = changed.removed() {
             let text = if removed.signer.is_empty() {
                 "no longer keeps its images"
@@ -134,7 +133,7 @@ impl Compared for ImageSets {
                 "no longer keeps its images, or serves them under their original names; those in the repository of an \
                  upstream stay served until you delete them"
             };
-            return Ok(vec![text.to_owned()]);
+            return Ok(changed.weakens([text.to_owned()]));
         }
         let Some((before, after)) = changed.replaced() else {
             return Ok(Vec::new());
@@ -161,10 +160,9 @@ impl Compared for ImageSets {
                 format!(
                     "no longer keeps {images}. The set was last written by `imageset apply`, so it may be newer than the \
                      file; consider removing the set from the file"
-                )
-            }));
+                ) }));
         }
-        Ok(phrases)
+        Ok(changed.weakens(phrases))
     }
 }
 
@@ -181,34 +179,35 @@ impl Compared for Upstreams {
         )))
     }
 
-    fn losses(changed: &Changed<'_, pb::Upstream>) -> Result<Phrases> {
-        Ok(Vec::from_iter(match (changed.before, changed.after) {
-            (None, _) => taken_prefix(changed.comparison.states[0], changed.name)?,
-            (Some(old), Some(new)) => {
-                loses_tls(url(old.endpoint.as_ref()), url(new.endpoint.as_ref()))
-            }
-            (Some(_), None) => None,
-        }))
+    fn losses(changed: &Changed<'_, pb::Upstream>) -> Result<Vec<Warning>> {
+        match (changed.before, changed.after) {
+            (None, _) => taken_prefix(changed.comparison.states[0], changed.name),
+            (Some(old), Some(new)) => Ok(changed.weakens(loses_tls(
+                url(old.endpoint.as_ref()),
+                url(new.endpoint.as_ref()),
+            ))),
+            (Some(_), None) => Ok(Vec::new()),
+        }
     }
 }
 
 /// Returns a warning phrase if the name of a new upstream is already used as a prefix by repositories or grants.
-fn taken_prefix(view: &dyn MetadataView, upstream: &str) -> Result<Option<String>> {
+fn taken_prefix(view: &dyn MetadataView, upstream: &str) -> Result<Vec<Warning>> {
     let prefix = format!("{upstream}/");
     let (mut pushed, _) = browse::repositories(view, &[&prefix], None, 1, false, |_| true)?;
     if let Some(pushed) = pushed.pop() {
-        return Ok(Some(format!(
+        return Ok(hints([format!(
             "leaves out the repositories that exist under {prefix}, such as {pushed}: they stay local"
-        )));
+        )]));
     }
     let mut writers = resource::select::<Grants, _>(view, None, 1, |grant| {
         let rule = Rule::of(&grant.body).ok()?;
         (rule.role > Role::Pull && rule.repositories.prefix().starts_with(&prefix))
             .then_some(grant.name)
     })?;
-    Ok(writers
-        .pop()
-        .map(|grant| format!("stops all pushes under {prefix}, which the grant {grant} allows")))
+    Ok(harms(writers.pop().map(|grant| {
+        format!("stops all pushes under {prefix}, which the grant {grant} allows")
+    })))
 }
 
 impl Compared for Rules {
@@ -219,6 +218,7 @@ impl Compared for Rules {
                 sync::warning(entry.view, rule, pattern)?.or_else(|| patterns::impossible(pattern)),
             );
         }
+        phrases.extend(mirror::sync::confined(entry.view, rule)?);
         let stripped = format!("{}/*", rule.strip_prefix);
         let has_prefix = |pattern: &String| oci::globs_overlap(pattern, &stripped);
         if !rule.strip_prefix.is_empty() && !rule.repositories.iter().any(has_prefix) {
@@ -230,7 +230,7 @@ impl Compared for Rules {
         Ok(phrases)
     }
 
-    fn losses(changed: &Changed<'_, pb::SyncRule>) -> Result<Phrases> {
+    fn losses(changed: &Changed<'_, pb::SyncRule>) -> Result<Vec<Warning>> {
         let Some((old, new)) = changed.replaced() else {
             return Ok(Vec::new());
         };
@@ -241,9 +241,12 @@ impl Compared for Rules {
         if new.prune && !old.prune {
             phrases.push("now deletes the tags that its source no longer has".to_owned());
         }
-        if old.no_overwrite && !new.no_overwrite {
+        if new.ignores_residency && !old.ignores_residency {
+            phrases.push("now sends repositories that are confined to a region".to_owned());
+        }
+        if (old.no_overwrite && !new.no_overwrite) || (new.overwrites && !old.overwrites) {
             phrases.push("now overwrites tags that differ from its source".to_owned());
         }
-        Ok(phrases)
+        Ok(changed.weakens(phrases))
     }
 }

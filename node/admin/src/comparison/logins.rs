@@ -18,6 +18,7 @@ use proto::resource as pb;
 
 use super::{Changed, Compared, Comparison, Entry, Phrases, patterns, without_remarks};
 use crate::Result;
+use crate::plan::{Warning, hints};
 
 /// The maximum number of tokens that one warning names.
 const TOKENS_NAMED: usize = 10;
@@ -33,7 +34,7 @@ impl Compared for Robots {
         patterns::faults(entry.view, team)
     }
 
-    fn losses(changed: &Changed<'_, pb::Robot>) -> Result<Phrases> {
+    fn losses(changed: &Changed<'_, pb::Robot>) -> Result<Vec<Warning>> {
         let trusts = changed
             .replaced()
             .and_then(|(old, new)| old.oidc.as_ref().zip(new.oidc.as_ref()));
@@ -41,10 +42,10 @@ impl Compared for Robots {
             return Ok(Vec::new());
         };
         if old.issuer != new.issuer {
-            return Ok(vec![format!(
+            return Ok(changed.weakens([format!(
                 "now accepts the ID tokens of another issuer, {}",
                 new.issuer
-            )]);
+            )]));
         }
         let is_implied = |claim: &&pb::Claim| {
             let mut claims = new.claims.iter();
@@ -53,7 +54,7 @@ impl Compared for Robots {
             })
         };
         let loosened = old.claims.iter().find(|claim| !is_implied(claim));
-        Ok(Vec::from_iter(loosened.map(|claim| {
+        Ok(changed.weakens(loosened.map(|claim| {
             format!(
                 "now accepts ID tokens without the claim {}={}",
                 claim.name, claim.pattern
@@ -67,12 +68,13 @@ impl Compared for PasswordPolicy {
         Ok(Vec::new())
     }
 
-    fn losses(changed: &Changed<'_, pb::PasswordPolicy>) -> Result<Phrases> {
+    fn losses(changed: &Changed<'_, pb::PasswordPolicy>) -> Result<Vec<Warning>> {
         let [before, after] = [changed.before, changed.after]
             .map(|policy| policy.map_or(access::PASSWORD_MIN_LENGTH, |policy| policy.min_length));
-        Ok(Vec::from_iter((after < before).then(|| {
-            format!("now accepts passwords of fewer than {before} characters")
-        })))
+        Ok(changed.weakens(
+            (after < before)
+                .then(|| format!("now accepts passwords of fewer than {before} characters")),
+        ))
     }
 }
 
@@ -158,7 +160,7 @@ fn accounts(view: &dyn MetadataView, change: &ChangeResources) -> Result<BTreeMa
 pub(super) fn compare(
     comparison: &Comparison<'_>,
     change: &ChangeResources,
-) -> Result<Vec<String>> {
+) -> Result<Vec<Warning>> {
     let [before, after] = comparison.states;
     let (mut warnings, mut leavers) = (Vec::new(), BTreeSet::new());
     for (account, is_removed) in accounts(before, change)? {
@@ -167,15 +169,15 @@ pub(super) fn compare(
             Standing::of(after, &account)?,
         );
         if was.is_disabled && !is.is_disabled && comparison.intent.is_document {
-            warnings.push(format!(
-                "this enables {account}, which is currently disabled; to keep it disabled, add it to `disabled` in the file"
-            ));
+            warnings.push(Warning::Harm(format!(
+"this enables {account}, which is currently disabled; to keep it disabled, add it to `disabled` in the file"
+)));
         } else if is_removed || is.is_lower_than(was) {
             leavers.insert(account.to_string());
         }
     }
     if !leavers.is_empty() {
-        warnings.extend(surviving_tokens(comparison, &leavers)?);
+        warnings.extend(hints(surviving_tokens(comparison, &leavers)?));
     }
     Ok(warnings)
 }

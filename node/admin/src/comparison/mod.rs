@@ -22,7 +22,7 @@ use metadata::view::MetadataView;
 
 pub(crate) use self::protection::overruled;
 use crate::Result;
-use crate::plan::Planner;
+use crate::plan::{Planner, Warning, hints};
 use crate::teams::Authority;
 
 /// The audited resource kinds that cannot appear in documents, and therefore do not implement [`Compared`].
@@ -81,9 +81,8 @@ pub(crate) struct Intent {
     pub(crate) is_document: bool,
     /// The fields that a file empties on purpose, as with `allow = []`.
     pub(crate) cleared: BTreeSet<Field>,
-    /// True if the caller explicitly asked to replace a resource and reports the dropped fields itself. This suppresses
-    /// the usual warning about dropped fields.
-    pub(crate) notes_dropped_fields: bool,
+    /// True if the request can replace whole resources, so that what it omits is lost.
+    pub(crate) replaces: bool,
 }
 
 /// The states before and after a change, and the other inputs that its warnings depend on.
@@ -93,6 +92,8 @@ pub(crate) struct Comparison<'a> {
     /// The caller's authority, or `None` for a user who is neither an administrator nor an owner.
     pub(crate) authority: Option<&'a Authority>,
     pub(crate) intent: &'a Intent,
+    /// True if the request names each change to a resource, as a command does. A file names none of them.
+    pub(crate) is_named: bool,
     /// The login sources of this node.
     pub(crate) logins: &'a AccessOptions,
     pub(crate) now_ms: u64,
@@ -121,6 +122,11 @@ impl<'a, B> Changed<'a, B> {
         self.before.filter(|_| self.after.is_none())
     }
 
+    /// Classifies phrases about a weaker protection or wider access with [`Comparison::weakens`].
+    fn weakens(&self, phrases: impl IntoIterator<Item = String>) -> Vec<Warning> {
+        self.comparison.weakens(phrases)
+    }
+
     /// Returns the old and the new body if the resource is replaced.
     fn replaced(&self) -> Option<(&'a B, &'a B)> {
         self.before.zip(self.after)
@@ -133,11 +139,11 @@ pub(crate) type Phrases = Vec<String>;
 /// Produces the warnings for one kind of resource. The methods have no default implementations, so that the author of a
 /// new kind cannot forget its warnings.
 pub(crate) trait Compared: Kind {
-    /// Returns a phrase for each setting of the resource that cannot work or is unsafe in the given state.
+    /// Returns a phrase for each setting of the resource that cannot work in the given state. Each is a hint.
     fn faults(entry: &Entry<'_, Self::Body>) -> Result<Phrases>;
 
     /// Returns a phrase for each protection that the change weakens, and for each harmful side effect.
-    fn losses(changed: &Changed<'_, Self::Body>) -> Result<Phrases>;
+    fn losses(changed: &Changed<'_, Self::Body>) -> Result<Vec<Warning>>;
 }
 
 /// Implements [`Compared`] with empty `faults` and `losses`, for kinds that need no warnings of their own.
@@ -148,7 +154,7 @@ macro_rules! without_remarks {
                 Ok(Vec::new())
             }
 
-            fn losses(_: &$crate::comparison::Changed<'_, Self::Body>) -> $crate::Result<Vec<String>> {
+            fn losses(_: &$crate::comparison::Changed<'_, Self::Body>) -> $crate::Result<Vec<$crate::plan::Warning>> {
                 Ok(Vec::new())
             }
         }
@@ -158,11 +164,21 @@ use without_remarks;
 
 /// The outcome of comparing one resource.
 pub(crate) struct Remarks {
-    pub(crate) warnings: Phrases,
+    pub(crate) warnings: Vec<Warning>,
     pub(crate) notes: Phrases,
 }
 
 impl Comparison<'_> {
+    /// Classifies texts about a weaker protection or wider access. They are harm unless the request names the change.
+    pub(crate) fn weakens(&self, texts: impl IntoIterator<Item = String>) -> Vec<Warning> {
+        let classify = if self.is_named {
+            Warning::Hint
+        } else {
+            Warning::Harm
+        };
+        texts.into_iter().map(classify).collect()
+    }
+
     /// Returns the warnings and notes for one resource. If the resource already had a fault before the change, that
     /// fault is reported as a note instead of a warning. The change does not make the fault worse, and a warning would
     /// stop every later change under `--strict`.
@@ -191,7 +207,7 @@ impl Comparison<'_> {
             before,
             after,
         })?;
-        warnings.extend(new);
+        warnings.extend(hints(new));
         Ok(Remarks { warnings, notes })
     }
 
@@ -202,12 +218,12 @@ impl Comparison<'_> {
         change: &ChangeResources,
         planner: &mut Planner,
     ) -> Result<()> {
-        planner.warn(permissions::shared_prefixes(self.states[1], change)?);
+        planner.hint(permissions::shared_prefixes(self.states[1], change)?);
         if let Some(authority) = self.authority {
-            reach::note_access(self.states, authority, change, planner)?;
+            reach::note_access(self, authority, change, planner)?;
         }
-        planner.warn(permissions::unknown_subjects(self, change)?);
-        planner.warn(protection::exempt_members(self.states, change)?);
+        planner.hint(permissions::unknown_subjects(self, change)?);
+        planner.harm(protection::exempt_members(self.states, change)?);
         planner.warn(logins::compare(self, change)?);
         Ok(())
     }

@@ -11,6 +11,7 @@ use metadata::view::MetadataView;
 use proto::resource as pb;
 
 use super::{Changed, Compared, Comparison, Entry, Phrases, patterns};
+use crate::plan::{Warning, harms, hints};
 use crate::snapshot::TrustedKeys;
 use crate::{Result, teams, tokens, typos};
 
@@ -35,7 +36,7 @@ impl Compared for Grants {
         Ok(Vec::from_iter(fault.or(unpushable.transpose()?.flatten())))
     }
 
-    fn losses(changed: &Changed<'_, pb::Grant>) -> Result<Phrases> {
+    fn losses(changed: &Changed<'_, pb::Grant>) -> Result<Vec<Warning>> {
         let Some(grant) = changed.removed() else {
             return Ok(Vec::new());
         };
@@ -45,19 +46,22 @@ impl Compared for Grants {
         // already had the higher role before the change. Otherwise the change is a promotion, which removes the lower
         // role on purpose.
         let is_in_vain = outranked(before, grant)?.and(outranked(after, grant)?);
-        Ok(made.into_iter().chain(is_in_vain).collect())
+        Ok(hints(made.into_iter().chain(is_in_vain)))
     }
 }
 
 impl Compared for Memberships {
-    fn faults(entry: &Entry<'_, pb::Membership>) -> Result<Phrases> {
-        let team = tokens::team_of(entry.view, &entry.body.member)?;
-        Ok(Vec::from_iter((!team.is_empty()).then(|| {
-            format!("gives the group's grants to the owners of {team}, because they can create tokens for this robot")
-        })))
+    fn faults(_: &Entry<'_, pb::Membership>) -> Result<Phrases> {
+        Ok(Vec::new())
     }
 
-    fn losses(changed: &Changed<'_, pb::Membership>) -> Result<Phrases> {
+    fn losses(changed: &Changed<'_, pb::Membership>) -> Result<Vec<Warning>> {
+        if let Some(added) = changed.after {
+            let team = tokens::team_of(changed.comparison.states[1], &added.member)?;
+            return Ok(harms((!team.is_empty()).then(|| {
+                format!("gives the group's grants to the owners of {team}, because they can create tokens for this robot")
+            })));
+        }
         let Some((membership, Ok(group))) =
             changed.before.map(|one| (one, Name::group(&one.group)))
         else {
@@ -65,9 +69,7 @@ impl Compared for Memberships {
         };
         let grants = Grants::of(changed.comparison.states[0], &Subject::Group(group))?;
         let was_owner = grants.iter().any(|grant| is_ownership(&grant.body));
-        Ok(Vec::from_iter(
-            was_owner.then(|| left_behind(&membership.member)),
-        ))
+        Ok(hints(was_owner.then(|| left_behind(&membership.member))))
     }
 }
 
@@ -79,13 +81,21 @@ impl Compared for TrustedKeys {
         )
     }
 
-    fn losses(changed: &Changed<'_, pb::TrustedKey>) -> Result<Phrases> {
-        let is_other = changed
-            .replaced()
-            .is_some_and(|(old, new)| old.public_key != new.public_key);
-        Ok(Vec::from_iter(is_other.then(|| {
+    fn losses(changed: &Changed<'_, pb::TrustedKey>) -> Result<Vec<Warning>> {
+        let Some((old, new)) = changed.replaced() else {
+            return Ok(Vec::new());
+        };
+        let mut warnings = hints((old.public_key != new.public_key).then(|| {
             "is replaced by another key, so snapshots that the old key signed can no longer be imported".to_owned()
-        })))
+        }));
+        let is_new = |pattern: &&String| {
+            let mut earlier = old.repositories.iter();
+            !old.repositories.is_empty() && !earlier.any(|one| oci::glob_matches(one, pattern))
+        };
+        let added = new.repositories.iter().find(is_new);
+        warnings
+            .extend(changed.weakens(added.map(|pattern| format!("may now write to {pattern}"))));
+        Ok(warnings)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ::policy::block::Blocks;
-use ::policy::retention::{Retentions, UNTAGGED};
+use ::policy::retention::{Retentions, UNTAGGED, in_use_ms};
 use ::policy::scan::{self, Scans};
 use ::policy::signature::Signatures;
 use access::Subject;
@@ -20,6 +20,7 @@ use proto::resource::{
 use super::permissions::has_foreign_groups;
 use super::{Changed, Compared, Entry, Field, Phrases, first_added, loses, patterns};
 use crate::Result;
+use crate::plan::{Warning, harms, hints};
 use crate::teams::overlapping;
 
 /// Returns a warning if a rule uses the pattern `all`. The UI of version 0.2.0 suggested it, but it only matches the
@@ -35,7 +36,7 @@ fn all_warning(name: &str) -> Option<String> {
         .then(|| format!("covers only the {what} named all; * matches every {what}"))
 }
 
-/// Returns a warning if an owner's tag rule overlaps an administrator's retention rule, which takes precedence.
+/// Returns a warning if an owner's retention rule overlaps an administrator's, which takes precedence.
 pub(crate) fn overruled(
     view: &dyn MetadataView,
     name: &str,
@@ -75,23 +76,21 @@ fn exempts_no_more(old: &[String], new: &[String]) -> bool {
 
 impl Compared for Immutables {
     fn faults(entry: &Entry<'_, ImmutableRule>) -> Result<Phrases> {
-        let overruled = overruled(entry.view, entry.name, entry.body.by_owner)?;
-        Ok(Vec::from_iter(all_warning(entry.name).or(overruled)))
+        Ok(Vec::from_iter(all_warning(entry.name)))
     }
 
-    fn losses(changed: &Changed<'_, ImmutableRule>) -> Result<Phrases> {
-        let Some(removed) = changed.removed() else {
+    fn losses(changed: &Changed<'_, ImmutableRule>) -> Result<Vec<Warning>> {
+        if changed.removed().is_none() {
             return Ok(Vec::new());
-        };
+        }
         let (repositories, tags) = policy::patterns(changed.name);
         let after = changed.comparison.states[1];
         let wider = policy::find_overlapping::<Immutables>(after, repositories, |other| {
             let (other_repositories, other_tags) = policy::patterns(&other.name);
             oci::glob_matches(other_repositories, repositories)
                 && oci::glob_matches(other_tags, tags)
-                && (removed.by_owner || !other.body.by_owner)
         })?;
-        Ok(Vec::from_iter(
+        Ok(changed.weakens(
             wider
                 .is_none()
                 .then(|| "no longer protects its tags".to_owned()),
@@ -105,11 +104,11 @@ impl Compared for Quotas {
         Ok(Vec::new())
     }
 
-    fn losses(changed: &Changed<'_, Quota>) -> Result<Phrases> {
+    fn losses(changed: &Changed<'_, Quota>) -> Result<Vec<Warning>> {
         if is_superseded::<Quotas>(changed, |old, new| new.limit_bytes <= old.limit_bytes)? {
             return Ok(Vec::new());
         }
-        Ok(Vec::from_iter(
+        Ok(changed.weakens(
             changed
                 .removed()
                 .map(|_| "no longer limits its repositories".to_owned()),
@@ -122,10 +121,12 @@ impl Compared for Blocks {
         patterns::faults(entry.view, [policy::patterns(entry.name).0])
     }
 
-    fn losses(changed: &Changed<'_, Block>) -> Result<Phrases> {
-        Ok(Vec::from_iter(changed.removed().map(|_| {
-            "no longer refuses pulls of its digest".to_owned()
-        })))
+    fn losses(changed: &Changed<'_, Block>) -> Result<Vec<Warning>> {
+        Ok(changed.weakens(
+            changed
+                .removed()
+                .map(|_| "no longer refuses pulls of its digest".to_owned()),
+        ))
     }
 }
 
@@ -152,9 +153,7 @@ impl Compared for Retentions {
             )]);
         }
         if !rule.by_owner
-            && let Some(owners) =
-                overlapping::<Immutables>(view, name, true)?
-                    .or(overlapping::<Retentions>(view, name, true)?)
+            && let Some(owners) = overlapping::<Retentions>(view, name, true)?
         {
             return Ok(vec![format!(
                 "overrides rules set by team owners, such as the rule {owners}, and may delete images that \
@@ -168,9 +167,10 @@ impl Compared for Retentions {
         )?)))
     }
 
-    fn losses(changed: &Changed<'_, RetentionRule>) -> Result<Phrases> {
-        if let Some((before, after)) = changed.replaced() {
-            return Ok(Vec::from_iter(keeps_less(before, after)));
+    fn losses(changed: &Changed<'_, RetentionRule>) -> Result<Vec<Warning>> {
+        if let Some(after) = changed.after {
+            let less = changed.before.and_then(|before| keeps_less(before, after));
+            return Ok(changed.weakens(less));
         }
         let Some(removed) = changed.removed() else {
             return Ok(Vec::new());
@@ -183,7 +183,7 @@ impl Compared for Retentions {
                 && (tags == UNTAGGED) == (other_tags == UNTAGGED)
                 && (other.body.by_owner || !removed.by_owner)
         })?;
-        Ok(Vec::from_iter(other.map(|_| {
+        Ok(harms(other.map(|_| {
             "no longer keeps what another rule may delete".to_owned()
         })))
     }
@@ -198,7 +198,8 @@ fn keeps_less(before: &RetentionRule, after: &RetentionRule) -> Option<String> {
         ),
         (
             "pulled_within",
-            after.pulled_within_ms < before.pulled_within_ms,
+            after.pulled_within_ms < before.pulled_within_ms
+                || in_use_ms(after) < in_use_ms(before),
         ),
         (
             "keep_tags",
@@ -293,7 +294,7 @@ impl Compared for Scans {
         Ok(phrases)
     }
 
-    fn losses(changed: &Changed<'_, ScanRule>) -> Result<Phrases> {
+    fn losses(changed: &Changed<'_, ScanRule>) -> Result<Vec<Warning>> {
         let now_ms = changed.comparison.now_ms;
         if is_superseded::<Scans>(changed, |old, new| scans_as_strictly(old, new, now_ms))? {
             return Ok(Vec::new());
@@ -310,12 +311,14 @@ impl Compared for Scans {
         let Some((before, after)) = changed.replaced() else {
             let is_unscanned = changed.removed().is_some() && phrases.is_empty();
             phrases.extend(is_unscanned.then(|| "no longer scans its repositories".to_owned()));
-            return Ok(phrases);
+            return Ok(changed.weakens(phrases));
         };
-        if (1..after.interval_ms).contains(&before.interval_ms) {
+        if let Some(interval_ms) =
+            scan::rescan_ms(before).filter(|_| scans_less_often(before, after))
+        {
             phrases.push(format!(
                 "now rescans less often than every {}",
-                show_duration(before.interval_ms)
+                show_duration(interval_ms)
             ));
         }
         if was.is_some() && is.is_some() {
@@ -329,11 +332,17 @@ impl Compared for Scans {
         };
         let is_omitted =
             after.allowed.is_empty() && !changed.comparison.intent.cleared.contains(&allow);
+        let mut warnings = changed.weakens(phrases);
         if is_omitted && before.allowed.iter().any(|one| one.until_unix_ms > now_ms) {
-            phrases.extend(loses(&["allow"]));
+            warnings.extend(hints(loses(&["allow"])));
         }
-        Ok(phrases)
+        Ok(warnings)
     }
+}
+
+fn scans_less_often(old: &ScanRule, new: &ScanRule) -> bool {
+    let [old, new] = [old, new].map(|rule| scan::rescan_ms(rule).unwrap_or(u64::MAX));
+    new > old
 }
 
 /// Returns true if `new` scans at least as often as `old`, and refuses every pull that `old` refuses.
@@ -343,8 +352,7 @@ fn scans_as_strictly(old: &ScanRule, new: &ScanRule, now_ms: u64) -> bool {
             && allows_more(old, new, now_ms).is_empty()
             && exempts_no_more(&old.exempt, &new.exempt)
     });
-    let scans_as_often = old.interval_ms == 0 || (1..=old.interval_ms).contains(&new.interval_ms);
-    blocks_as_much && scans_as_often && (old.by_owner || !new.by_owner)
+    blocks_as_much && !scans_less_often(old, new) && (old.by_owner || !new.by_owner)
 }
 
 /// Returns a warning phrase for each vulnerability that a blocking scan rule allows after the change, but did not allow
@@ -377,7 +385,7 @@ impl Compared for Signatures {
         }
     }
 
-    fn losses(changed: &Changed<'_, SignatureRule>) -> Result<Phrases> {
+    fn losses(changed: &Changed<'_, SignatureRule>) -> Result<Vec<Warning>> {
         let is_as_strict = |old: &SignatureRule, new: &SignatureRule| {
             new.is_required
                 && first_added(&keys(old), &keys(new)).is_none()
@@ -389,7 +397,7 @@ impl Compared for Signatures {
         }
         let [before, after] =
             [changed.before, changed.after].map(|rule| rule.filter(|rule| rule.is_required));
-        Ok(match (before, after) {
+        Ok(changed.weakens(match (before, after) {
             (None, _) => Vec::new(),
             (Some(_), None) => {
                 vec!["no longer requires a signature, so unsigned images can be pulled".to_owned()]
@@ -404,7 +412,7 @@ impl Compared for Signatures {
                     .chain(exempts_more(&before.exempt, &after.exempt))
                     .collect()
             }
-        })
+        }))
     }
 }
 

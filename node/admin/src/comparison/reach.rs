@@ -9,6 +9,7 @@ use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, Kind as _};
 use metadata::view::MetadataView;
 
+use super::Comparison;
 use crate::plan::Planner;
 use crate::teams::Authority;
 use crate::{AdminError, Result};
@@ -40,11 +41,12 @@ impl Gains {
 /// Adds warnings if the change gives anonymous clients write access, or lets a team's owners use a robot's tokens to
 /// reach repositories outside the team.
 pub(super) fn note_access(
-    [view, after]: [&dyn MetadataView; 2],
+    comparison: &Comparison<'_>,
     authority: &Authority,
     change: &ChangeResources,
     planner: &mut Planner,
 ) -> Result<()> {
+    let [view, after] = comparison.states;
     let mut gains = Gains::default();
     let mut ownerships = BTreeMap::new();
     for put in &change.puts {
@@ -58,21 +60,21 @@ pub(super) fn note_access(
                 Subject::parse(&grant.body.subject)?,
                 Rule::of(&grant.body).ok(),
             );
-            planner.warn(rule.as_ref().and_then(anonymous_write));
+            planner.warn(comparison.weakens(rule.as_ref().and_then(anonymous_write)));
             if subject == Subject::Authenticated && grant.body.role == AUDITOR {
                 let name = &put.name;
-                planner.warn([format!(
+                planner.warn(comparison.weakens([format!(
                     "the grant {name} lets every account read the audit log and all settings"
-                )]);
+                )]));
             }
             if let Some(rule) = rule
                 .as_ref()
                 .filter(|rule| subject == Subject::Authenticated && rule.role >= Role::Owner)
             {
                 let (name, role) = (&put.name, rule.role);
-                planner.warn([format!(
+                planner.warn(comparison.weakens([format!(
                     "the grant {name} gives every account the role {role}"
-                )]);
+                )]));
             }
             gains.add(&subject, rule.as_ref());
         } else if put.kind == Memberships::NAME
@@ -190,7 +192,7 @@ fn note_robots(
     let mut by_team = BTreeMap::<String, Vec<(&String, Rule)>>::new();
     for robot in &gains.robots {
         if is_team_auditor(after, robot)? && !is_team_auditor(view, robot)? {
-            planner.warn([format!(
+            planner.harm([format!(
                 "robot:{robot} becomes an {AUDITOR}, so the owners of its team can create tokens that read the audit log and all settings"
             )]);
         }
@@ -211,7 +213,7 @@ fn note_robots(
                     .push((robot, rule));
             } else if authority.owns(team.as_str()) {
                 let grant = shown(authority, &rule);
-                planner.warn([format!(
+                planner.harm([format!(
                     "{grant} reaches beyond the team of robot:{robot}, whose owners make its tokens"
                 )]);
             }
@@ -235,7 +237,7 @@ fn note_robots(
                 .find(|(_, rule)| !holds(rule))
             {
                 let grant = shown(authority, rule);
-                planner.warn([format!("{owner} can then make tokens of robot:{robot}, which has {grant} beyond its team")]);
+                planner.harm([format!("{owner} can then make tokens of robot:{robot}, which has {grant} beyond its team")]);
             }
         }
     }

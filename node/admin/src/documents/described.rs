@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::fields::{Fields, Parsed};
 use crate::comparison::Compared;
+use crate::plan::Warning;
 use crate::teams::Delegated;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,6 +28,9 @@ pub(super) trait Described: Delegated + Compared {
     /// decides whether a warning is needed.
     const WARNS_OF: &[&str] = &[];
 
+    /// The fields that keep their stored values if a command omits them.
+    const OPTIONS: &[&str] = &[];
+
     fn read(_: &mut Fields) -> Parsed<(String, Self::Body)> {
         Err(Invalid(if Self::HANDLING == Handling::Remove {
             format!("a {} can only be listed and removed", Self::NAME)
@@ -39,6 +43,11 @@ pub(super) trait Described: Delegated + Compared {
         }))
     }
 
+    /// Returns the name of the resource that an entry describes. The entry may lack its [`Described::OPTIONS`].
+    fn name_of(fields: &mut Fields) -> Parsed<String> {
+        Self::read(fields).map(|(name, _)| name)
+    }
+
     fn write(name: &str, body: &Self::Body) -> Value;
 
     /// Normalizes a name to the form in which it is stored.
@@ -47,7 +56,7 @@ pub(super) trait Described: Delegated + Compared {
     }
 
     /// Returns a warning about a likely mistake that is only visible before parsing, such as a size without a unit.
-    fn doubt(_: &Fields) -> Option<String> {
+    fn doubt(_: &Fields) -> Option<Warning> {
         None
     }
 

@@ -12,10 +12,23 @@ use serde_json::Value;
 use super::{CODECS, Described, entry_of};
 use crate::Result;
 use crate::comparison::{self, Comparison};
-use crate::plan::Planner;
+use crate::plan::{Planner, Warning};
 
 const VALUE_MAX_CHARS: usize = 500;
 const PEM_START: &str = "-----BEGIN";
+/// The fields that a file can omit without weakening a rule or widening access.
+const HARMLESS_TO_OMIT: [&str; 10] = [
+    "force_overwrite",
+    "ignore_residency",
+    "prune",
+    "description",
+    "exempt",
+    "max_rate",
+    "max_size",
+    "max_idle",
+    "ttl",
+    "optional_images",
+];
 
 pub(super) type Compare = fn(&Comparison<'_>, &str, &mut Planner) -> Result<()>;
 
@@ -84,9 +97,10 @@ pub(super) fn one<K: Described>(
         return Ok(());
     }
     let remarks = comparison.entry::<K>(name, before.as_ref(), after.as_ref())?;
-    let lost = dropped::<K>(&old, &new).filter(|_| !comparison.intent.notes_dropped_fields);
+    let lost = dropped::<K>(&old, &new).filter(|_| !comparison.is_named);
     let about = |text: String| about::<K>(name, &text);
-    planner.warn(remarks.warnings.into_iter().chain(lost).map(about));
+    let warnings = remarks.warnings.into_iter().chain(lost);
+    planner.warn(warnings.map(|warning| warning.map(about)));
     planner.note(remarks.notes.into_iter().map(about));
     planner.bind(&[old.to_string().as_bytes(), new.to_string().as_bytes()]);
     let keys = BTreeSet::from_iter(
@@ -114,7 +128,7 @@ pub(super) fn one<K: Described>(
 }
 
 /// Returns a warning if the new entry omits fields that the old entry had.
-fn dropped<K: Described>(old: &Value, new: &Value) -> Option<String> {
+fn dropped<K: Described>(old: &Value, new: &Value) -> Option<Warning> {
     let new = new.as_object()?;
     let lost = old.as_object()?.keys().map(String::as_str);
     // `by_owner` is skipped because `crossing` already warns about it.
@@ -122,12 +136,21 @@ fn dropped<K: Described>(old: &Value, new: &Value) -> Option<String> {
         Vec::from_iter(lost.filter(|key| {
             !new.contains_key(*key) && !K::WARNS_OF.contains(key) && *key != "by_owner"
         }));
-    comparison::loses(&lost)
+    comparison::loses(&lost).map(|text| of_omitted(&lost, text))
+}
+
+/// Classifies a warning about the omitted fields `keys`.
+fn of_omitted(keys: &[&str], text: String) -> Warning {
+    if keys.iter().all(|key| HARMLESS_TO_OMIT.contains(key)) {
+        Warning::Hint(text)
+    } else {
+        Warning::Harm(text)
+    }
 }
 
 /// Returns a warning if fields are reset to their defaults because the new entry omits them. `given` lists the keys in
 /// the new entry.
-pub(super) fn reset(old: &Value, new: &Value, given: &[String]) -> Option<String> {
+pub(super) fn reset(old: &Value, new: &Value, given: &[String]) -> Option<Warning> {
     // These fields are derived from other fields or from the caller's identity, so omitting them resets nothing.
     const DERIVED: [&str; 3] = ["by_owner", "team", "namespace"];
     let is_given = |key: &str| {
@@ -145,10 +168,8 @@ pub(super) fn reset(old: &Value, new: &Value, given: &[String]) -> Option<String
         .filter(|key| *key != "required");
     let keys = Vec::from_iter(keys.filter(|key| !is_given(key) && !DERIVED.contains(key)));
     (!keys.is_empty()).then(|| {
-        format!(
-            "returns to the default of {}, because the new definition replaces all earlier settings",
-            keys.join(" and ")
-        )
+        let text = format!("returns to the default of {}, because the new definition replaces all earlier settings", keys.join(" and "));
+of_omitted(&keys, text)
     })
 }
 

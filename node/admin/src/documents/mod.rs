@@ -5,6 +5,7 @@ mod blocks;
 mod described;
 mod diff;
 pub(crate) mod fields;
+mod kept;
 mod others;
 pub(crate) mod parse;
 mod policies;
@@ -35,7 +36,7 @@ pub(crate) use self::diff::compare;
 use self::parse::{Entry, Lists};
 use self::prune::{has_prunable, prune};
 use crate::comparison::{self, Field};
-use crate::plan::state_after;
+use crate::plan::{Review, Warning, hints, state_after};
 use crate::snapshot::TrustedKeys;
 use crate::teams::Authority;
 use crate::{AdminError, Result};
@@ -49,7 +50,7 @@ pub(crate) struct Changes {
     pub(crate) command: ChangeResources,
     pub(crate) listed: Vec<AppliedResource>,
     /// Warnings about the document itself. Warnings about the resulting changes come from [`compare`].
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Warning>,
     pub(crate) notes: Vec<String>,
     /// The fields that the document explicitly sets to an empty list.
     pub(crate) cleared: BTreeSet<Field>,
@@ -71,10 +72,16 @@ struct Codec {
 struct Target<'a> {
     view: &'a dyn MetadataView,
     authority: &'a Authority,
+    review: &'a Review,
     prunes: bool,
 }
 
 impl Changes {
+    /// Adds each text as a [`Warning::Hint`].
+    pub(crate) fn hint(&mut self, texts: impl IntoIterator<Item = String>) {
+        self.warnings.extend(hints(texts));
+    }
+
     fn note<K: Kind>(&mut self, name: &str, action: &str) {
         self.listed.push(AppliedResource {
             kind: K::NAME.to_owned(),
@@ -217,8 +224,11 @@ fn plan<K: Described>(
     authority.check_entries::<K>(view, entries.len())?;
     check_count::<K>(entries.len())?;
     let (mut named, mut added) = (BTreeSet::new(), 0_usize);
-    for entry in entries {
+    for mut entry in entries {
         let (doubt, place) = (K::doubt(&entry.fields), entry.place.clone());
+        changes
+            .notes
+            .extend(kept::complete::<K>(target, &mut entry.fields)?);
         let empty = entry.fields.empty_values();
         let given = Vec::from_iter(entry.fields.0.keys().cloned());
         let cleared = entry.fields.empty_lists();
@@ -229,18 +239,12 @@ fn plan<K: Described>(
             key,
         }));
         let about = |text: String| diff::about::<K>(&name, &text);
-        changes.warnings.extend(empty.into_iter().map(about));
+        changes.hint(empty.into_iter().map(about));
         if !named.insert(name.clone()) {
             return Err(Invalid(format!("{place}: the {} {name} is listed twice", K::NAME)).into());
         }
-        authority
-            .admit::<K>(view, &name, &mut body)
-            .map_err(|error| match error {
-                AdminError::Forbidden(reason) => {
-                    AdminError::Forbidden(format!("{place}: {reason}"))
-                }
-                error => error,
-            })?;
+        let admitted = authority.admit::<K>(view, &name, &mut body);
+        admitted.map_err(|error| refused_at(&place, error))?;
         let is_by_owner = K::is_by_owner(&body);
         let (stored, wanted) = (
             resource::get::<K>(view, &name)?,
@@ -261,8 +265,11 @@ fn plan<K: Described>(
             diff::crossing::<K>(stored_body, is_by_owner).filter(|_| authority.is_admin());
         let reset =
             stored_body.and_then(|body| diff::reset(&entry_of::<K>(&name, body), &wanted, &given));
-        let doubts = doubt.into_iter().chain(crossing).chain(reset);
-        changes.warnings.extend(doubts.map(about));
+        let reset = reset.filter(|_| !target.review.is_command());
+        let doubts = doubt.into_iter().chain(hints(crossing)).chain(reset);
+        changes
+            .warnings
+            .extend(doubts.map(|doubt| doubt.map(about)));
         added += usize::from(stored.is_none());
         changes.note::<K>(&name, if stored.is_some() { "update" } else { "create" });
         changes.command.puts.push(put);
@@ -341,7 +348,7 @@ pub(crate) fn get(
 
 pub(crate) fn changes(
     view: &dyn MetadataView,
-    authority: &Authority,
+    (authority, review): (&Authority, &Review),
     lists: Lists,
     prunes: bool,
 ) -> Result<Changes> {
@@ -358,6 +365,7 @@ pub(crate) fn changes(
             Target {
                 view,
                 authority,
+                review,
                 prunes,
             },
             entries,
@@ -379,7 +387,7 @@ pub fn read_offline(text: &str) -> Result<Vec<DescribedResource>> {
             &empty,
             &changes(
                 &empty,
-                &Authority::Admin,
+                (&Authority::Admin, &Review::default()),
                 parse::resources(&[("", text)])?,
                 false,
             )?
@@ -399,4 +407,12 @@ pub(crate) fn removal(
     name: &str,
 ) -> Result<DeleteResource> {
     (codec_of(kind)?.remove)(view, authority, name)
+}
+
+/// Adds an entry's place in its file to a refusal.
+fn refused_at(place: &str, error: AdminError) -> AdminError {
+    match error {
+        AdminError::Forbidden(reason) => AdminError::Forbidden(format!("{place}: {reason}")),
+        error => error,
+    }
 }

@@ -207,6 +207,8 @@ impl Described for Rules {
             prune: fields.flag("prune")?.unwrap_or(false),
             max_bytes_per_second: fields.rate("max_rate")?.unwrap_or(0),
             no_overwrite: !fields.flag("overwrite")?.unwrap_or(true),
+            overwrites: fields.flag("force_overwrite")?.unwrap_or(false),
+            ignores_residency: fields.flag("ignore_residency")?.unwrap_or(false),
         };
         Ok((Name::account(&fields.required("name")?)?.to_string(), rule))
     }
@@ -216,7 +218,8 @@ impl Described for Rules {
             "name": name, "repositories": rule.repositories, "tags": rule.tags, "strip_prefix": rule.strip_prefix, "prefix": rule.add_prefix,
             "every": (rule.interval_ms > 0).then(|| show_duration(rule.interval_ms)), "events": rule.on_events, "overwrite": !rule.no_overwrite,
             "platforms": (!rule.platforms.is_empty()).then_some(&rule.platforms),
-            "prune": rule.prune.then_some(true), "max_rate": (rule.max_bytes_per_second > 0).then(|| show_size(rule.max_bytes_per_second)),
+            "prune": rule.prune.then_some(true),
+            "force_overwrite": rule.overwrites.then_some(true), "ignore_residency": rule.ignores_residency.then_some(true), "max_rate": (rule.max_bytes_per_second > 0).then(|| show_size(rule.max_bytes_per_second)),
         });
         with_endpoint(
             entry,

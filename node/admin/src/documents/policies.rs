@@ -18,6 +18,10 @@ use serde_json::{Value, json};
 use super::Described;
 use super::fields::{Fields, Parsed, show_size, tag_pattern};
 use crate::comparison::overruled;
+use crate::plan::Warning;
+
+/// The value of `every` that turns rescans off.
+const NEVER: &str = "never";
 
 fn nonzero(ms: u64) -> Option<String> {
     (ms > 0).then(|| show_duration(ms))
@@ -31,10 +35,6 @@ impl Described for Immutables {
                 by_owner: fields.by_owner()?,
             },
         ))
-    }
-
-    fn status(view: &dyn MetadataView, rule: &Stored<ImmutableRule>) -> Result<String, ViewError> {
-        Ok(overruled(view, &rule.name, rule.body.by_owner)?.unwrap_or_default())
     }
 
     fn write(name: &str, _: &ImmutableRule) -> Value {
@@ -54,13 +54,15 @@ impl Described for Quotas {
         ))
     }
 
-    fn doubt(fields: &Fields) -> Option<String> {
+    fn doubt(fields: &Fields) -> Option<Warning> {
         let limit = fields.0.get("limit")?;
         let bytes = limit
             .as_f64()
             .or_else(|| limit.as_str()?.trim().parse().ok())?;
         (bytes > 0.0).then(|| {
-            format!("has no unit, so its limit is {bytes} bytes; write a size such as 500GiB")
+            Warning::Hint(format!(
+                "has no unit, so its limit is {bytes} bytes; write a size such as 500GiB"
+            ))
         })
     }
 
@@ -89,6 +91,7 @@ impl Described for Quotas {
 
 fn read_untagged(fields: &mut Fields, untagged_ms: u64) -> Parsed<(String, RetentionRule)> {
     let (repositories, by_owner) = (fields.repositories()?, fields.by_owner()?);
+    let pulled_within_ms = fields.period("pulled_within")?;
     if untagged_ms == 0 {
         return Err(Invalid(
             "untagged: expected a duration above 0, such as 7d".to_owned(),
@@ -104,6 +107,8 @@ fn read_untagged(fields: &mut Fields, untagged_ms: u64) -> Parsed<(String, Reten
         RetentionRule {
             untagged_ms,
             by_owner,
+            pulled_within_ms: pulled_within_ms.unwrap_or(0),
+            ignores_pulls: pulled_within_ms == Some(0),
             ..RetentionRule::default()
         },
     ))
@@ -113,12 +118,30 @@ fn keeps_nothing(rule: &RetentionRule) -> bool {
     *rule
         == RetentionRule {
             by_owner: rule.by_owner,
+            ignores_pulls: rule.ignores_pulls,
             ..RetentionRule::default()
         }
 }
 
 impl Described for Retentions {
     const WARNS_OF: &[&str] = &["keep_last", "pushed_within", "pulled_within", "keep_tags"];
+    const OPTIONS: &[&str] = Self::WARNS_OF;
+
+    fn name_of(fields: &mut Fields) -> Parsed<String> {
+        if fields.0.contains_key("untagged") {
+            return Ok(format!("{} {UNTAGGED}", fields.repositories()?));
+        }
+        fields.repositories_and_tags()
+    }
+
+    fn doubt(fields: &Fields) -> Option<Warning> {
+        ["pushed_within", "pulled_within", "untagged"].into_iter().find_map(|key| {
+            let count: u64 = fields.0.get(key)?.as_str()?.trim().strip_suffix('m')?.trim().parse().ok()?;
+            Some(Warning::Harm(format!(
+                "reads {count}m in {key} as minutes, and may delete nearly everything; write {count}months or {count}min"
+            )))
+        })
+    }
 
     fn read(fields: &mut Fields) -> Parsed<(String, RetentionRule)> {
         if let Some(untagged_ms) = fields.period("untagged")? {
@@ -128,12 +151,14 @@ impl Described for Retentions {
             fields.repositories_and_tags()?,
             fields.parsed("keep_last", "a number", |text| text.parse().ok())?,
         );
+        let pulled_within_ms = fields.period("pulled_within")?;
         let rule = RetentionRule {
             keep_last: keep_last.unwrap_or(0),
             untagged_ms: 0,
             by_owner: fields.by_owner()?,
             pushed_within_ms: fields.period("pushed_within")?.unwrap_or(0),
-            pulled_within_ms: fields.period("pulled_within")?.unwrap_or(0),
+            pulled_within_ms: pulled_within_ms.unwrap_or(0),
+            ignores_pulls: pulled_within_ms == Some(0),
             keep_tags: fields
                 .list("keep_tags")?
                 .into_iter()
@@ -161,7 +186,7 @@ impl Described for Retentions {
             "untagged": nonzero(rule.untagged_ms),
             "keep_last": (rule.keep_last > 0 || keeps_nothing(rule)).then_some(rule.keep_last),
             "pushed_within": nonzero(rule.pushed_within_ms),
-            "pulled_within": nonzero(rule.pulled_within_ms),
+            "pulled_within": nonzero(rule.pulled_within_ms).or(rule.ignores_pulls.then(|| show_duration(0))),
             "keep_tags": rule.keep_tags,
         })
     }
@@ -202,6 +227,7 @@ fn exempt(fields: &mut Fields) -> Parsed<Vec<String>> {
 
 impl Described for Scans {
     const WARNS_OF: &[&str] = &["block", "allow", "ignore_unfixed"];
+    const OPTIONS: &[&str] = &["every", "block", "allow", "ignore_unfixed", "exempt"];
 
     fn read(fields: &mut Fields) -> Parsed<(String, ScanRule)> {
         let name = fields.repositories()?;
@@ -210,7 +236,16 @@ impl Described for Scans {
             .iter()
             .map(|text| allowed(text))
             .collect();
+        let scans_once = fields
+            .0
+            .get("every")
+            .and_then(Value::as_str)
+            .is_some_and(|text| text.trim().eq_ignore_ascii_case(NEVER));
+        if scans_once {
+            fields.0.remove("every");
+        }
         let rule = ScanRule {
+            scans_once,
             interval_ms: fields.duration("every")?.unwrap_or(0),
             block: fields
                 .parsed(
@@ -239,11 +274,17 @@ impl Described for Scans {
             );
             format!("{}={until}", one.id).replace("T00:00:00Z", "")
         });
-        json!({ "repositories": name, "every": nonzero(rule.interval_ms), "block": rule.block.map(scan::severity_name), "allow": Vec::from_iter(allow), "ignore_unfixed": rule.ignores_unfixed.then_some(true), "exempt": rule.exempt })
+        json!({ "repositories": name, "every": nonzero(rule.interval_ms).or(rule.scans_once.then(|| NEVER.to_owned())), "block": rule.block.map(scan::severity_name), "allow": Vec::from_iter(allow), "ignore_unfixed": rule.ignores_unfixed.then_some(true), "exempt": rule.exempt })
     }
 }
 
 impl Described for Signatures {
+    const OPTIONS: &[&str] = &["keys", "required", "exempt"];
+
+    fn name_of(fields: &mut Fields) -> Parsed<String> {
+        fields.repositories()
+    }
+
     fn read(fields: &mut Fields) -> Parsed<(String, SignatureRule)> {
         let name = fields.repositories()?;
         Ok((

@@ -22,6 +22,7 @@ pub(super) fn prune<K: Described>(
         view,
         authority,
         prunes,
+        ..
     } = target;
     let (mut pruned, mut spared, mut staying) = (0, 0, Vec::new());
     let others = resource::select::<K, _>(view, None, usize::MAX, |stored| {
@@ -45,7 +46,7 @@ pub(super) fn prune<K: Described>(
             _ => {}
         }
     }
-    changes.warnings.extend(staying.iter().map(|name| {
+    changes.hint(staying.iter().map(|name| {
         format!(
             "the {0} {name} is not in the file, and stays; `clusterctl {0} remove` removes it",
             K::NAME

@@ -35,6 +35,8 @@ impl Described for EdgePolicies {
 impl Delegated for Routes {}
 
 impl Described for Routes {
+    const OPTIONS: &[&str] = &["clients_trust_ca"];
+
     fn read(fields: &mut Fields) -> Parsed<(String, Route)> {
         let name = routes::network_name(&fields.required("network")?)?;
         Ok((
@@ -57,6 +59,7 @@ impl Described for Routes {
 
 impl Described for ImageSets {
     const WARNS_OF: &[&str] = &["regions"];
+    const OPTIONS: &[&str] = &["platforms", "regions"];
 
     fn read(fields: &mut Fields) -> Parsed<(String, ImageSet)> {
         let name = Name::account(&fields.required("name")?)?.to_string();

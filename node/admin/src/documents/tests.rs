@@ -13,10 +13,16 @@ fn owner(patterns: &[&str]) -> Authority {
 
 fn apply(state: &Images, who: &Authority, text: &str, prunes: bool) -> Result<Vec<String>> {
     let (view, mut planner) = (state.log.snapshot(), crate::plan::Planner::default());
-    let planned = changes(&view, who, parse::resources(&[("", text)])?, prunes)?;
+    let planned = changes(
+        &view,
+        (who, &Review::default()),
+        parse::resources(&[("", text)])?,
+        prunes,
+    )?;
     let comparison = comparison::Comparison {
         states: [&view, &state_after(&view, &planned.command)],
         authority: Some(who),
+        is_named: false,
         intent: &comparison::Intent::default(),
         // With another login source, the users of these tests need no local accounts.
         logins: &access::AccessOptions {
@@ -25,9 +31,10 @@ fn apply(state: &Images, who: &Authority, text: &str, prunes: bool) -> Result<Ve
         },
         now_ms: 0,
     };
+    planner.warn(planned.warnings);
     compare(&comparison, &planned.command, &mut planner)?;
     state.apply(Command::ChangeResources(planned.command));
-    Ok([planned.notes, planned.warnings, planner.finish().warnings].concat())
+    Ok([planned.notes, planner.finish().warnings].concat())
 }
 
 fn names(state: &Images, who: &Authority, kind: &str) -> Vec<String> {
@@ -262,8 +269,15 @@ fn a_quota_without_a_unit_draws_a_warning() {
 
 fn warnings_of(state: &Images, text: &str) -> Vec<String> {
     let lists = parse::resources(&[("", text)]).unwrap();
-    let planned = changes(&state.log.snapshot(), &Authority::Admin, lists, false);
-    planned.unwrap().warnings
+    let planned = changes(
+        &state.log.snapshot(),
+        (&Authority::Admin, &Review::default()),
+        lists,
+        false,
+    );
+    let mut planner = crate::plan::Planner::default();
+    planner.warn(planned.unwrap().warnings);
+    planner.finish().warnings
 }
 
 #[test]
@@ -309,7 +323,7 @@ proptest::proptest! {
     fn nothing_that_an_owner_writes_reaches_further(owned in "[a/*]{1,3}", wanted in "[a/*]{1,4}", filler in "[az/]{0,3}") {
         for (kind, rest) in [("immutable", ""), ("scan", ""), ("retention", ", keep_last=1"), ("grant", ", subject='user:b', role='owner'")] {
             let text = format!("{kind} = [{{repositories='{wanted}'{rest}}}]");
-            let is_accepted = changes(&MemoryView::new(), &owner(&[&owned]), parse::resources(&[("", &text)]).unwrap(), false).is_ok();
+            let is_accepted = changes(&MemoryView::new(), (&owner(&[&owned]), &Review::default()), parse::resources(&[("", &text)]).unwrap(), false).is_ok();
             assert!(!is_accepted || oci::glob_matches(&owned, &wanted.replace('*', &filler)));
             assert!(is_accepted || !oci::glob_matches(&owned, &wanted.replace('*', "z")));
         }

@@ -106,7 +106,7 @@ impl Question {
         }
         let stopped = Deleter::ALL
             .into_iter()
-            .filter(|deleter| reason.stops(*deleter));
+            .filter(|deleter| reason.holds_against(*deleter));
         Ok(KeepReason {
             kind: kind.to_owned(),
             name,

@@ -55,7 +55,7 @@ impl Governance {
     }
 
     /// Returns one page of the images affected by the given vulnerability ID, package or source package. Only includes images that
-    /// the principal may pull.
+    /// the principal may pull, except for an auditor.
     #[crate::boxed]
     pub async fn find_vulnerability(
         &self,
@@ -73,12 +73,16 @@ impl Governance {
         );
         blocking(move || {
             admin.look(|view| {
-                let is_visible =
-                    |name: &RepositoryName| principal.require(name, Role::Pull).is_ok();
+                let is_visible = |name: &RepositoryName| principal.sees_findings(name);
                 let mut page =
                     policy::scan::affected_at(view, &id, &after, admin.now_ms(), is_visible)?;
                 if page.next.is_empty() {
                     page.notes = unsearched::notes(view, &id, is_visible)?;
+                    page.notes.extend(
+                        principal
+                            .narrowed_search()
+                            .filter(|_| !principal.is_auditor()),
+                    );
                 }
                 Ok(page)
             })

@@ -33,10 +33,7 @@ impl Admin {
             ..stop_check_of_loss(&loss)
         });
         blocking(move || {
-            let jobs = admin.work.jobs().list().into_iter();
-            findings.jobs = jobs
-                .map(|job| job_status(admin.log.node_id(), job))
-                .collect();
+            note_jobs(&mut findings, admin.log.node_id(), admin.work.jobs().list());
             admin.look(|view| note_restore(view, &mut findings))?;
             note_loss(&mut findings, &loss);
             findings
@@ -47,14 +44,7 @@ impl Admin {
                     .cluster_warnings
                     .push(format!("garbage collection is paused: {reason}"));
             }
-            findings
-                .cluster_warnings
-                .extend(admin.look(crate::retention_pause::is_paused)?.then(|| {
-                    "retention is paused because the cluster was restored. Run `clusterctl \
-                     retention run --dry-run` to see what would be deleted, and then `clusterctl \
-                     retention resume`"
-                        .to_owned()
-                }));
+            admin.look(|view| note_pauses(view, &mut findings))?;
             findings.cluster_warnings.extend(
                 admin.look(|view| Ok(policy::scan::stale_database(view, admin.now_ms())?))?,
             );
@@ -65,11 +55,15 @@ impl Admin {
                 .cluster_warnings
                 .extend(admin.look(|view| Ok(super::tokens::warnings(view, admin.now_ms())?))?);
             admin.look(|view| crate::imagesets::note_findings(view, &mut findings))?;
+
             findings.cluster_warnings.extend(admin.hold_warning()?);
             backups::note_overdue(&mut findings, &admin.look(backups::status)?, admin.now_ms());
             findings
                 .cluster_warnings
                 .extend(admin.look(|view| Ok(mirror::sync::conflict_warnings(view)?))?);
+            findings
+                .cluster_problems
+                .extend(admin.look(|view| Ok(mirror::sync::residency_problems(view)?))?);
             for source in admin.look(skipped::list)? {
                 note_skipped(&mut findings, &source);
             }
@@ -99,9 +93,33 @@ impl Admin {
     }
 }
 
+/// Adds a warning for the automatic work that a restore has paused.
+fn note_pauses(view: &dyn MetadataView, findings: &mut Findings) -> Result<()> {
+    let retention = crate::retention_pause::is_paused(view)?.then(|| {
+        "retention is paused because the cluster was restored. Run `clusterctl retention run --dry-run` to see what \
+         would be deleted, and then `clusterctl retention resume`"
+            .to_owned()
+    });
+    findings.cluster_warnings.extend(retention);
+    findings
+        .cluster_warnings
+        .extend(crate::resume::paused_webhooks(view)?);
+    Ok(())
+}
+
+fn note_jobs(findings: &mut Findings, node: NodeId, jobs: Vec<runtime::JobStatus>) {
+    for job in jobs {
+        findings.warnings.extend(job.hung_for.map(|wait| {
+            format!("job {} has made no progress for {} minutes; check the node's log and disks, and then restart the node", job.name, wait.as_secs() / 60)
+        }));
+        findings.jobs.push(job_status(node, job));
+    }
+}
+
 fn job_status(node: NodeId, job: runtime::JobStatus) -> JobStatus {
     let state = match (job.failures, job.last_success_ms) {
         _ if job.is_failing => "failing",
+        _ if job.hung_for.is_some() => "stalled",
         (0, None) => "waiting",
         (0, Some(_)) => "ok",
         _ => "retrying",

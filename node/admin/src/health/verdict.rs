@@ -260,6 +260,10 @@ fn differing_trust(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
         ))
     });
     let mut lines = differing("tls.hosts", hosts.collect());
+    lines.extend(all.iter().all(|status| status.authorities.len() > 1).then(|| {
+        "the nodes trust more than one cluster secret, so a rotation is unfinished and the old secret still works; run \
+         `clusterctl certs rotate` again, with the same secret file".to_owned()
+    }));
     let others = all
         .iter()
         .filter(|status| status.authorities != own.authorities);

@@ -6,6 +6,7 @@ use metadata::profile::BlobDuty;
 use metadata::query;
 use metadata::resource::{self, Stored};
 use metadata::view::MetadataView;
+use mirror::block::Blocked;
 use mirror::cache::{Cache, Reach};
 use oci::Platforms;
 use proto::admin::{Findings, ImageSetStatus, ListImageSetsRequest, SetEdgeStatus, SetImageStatus};
@@ -18,7 +19,7 @@ use crate::{Governance, Principal, Result, blocking};
 
 fn image(
     view: &dyn MetadataView,
-    cache: &Cache,
+    (cache, blocks): (&Cache, &Blocked),
     set: &Stored<ImageSet>,
     image: &str,
     platforms: &Platforms,
@@ -26,7 +27,7 @@ fn image(
     let member = resource::get::<Members>(view, &imageset::member_name(&set.name, image))?
         .map(|stored| stored.body)
         .unwrap_or_default();
-    let (state, detail) = match imageset::standing(view, &member, platforms)? {
+    let (state, detail) = match blocks.standing(view, &member, platforms)? {
         Standing::Ready => match (
             cache.reach(view, image, &member)?,
             imageset::moved_to(view, &member)?,
@@ -147,11 +148,12 @@ fn status(
     let mut status = summary(view, &governance.registry, set)?;
     if with_images {
         let platforms = Platforms::parse(&set.body.platforms).unwrap_or_default();
+        let blocks = Blocked::load(view)?;
         let images = set
             .body
             .images
             .iter()
-            .map(|name| image(view, &governance.cache, set, name, &platforms));
+            .map(|name| image(view, (&governance.cache, &blocks), set, name, &platforms));
         status.images = images.collect::<Result<_>>()?;
         let has_failed =
             |image: &&SetImageStatus| matches!(&*image.state, "missing" | "stale" | "shadowed");

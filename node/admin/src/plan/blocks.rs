@@ -100,7 +100,7 @@ pub(super) fn note_blocks(
             _ => {}
         }
     }
-    planner.warn(example.map(|example| {
+    planner.hint(example.map(|example| {
         let tags = counted(others, "tag");
         format!(
             "this also refuses pulls of {tags} of other images, such as {example}, because of a shared platform manifest"

@@ -9,6 +9,7 @@ mod pulls;
 mod quotas;
 mod review;
 mod rules;
+mod warning;
 
 use std::collections::BTreeSet;
 
@@ -25,6 +26,7 @@ pub(crate) use self::pulls::{Pulls, scan_database_warning};
 pub(crate) use self::quotas::note_filled_quotas;
 pub use self::review::{Held, Review, ReviewOptions, Reviewed};
 pub(crate) use self::rules::{concerns_images, each_tag, hint, note_rules};
+pub(crate) use self::warning::{Warning, harms, hints};
 use crate::Principal;
 
 const EFFECTS_MAX: usize = 100;
@@ -166,26 +168,41 @@ impl Planner {
 
     /// Adds warnings to the plan. The text of each warning is hashed into the plan's ID. If you reword a warning, nodes
     /// of different versions will therefore reject each other's plan IDs.
-    pub(crate) fn warn(&mut self, warnings: impl IntoIterator<Item = String>) {
+    pub(crate) fn warn(&mut self, warnings: impl IntoIterator<Item = Warning>) {
         for warning in warnings {
-            if self.warned.contains(&warning) {
+            let (Warning::Harm(text) | Warning::Hint(text)) = &warning;
+            if self.warned.contains(text) {
                 continue;
             }
-            self.bind(&[warning.as_bytes()]);
-            if self.warned.len() < WARNINGS_MAX {
-                self.plan.warnings.push(warning.clone());
-                self.warned.insert(warning);
+            self.bind(&[text.as_bytes()]);
+            // Hints must not use up the room for harms, because only a listed harm stops the change.
+            let is_harm =
+                matches!(warning, Warning::Harm(_)) && self.plan.harms.len() < WARNINGS_MAX;
+            self.plan.harms.extend(is_harm.then(|| text.clone()));
+            if is_harm || self.warned.len() < WARNINGS_MAX {
+                self.plan.warnings.push(text.clone());
+                self.warned.insert(text.clone());
             } else {
                 self.unlisted_warnings += 1;
             }
         }
     }
 
-    /// Adds a warning without hashing it into the plan's ID. Use this method if the warning may appear in a dry run but
+    /// Adds each text as a [`Warning::Harm`].
+    pub(crate) fn harm(&mut self, texts: impl IntoIterator<Item = String>) {
+        self.warn(harms(texts));
+    }
+
+    /// Adds each text as a [`Warning::Hint`].
+    pub(crate) fn hint(&mut self, texts: impl IntoIterator<Item = String>) {
+        self.warn(hints(texts));
+    }
+
+    /// Adds a hint without hashing it into the plan's ID. Use this method if the hint may appear in a dry run but
     /// not in the real change, so that both plans get the same ID.
-    pub(crate) fn warn_outside_id(&mut self, warning: Option<String>) {
+    pub(crate) fn hint_outside_id(&mut self, text: Option<String>) {
         let hasher = self.hasher.clone();
-        self.warn(warning);
+        self.hint(text);
         self.hasher = hasher;
     }
 

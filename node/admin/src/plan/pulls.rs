@@ -13,7 +13,7 @@ use oci::{Digest, Reference, RepositoryName, Tag};
 use policy::{Forecast, Policies, Rules};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Action, Planner, counted, image, image_set};
+use super::{Action, Planner, Warning, counted, image, image_set};
 use crate::{AdminError, Principal, Result};
 
 /// The maximum number of pulls that one plan checks. This many take about 30 MiB of memory.
@@ -47,6 +47,8 @@ pub(crate) struct Pulls {
     /// True if `changes` is a prediction of the next retention run. Refused pulls then cause warnings, but are not
     /// listed as effects of the plan.
     pub(super) is_forecast: bool,
+    /// True if the predicted deletions do not depend on the change, so that only a stricter rule refuses the pulls.
+    pub(super) happens_anyway: bool,
     /// The source repositories of the blobs that a release copies.
     pub(crate) lenders: BTreeSet<RepositoryName>,
 }
@@ -115,7 +117,7 @@ impl Pulls {
                 let set = shown
                     .entry(set.clone())
                     .or_insert_with(|| image_set(view, caller, set));
-                planner.warn([format!("{set} names {}", image(name, reference))]);
+                planner.harm([format!("{set} names {}", image(name, reference))]);
             }
         })
     }
@@ -280,7 +282,7 @@ impl Pulls {
             .then(|| Box::new(policies.assuming(self.changes, self.lenders)));
         let states = [policies, assumed.as_deref().unwrap_or(policies)];
         if let Some(assumed) = &assumed {
-            planner.warn(
+            planner.harm(
                 assumed
                     .loses_scan_database(policies)
                     .map(|(name, reference)| scan_database_warning(name, reference)),
@@ -325,10 +327,16 @@ impl Pulls {
             }
             tokio::task::coop::consume_budget().await;
         }
-        warn_of_refused(refused, self.is_forecast, unchecked, planner);
+        // A stricter rule names the pulls that it refuses. A change to tags or manifests does not.
+        let classify = if assumed.is_some() && !self.happens_anyway {
+            Warning::Harm
+        } else {
+            Warning::Hint
+        };
+        warn_of_refused(refused, (self.is_forecast, classify), unchecked, planner);
         // Keep this warning out of the plan's ID. A real release scans its images first, so it does not get the warning
         // even if its dry run did.
-        planner.warn_outside_id(stale_warning(passed, states[1], deadline).await);
+        planner.hint_outside_id(stale_warning(passed, states[1], deadline).await);
         if is_late {
             // After a timeout, leave the results out of the plan's ID. The number of finished checks varies between
             // runs, so the ID would never match when the user confirms it.
@@ -342,7 +350,7 @@ impl Pulls {
 /// example and the count of each kind.
 fn warn_of_refused(
     refused: BTreeMap<Refused, (String, u64)>,
-    is_forecast: bool,
+    (is_forecast, classify): (bool, fn(String) -> Warning),
     unchecked: u64,
     planner: &mut Planner,
 ) {
@@ -352,11 +360,14 @@ fn warn_of_refused(
         "this"
     };
     for (which, (first, count)) in refused {
-        planner.warn([format!("{cause} {}", which.warning(&first, count))]);
+        planner.warn([classify(format!(
+            "{cause} {}",
+            which.warning(&first, count)
+        ))]);
     }
     if unchecked > 0 {
         let tags = counted(unchecked, "tag");
-        planner.warn([format!(
+        planner.hint([format!(
             "the scan and signature rules were not checked for {tags}"
         )]);
     }

@@ -51,7 +51,7 @@ pub(super) fn note_quota(
         Some(false) => return Ok(()),
         None => "may be below what is stored, which is too much to count in a plan",
     };
-    planner.warn([format!("the quota rule {rule} {text}")]);
+    planner.hint([format!("the quota rule {rule} {text}")]);
     Ok(())
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn note_filled_quotas(
         if let Some(Rejection::QuotaExceeded { rule, .. }) = full_quota(after, name)?
             && full_quota(view, name)?.is_none()
         {
-            planner.warn([format!(
+            planner.hint([format!(
                 "the quota rule {rule} becomes full, so pushes of new layers are refused"
             )]);
         }

@@ -10,7 +10,7 @@ use runtime::DryRun;
 
 use crate::{AdminError, Result};
 
-/// The conditions under which a planned change may proceed. By default, every change proceeds.
+/// The conditions under which a planned change may proceed. By default, a change proceeds unless it causes harm.
 #[derive(Clone, Debug, Default)]
 pub struct ReviewOptions {
     /// If true, the plan is computed but the change is not made.
@@ -19,6 +19,11 @@ pub struct ReviewOptions {
     pub strict: bool,
     /// If not empty, the change is made only if its plan has this ID.
     pub plan_id: String,
+    /// If true, the change is made even if its plan has harms. A matching `plan_id` accepts them too.
+    pub yes: bool,
+    /// The options that the user gave to a command, or cleared. Empty if the request is no command, but a file, a form
+    /// or a REST call, which replace whole resources.
+    pub given_options: Vec<String>,
     /// If true, the change is held for a person to confirm. The exception is a change that only creates resources, and
     /// has no other effects or warnings.
     pub asks: bool,
@@ -41,13 +46,16 @@ pub enum Held {
     /// The plan has warnings, and [`ReviewOptions::strict`] is set.
     #[error("nothing was changed, because the plan has warnings")]
     Warnings,
+    /// The plan has harms, and the caller has not accepted them.
+    #[error("nothing was changed, because the change would cause the harm that its plan describes")]
+    Harm,
     /// The plan's ID differs from [`ReviewOptions::plan_id`].
     #[error("nothing was changed, because the plan is not the one that was confirmed")]
     Changed,
 }
 
 /// Holds one request's review options, and stores its plan once that is computed. The default value accepts every
-/// change and stores no plan.
+/// change and stores no plan, so it is only for changes that the node makes by itself.
 #[derive(Clone, Debug, Default)]
 pub struct Review {
     options: Arc<ReviewOptions>,
@@ -130,13 +138,38 @@ impl Review {
         Some(self.outcome.as_ref()?.lock())
     }
 
+    /// Returns true if the request comes from a command, which names everything that it changes.
+    pub(crate) fn is_command(&self) -> bool {
+        !self.options.given_options.is_empty()
+    }
+
+    /// Returns true if the user gave this option to a command, or cleared it.
+    pub(crate) fn is_given(&self, option: &str) -> bool {
+        self.options
+            .given_options
+            .iter()
+            .any(|given| given == option)
+    }
+
+    /// Returns true if a resource that the request replaces keeps this option.
+    pub(crate) fn keeps(&self, option: &str) -> bool {
+        self.is_command() && !self.is_given(option)
+    }
+
+    /// Copies the `old` value of an option to `new`, if the request keeps that option.
+    pub(crate) fn keep<T: Clone>(&self, option: &str, new: &mut T, old: &T) {
+        if self.keeps(option) {
+            new.clone_from(old);
+        }
+    }
+
     /// Returns true if the plan may be shown to the user before anything changes.
     pub(crate) fn is_preview(&self) -> bool {
         self.options.dry_run || self.options.asks
     }
 
-    /// Returns true if the options could stop the change. If not, the operation does not need to compute its plan in
-    /// advance.
+    /// Returns true if the options could stop a change that causes no harm. If not, an operation that cannot cause harm
+    /// does not need to compute its plan in advance.
     pub(crate) fn may_hold(&self) -> bool {
         let options = &*self.options;
         self.is_preview()
@@ -167,8 +200,11 @@ impl Review {
             None
         } else if options.dry_run {
             Some(Held::DryRun)
+        } else if options.asks && !only_adds {
+            Some(Held::Unconfirmed)
         } else {
-            (options.asks && !only_adds).then_some(Held::Unconfirmed)
+            let is_accepted = options.yes || !options.plan_id.is_empty() || self.outcome.is_none();
+            (!plan.harms.is_empty() && !is_accepted).then_some(Held::Harm)
         };
         if let Some(mut outcome) = self.outcome() {
             *outcome = Outcome {

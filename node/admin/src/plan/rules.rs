@@ -19,7 +19,7 @@ use oci::{Digest, RepositoryName, Tag, glob_matches};
 use super::expiry::Expiry;
 use super::quotas::note_quota;
 use super::{Action, Planner, Pulls, blocks, state_after};
-use crate::{Governance, Principal, Result};
+use crate::{Governance, Result};
 
 const KINDS: [&str; 6] = [
     ImageSets::NAME,
@@ -84,7 +84,7 @@ struct Touched {
 /// as a retention dry run.
 pub(crate) fn note_rules(
     view: &dyn MetadataView,
-    (governance, caller): (&Governance, &Principal),
+    governance: &Governance,
     change: &ChangeResources,
     (now_ms, is_preview): (u64, bool),
     planner: &mut Planner,
@@ -102,7 +102,7 @@ pub(crate) fn note_rules(
     drop(members);
     blocks::note_blocks([view, after], change, planner)?;
     let mut pulls = Pulls::default();
-    let mut expiry = Expiry::new([view, after], sets, now_ms);
+    let mut expiry = Expiry::new([view, after], now_ms);
     for (name, one) in &touched([view, after], change, is_preview, planner)? {
         if one.immutability {
             note_immutability([view, after], name, planner)?;
@@ -117,7 +117,7 @@ pub(crate) fn note_rules(
             pulls.add_repository(view, after, name)?;
         }
     }
-    Ok([pulls, expiry.finish(&governance.policies, caller, planner)?])
+    Ok([pulls, expiry.finish(&governance.policies, planner)?])
 }
 
 /// Returns the repositories that the changed rules and image sets affect. Also warns of each rule with a pattern that
@@ -225,7 +225,7 @@ fn note_unmatched(
         if known.contains(&phrase) || (is_expected_empty && position == 0) {
             planner.note([text]);
         } else {
-            planner.warn([text]);
+            planner.hint([text]);
         }
     }
     Ok(())

@@ -131,7 +131,7 @@ impl Governance {
                 if is_binding {
                     return Ok(Some(AdminError::Precondition(text)));
                 }
-                planner.warn_outside_id(Some(text));
+                planner.hint_outside_id(Some(text));
             }
         }
         Ok(None)

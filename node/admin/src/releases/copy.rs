@@ -29,6 +29,7 @@ impl Governance {
         let target = self.target_of(principal, request, &source, &mut notes)?;
         self.may_release_to(principal, &target.0)?;
         self.refuse_other_registry(&target.0)?;
+        Box::pin(self.cache.refresh_tag(&source.0, &source.1)).await?;
         Box::pin(self.cache.fetch_attachments(&source.0, &source.1)).await?;
         let one = Move {
             place: "cannot copy the image".to_owned(),

@@ -120,8 +120,8 @@ fn warnings(view: &dyn MetadataView, past: &Past) -> Result<Vec<String>> {
 /// Creates a planner with the rewind's warnings and restored manifests. The tag changes are added later.
 fn planner_of(past: &Past, warnings: &[String]) -> Planner {
     let mut planner = Planner::default();
-    planner.warn(warnings.iter().cloned());
-    planner.warn(past.skipped.first().map(|first| {
+    planner.hint(warnings.iter().cloned());
+    planner.hint(past.skipped.first().map(|first| {
         format!(
             "{} cannot go back, such as {}: {}",
             past.skipped.len(),

@@ -73,7 +73,7 @@ impl Governance {
             if lasting.len() == stored.body.tags.len() {
                 lasting.clear();
             }
-            draft.warnings.extend(
+            draft.hints.extend(
                 lasting
                     .iter()
                     .map(|tag| format!("the rollback keeps {tag}, because that tag is immutable")),

@@ -2,16 +2,19 @@
 
 use access::Name;
 use access::vault::Vault;
+use metadata::command::{ChangeResources, Command};
 use metadata::resource::{self, ABSENT};
 use metadata::view::MetadataView;
 use mirror::normalize_endpoint;
-use mirror::sync::{self, Progress, Rules};
+use mirror::sync::{self, Agreements, Progress, Rules};
 use proto::admin::{AddSyncRequest, SyncStatus};
 use proto::resource::{RemoteSecret, SyncProgress};
 
 use super::{Remotes, fresh_progress, put};
 use crate::change::Proposal;
 use crate::{AdminError, Change, Principal, Result};
+
+const DELETES_PER_ENTRY: usize = 1000;
 
 impl Remotes {
     /// Adds a sync rule. Unless it is manual, its first run starts at once.
@@ -22,13 +25,18 @@ impl Remotes {
             Name::account(&request.name)?,
             request.rule.unwrap_or_default(),
         );
-        let (name, endpoint) = (name.as_str(), rule.endpoint.get_or_insert_default());
-        normalize_endpoint(endpoint)?;
-        let login = RemoteSecret {
+        let name = name.as_str();
+        let mut login = RemoteSecret {
             password: request.password,
             proxy: request.proxy,
-            url: endpoint.url.clone(),
+            ..RemoteSecret::default()
         };
+        normalize_endpoint(rule.endpoint.get_or_insert_default())?;
+        if request.replace {
+            self.keep_sync_rule(name, &mut rule, &mut login).await?;
+        }
+        let endpoint = rule.endpoint.get_or_insert_default();
+        login.url.clone_from(&endpoint.url);
         let secret = self.secret(&sync::secret_name(name), endpoint, &login)?;
         if let Some(source) = rule
             .endpoint
@@ -55,13 +63,24 @@ impl Remotes {
             .change(principal, |view| {
                 resource::get::<Rules>(view, name)?
                     .ok_or_else(|| AdminError::NotFound(format!("the sync rule {name}")))?;
+                let mut commands = vec![
+                    resource::delete::<Progress>(name, None),
+                    Vault::delete_command(&sync::secret_name(name)),
+                ];
+                let agreements =
+                    resource::list::<Agreements>(view, &format!("{name} "), None, usize::MAX)?;
+                commands.extend(agreements.chunks(DELETES_PER_ENTRY).map(|batch| {
+                    let deletes = batch
+                        .iter()
+                        .map(|one| resource::delete_command::<Agreements>(&one.name, None));
+                    Command::ChangeResources(ChangeResources {
+                        puts: Vec::new(),
+                        deletes: deletes.collect(),
+                    })
+                }));
                 Ok(Proposal {
                     last: Some(resource::delete::<Rules>(name, None)),
-                    ..vec![
-                        resource::delete::<Progress>(name, None),
-                        Vault::delete_command(&sync::secret_name(name)),
-                    ]
-                    .into()
+                    ..commands.into()
                 })
             })
             .await

@@ -8,6 +8,7 @@ use metadata::placement::Topology;
 use metadata::query::{self, Attachments};
 use metadata::view::MetadataView;
 use oci::{Digest, Platforms, RepositoryName, Tag, glob_matches};
+use policy::block::Blocked;
 
 use super::removals;
 use super::select::{Selected, select, select_images};
@@ -20,6 +21,9 @@ const NAMES_SHOWN: usize = 50;
 /// The repositories and patterns to warn about after an export, grouped by cause.
 #[derive(Default)]
 pub(super) struct Notes {
+    blocked: Vec<String>,
+    /// The repositories of the images in `blocked`.
+    pub(super) incomplete: Vec<String>,
     added: Vec<String>,
     lacking_platforms: Vec<String>,
     unsent_removals: Vec<String>,
@@ -31,6 +35,10 @@ pub(super) struct Notes {
 impl Notes {
     pub(super) fn warnings(&self) -> Vec<String> {
         let topics = [
+            (
+                &self.blocked,
+                "these images are left out, because they are blocked",
+            ),
             (&self.unmatched, "no image is selected by these patterns"),
             (
                 &self.cached,
@@ -76,6 +84,7 @@ pub(super) struct Cut<'a> {
     platforms: &'a Platforms,
     reads_format_2: bool,
     notes: Notes,
+    blocks: Blocked,
     base: &'a State,
     /// The manifests that the destination reported as missing.
     missing: BTreeSet<Digest>,
@@ -125,6 +134,7 @@ impl<'a> Cut<'a> {
             platforms,
             reads_format_2,
             notes: Notes::default(),
+            blocks: Blocked::load(view)?,
             base,
             missing,
             next: State::default(),
@@ -186,6 +196,7 @@ impl<'a> Cut<'a> {
                 self.selection,
                 self.platforms,
                 &before.left_out,
+                &self.blocks,
             )?
         } else {
             Selected::default()
@@ -239,6 +250,10 @@ impl<'a> Cut<'a> {
     }
 
     fn note_selected(&mut self, name: &RepositoryName, selected: &Selected) -> Result<()> {
+        self.notes.blocked.extend_from_slice(&selected.blocked);
+        if !selected.blocked.is_empty() {
+            self.notes.incomplete.push(name.to_string());
+        }
         if selected.manifests.is_empty() {
             return Ok(());
         }

@@ -39,6 +39,8 @@ pub struct ExportOptions {
     pub missing: BTreeSet<Digest>,
     /// If true, also exports repositories that a placement rule restricts to certain regions.
     pub ignore_residency: bool,
+    /// True if the caller encrypts the archive.
+    pub is_encrypted: bool,
     /// If true, only computes the inventory. No manifests are sent and the export is not recorded.
     pub dry_run: bool,
     /// The platforms to export from each multi-platform index.
@@ -104,6 +106,7 @@ impl Snapshots {
             checkpoint.clone(),
         );
         let (platforms, has_notes) = (options.platforms.to_strings(), options.max_format > 0);
+        let is_encrypted = options.is_encrypted;
         let (now_ms, cache) = (self.admin.now_ms(), self.cache.clone());
         let (inventory, json, state, mut notes) = blocking(move || {
             let (inventory, state, notes) = read(&*view, |view| {
@@ -118,6 +121,7 @@ impl Snapshots {
             let record = SnapshotRecord {
                 state_bytes: Some(state.len() as u64),
                 ignored_residency,
+                is_encrypted,
                 platforms,
                 ..kinds::record_of(&inventory)
             };
@@ -237,6 +241,7 @@ fn compute(
     options: ExportOptions,
     created_unix_ms: u64,
 ) -> Result<(Inventory, State, ExportNotes)> {
+    require_encryption(view, &options)?;
     let base = options
         .base
         .as_deref()
@@ -245,21 +250,16 @@ fn compute(
     let mut inventory = Inventory {
         id: new_id(created_unix_ms),
         created_unix_ms,
-        source: Source {
-            cluster: query::cluster(view)?
-                .map(|cluster| cluster.cluster_id)
-                .unwrap_or_default(),
-            revision: view.applied().0,
-        },
+        source: source_of(view)?,
         base: options.base,
         resent: options.missing.iter().copied().collect(),
         selection: options.selection,
         ..Inventory::default()
     };
-    let (mut platforms, mut warnings) = (options.platforms.clone(), Vec::new());
+    let (mut platforms, mut notes) = (options.platforms.clone(), ExportNotes::default());
     if !inventory.selection.imageset.is_empty() {
         let set;
-        (set, warnings) = set_export::resolved(view, cache, &inventory.selection.imageset)?;
+        (set, notes) = set_export::resolved(view, cache, &inventory.selection.imageset)?;
         platforms = Platforms::parse(&set.platforms).unwrap_or_default();
         inventory.imageset = Some(set);
     }
@@ -274,7 +274,7 @@ fn compute(
             .filter(|blob| base.blobs.remove(blob)),
     );
     let reads_format_2 = is_newest || inventory.imageset.is_some();
-    let (state, notes) = Cut::run(view, &mut inventory, &base, &platforms, reads_format_2)?;
+    let (state, remarks) = Cut::run(view, &mut inventory, &base, &platforms, reads_format_2)?;
     if inventory.base.is_none() && inventory.repositories.is_empty() {
         return Err(AdminError::Precondition(
             "no image matches the selection".to_owned(),
@@ -283,12 +283,14 @@ fn compute(
     if !options.ignore_residency {
         cut::check_residency(view, &inventory)?;
     }
-    warnings.extend(notes.warnings());
-    warnings.extend(differs_from_base(view, &inventory, &options.platforms)?);
-    let mut notes = ExportNotes {
-        warnings,
-        ..ExportNotes::default()
-    };
+    let differs = differs_from_base(view, &inventory, &options.platforms)?;
+    notes
+        .warnings
+        .extend(remarks.warnings().into_iter().chain(differs));
+    // A delta lists its deletions, so there an absent image is not taken for a deleted one.
+    if inventory.base.is_none() {
+        notes.incomplete_repositories.extend(remarks.incomplete);
+    }
     if let Some(cache) = cache.filter(|_| inventory.imageset.is_none()) {
         for repository in &inventory.repositories {
             let registry = cache.registry_of(view, &repository.name)?;
@@ -299,6 +301,33 @@ fn compute(
         notes.layers = bases::find(view, &inventory, &base)?;
     }
     Ok((inventory, state, notes))
+}
+
+fn source_of(view: &dyn MetadataView) -> Result<Source> {
+    Ok(Source {
+        cluster: query::cluster(view)?
+            .map(|cluster| cluster.cluster_id)
+            .unwrap_or_default(),
+        revision: view.applied().0,
+    })
+}
+
+/// Fails if the export would be the unencrypted delta of an encrypted snapshot.
+fn require_encryption(view: &dyn MetadataView, options: &ExportOptions) -> Result<()> {
+    let base = options
+        .base
+        .as_deref()
+        .filter(|_| !options.is_encrypted && !options.dry_run);
+    let base = base
+        .map(|id| resource::get::<Exports>(view, id))
+        .transpose()?
+        .flatten();
+    base.filter(|base| base.body.is_encrypted).map_or(Ok(()), |base| {
+        Err(AdminError::Precondition(format!(
+            "the snapshot {} was encrypted, so its delta needs --recipient too; for an unencrypted archive, export a full snapshot",
+            base.name
+        )))
+    })
 }
 
 /// Returns a warning if the delta selects other repositories, tags or platforms than its base did.
@@ -314,11 +343,8 @@ fn differs_from_base(
         kinds::selection_of(&base.body) != inventory.selection
             || base.body.platforms != platforms.to_strings()
     });
-    Ok(differs.then(|| {
-        "--repos, --tags or --platform differ from those of the base snapshot; use \
-         --same-selection to export the same selection as the base"
-            .to_owned()
-    }))
+    Ok(differs
+        .then(|| "--repos, --tags or --platform differ from those of the base snapshot".to_owned()))
 }
 
 /// Generates a snapshot ID from the time and a random suffix, such as `20261225-140300-1a2b3c4d`.

@@ -52,6 +52,8 @@ pub struct ImportOptions {
     /// The source cluster's upstreams whose cached images are in the snapshot, as a map from the upstream's name to its
     /// registry host.
     pub upstreams: BTreeMap<String, String>,
+    /// The source's names of the repositories in which nothing is pruned. See [`Inventory::incomplete`].
+    pub incomplete: Vec<String>,
 }
 
 /// The manifests collected for the next log entry.
@@ -142,6 +144,16 @@ impl Snapshots {
                 .plan(&mut inventory, set)
             })
         });
+        inventory.incomplete = options.incomplete;
+        for repository in &mut inventory.repositories {
+            if inventory
+                .incomplete
+                .iter()
+                .any(|name| name == repository.name.as_str())
+            {
+                (repository.deleted, repository.removed) = (Vec::new(), None);
+            }
+        }
         Ok(Job {
             set: set.transpose()?,
             key,

@@ -5,6 +5,7 @@ mod bases;
 mod commit;
 mod content;
 mod cut;
+mod deletions;
 mod expiry;
 mod export;
 mod import;
@@ -39,6 +40,7 @@ pub use report::{ImportReport, ImportStatus};
 pub use tags::{OnConflict, TagChange};
 
 use self::kinds::{Exports, Imports};
+use crate::change::Proposal;
 use crate::{Admin, AdminError, Change, Principal, Result};
 
 const RECORDS_MAX: usize = mirror::selection::History::RECORDS_MAX;
@@ -85,13 +87,20 @@ impl Snapshots {
         &self,
         principal: &Principal,
         name: &str,
-        key: TrustedKey,
+        mut key: TrustedKey,
         replace: bool,
     ) -> Result<Change> {
         let name = Name::account(name)?;
         let planned = self.admin.change(principal, |view| {
             for stored in resource::list::<TrustedKeys>(view, "", None, usize::MAX)? {
                 let is_named = stored.name == name.as_str();
+                if is_named {
+                    self.admin.review.keep(
+                        "repos",
+                        &mut key.repositories,
+                        &stored.body.repositories,
+                    );
+                }
                 if is_named && stored.body == key {
                     return Ok(Vec::new().into());
                 }
@@ -103,7 +112,8 @@ impl Snapshots {
                     )));
                 }
             }
-            Ok(vec![resource::put::<TrustedKeys>(name.as_str(), key, None)?].into())
+            let put = resource::put::<TrustedKeys>(name.as_str(), key, None)?;
+            Ok(Proposal::from(vec![put]).replacing())
         });
         planned.await
     }

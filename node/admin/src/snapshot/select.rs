@@ -7,6 +7,7 @@ use metadata::query::{self, Attachments, Closure};
 use metadata::record::{ManifestRecord, ReferencesRecord};
 use metadata::view::MetadataView;
 use oci::{Digest, Platforms, RepositoryName, Tag};
+use policy::block::Blocked;
 
 use crate::Result;
 
@@ -20,6 +21,8 @@ pub(super) struct Selected {
     /// The number of selected child manifests that this cluster does not have.
     pub(super) absent: usize,
     pub(super) left_out: BTreeSet<Digest>,
+    /// The selected images that are left out, because a block refuses them.
+    pub(super) blocked: Vec<String>,
 }
 
 /// Returns the selected tags of a repository with their manifests, child manifests, referrers and cosign tags.
@@ -29,6 +32,7 @@ pub(super) fn select(
     selection: &Selection,
     platforms: &Platforms,
     left_out_before: &BTreeSet<Digest>,
+    blocks: &Blocked,
 ) -> Result<Selected> {
     let mut tags = query::tags_with_prefix(view, name, "")?;
     tags.retain(|(tag, _)| selection.has_tag(tag));
@@ -43,6 +47,16 @@ pub(super) fn select(
             Attachments::ALL,
         )
     };
+    let mut refused = BTreeSet::new();
+    for digest in &roots {
+        refused.extend(blocks.refusal(view, name, name, *digest)?.map(|_| *digest));
+    }
+    roots.retain(|digest| !refused.contains(digest));
+    let tagged = tags.extract_if(.., |(_, digest)| refused.contains(digest));
+    let mut blocked = Vec::from_iter(tagged.map(|(tag, _)| format!("{name}:{tag}")));
+    if blocked.is_empty() {
+        blocked.extend(refused.iter().map(|digest| format!("{name}@{digest}")));
+    }
     let mut closure = query::closure_for(
         view,
         name,
@@ -73,7 +87,10 @@ pub(super) fn select(
         roots.extend(tags.iter().map(|(_, digest)| digest));
         closure = query::closure_for(view, name, roots, Attachments::ALL, platforms, usize::MAX)?;
     }
-    Ok(Selected::of(tags, closure, others))
+    Ok(Selected {
+        blocked,
+        ..Selected::of(tags, closure, others)
+    })
 }
 
 /// Selects the images of an image set that are in this repository. Each tag is exported with the digest that the set

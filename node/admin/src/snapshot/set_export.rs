@@ -1,6 +1,6 @@
 //! Converts an image set to the form in which it is stored in a snapshot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use airgap::SetImage;
 use metadata::imageset::{self, ImageSets, Progress, Standing};
@@ -8,6 +8,8 @@ use metadata::resource::{self, Stored};
 use metadata::view::MetadataView;
 use mirror::cache::Cache;
 use oci::{ImageName, Platforms, Tag};
+use policy::block::Blocked;
+use proto::admin::ExportNotes;
 use proto::resource::SetMember;
 
 use crate::plan::some_images;
@@ -17,6 +19,7 @@ use crate::{AdminError, Result};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Remark {
     Missing,
+    Blocked,
     Skipped,
     Stale,
     Outside,
@@ -27,6 +30,8 @@ enum Remark {
 #[derive(Default)]
 struct Listing {
     images: Vec<SetImage>,
+    /// The repositories of the blocked images.
+    incomplete: BTreeSet<String>,
     remarks: BTreeMap<Remark, Vec<String>>,
 }
 
@@ -35,7 +40,7 @@ impl Listing {
         &mut self,
         view: &dyn MetadataView,
         cache: Option<&Cache>,
-        platforms: &Platforms,
+        (platforms, blocks): (&Platforms, &Blocked),
         Stored {
             name, body: member, ..
         }: Stored<SetMember>,
@@ -51,7 +56,14 @@ impl Listing {
         let Some((repository, digest)) = imageset::image_of(&member) else {
             return Ok(());
         };
-        if imageset::moved_to(view, &member)?.is_some() {
+        if blocks
+            .refusal(view, &repository, &repository, digest)?
+            .is_some()
+        {
+            remark(Remark::Blocked);
+            self.incomplete.insert(repository.to_string());
+            return Ok(());
+        } else if imageset::moved_to(view, &member)?.is_some() {
             remark(Remark::Moved);
         }
         // An image name without a host also counts as a Docker Hub name. If this cluster serves a different image under
@@ -84,7 +96,7 @@ pub(super) fn resolved(
     view: &dyn MetadataView,
     cache: Option<&Cache>,
     name: &str,
-) -> Result<(airgap::ImageSet, Vec<String>)> {
+) -> Result<(airgap::ImageSet, ExportNotes)> {
     let set = resource::get::<ImageSets>(view, name)?
         .ok_or_else(|| AdminError::NotFound(format!("the image set {name}")))?;
     let refused = |problem: String| {
@@ -98,10 +110,10 @@ pub(super) fn resolved(
         return Err(refused("is still being fetched".to_owned()));
     }
     let platforms = Platforms::parse(&set.body.platforms).unwrap_or_default();
-    let mut listing = Listing::default();
+    let (mut listing, blocks) = (Listing::default(), Blocked::load(view)?);
     for member in imageset::members(view, name)? {
         if !member.body.is_dropped {
-            listing.add(view, cache, &platforms, member)?;
+            listing.add(view, cache, (&platforms, &blocks), member)?;
         }
     }
     let mut warnings = Vec::new();
@@ -109,6 +121,9 @@ pub(super) fn resolved(
         let some = some_images(images).unwrap_or_default();
         warnings.push(match remark {
             Remark::Missing => return Err(refused(format!("lacks {some}"))),
+            Remark::Blocked => {
+                format!("the snapshot leaves out {some}, because blocked images are not exported")
+            }
             Remark::Skipped => {
                 format!("no registry has {some}, so the snapshot leaves out those optional images")
             }
@@ -136,5 +151,10 @@ pub(super) fn resolved(
         platforms: set.body.platforms,
         images: listing.images,
     };
-    Ok((set, warnings))
+    let notes = ExportNotes {
+        warnings,
+        incomplete_repositories: Vec::from_iter(listing.incomplete),
+        ..ExportNotes::default()
+    };
+    Ok((set, notes))
 }

@@ -231,6 +231,7 @@ impl Samples {
         };
         let signing = admin.add_webhook(&self.owner, &webhook).await.unwrap();
         let schedule = SetScheduleRequest {
+            keeps_variables: false,
             schedule: Some(BackupSchedule {
                 store: "/backups".to_owned(),
                 interval_ms: 1000,

@@ -42,8 +42,11 @@ impl Services {
     }
 
     async fn save(&self, text: &str) -> Plan {
-        self.apply(&Review::new(ReviewOptions::default()), text)
-            .await
+        let review = Review::new(ReviewOptions {
+            yes: true,
+            ..ReviewOptions::default()
+        });
+        self.apply(&review, text).await
     }
 
     fn tags(&self) -> Vec<String> {

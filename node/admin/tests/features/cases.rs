@@ -177,7 +177,7 @@ async fn a_delete_that_makes_another_image_unpullable_is_warned_of() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_set_that_does_not_keep_what_it_names_is_warned_of() {
+async fn a_set_needs_no_warning_about_retention_but_one_about_a_missing_image() {
     let rule = |actor, tags| {
         apply(
             actor,
@@ -188,14 +188,8 @@ async fn a_set_that_does_not_keep_what_it_names_is_warned_of() {
     let deployed = || set(Owner, &["shop/web:v1"]);
     let second = || Step::Push("shop/web", "live", 1);
     check(vec![
-        (
-            vec![rule(Admin, "*"), deployed()],
-            "yields to the administrator's retention rule shop/* *",
-        ),
-        (
-            vec![deployed(), rule(Admin, "*")],
-            "yields to the administrator's retention rule",
-        ),
+        (vec![rule(Admin, "*"), deployed()], ""),
+        (vec![deployed(), rule(Admin, "*")], ""),
         (vec![second(), rule(Admin, "live"), deployed()], ""),
         (vec![rule(Owner, "*"), deployed()], ""),
         (
@@ -214,7 +208,7 @@ async fn a_set_that_does_not_keep_what_it_names_is_warned_of() {
                 second(),
                 set(Owner, &["shop/web:v1", "shop/web:live"]),
             ],
-            "whose next run deletes",
+            "",
         ),
         (
             vec![
@@ -225,7 +219,7 @@ async fn a_set_that_does_not_keep_what_it_names_is_warned_of() {
                 ),
                 deployed(),
             ],
-            "rule * (untagged)",
+            "",
         ),
         (
             vec![set(Owner, &["shop/web:v1", "shop/wbe:v1"])],

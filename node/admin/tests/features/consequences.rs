@@ -94,12 +94,12 @@ async fn only_a_real_miss_or_loss_is_warned_of() {
         ),
         (
             vec![index(), of_platform("linux/s390x")],
-            "selects no platform",
+            "selects a platform that is missing",
         ),
         (vec![index(), of_platform("linux/amd64")], ""),
         (
             vec![Step::Push("shop/web", "v2", 5), of_platform("linux/s390x")],
-            "selects no platform",
+            "selects a platform that is missing",
         ),
         (
             vec![Step::Push("shop/web", "v2", 5), of_platform("linux/arm64")],

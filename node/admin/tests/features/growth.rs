@@ -138,7 +138,8 @@ async fn costs(size: usize) -> Vec<(&'static str, u64)> {
     world.governance.explain(OPERATOR, &platform).await.unwrap();
     count("explain");
     let run = world.governance.retain(OPERATOR, "", true).await.unwrap();
-    assert_eq!(run.deleted_tags, 2 * size as u64);
+    // The owner's set keeps one tag.
+    assert_eq!(run.deleted_tags, 2 * size as u64 - 1);
     count("a dry run of retention");
     costs
 }

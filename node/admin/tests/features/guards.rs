@@ -309,6 +309,8 @@ async fn a_pull_of_a_platform_counts_for_its_index() {
         upstream: None,
     };
     world.policies.admit(&platform).await.unwrap();
+    // The node writes a first pull to the log at once, which must not count as the next step's change.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     let Outcome::Changed(plan) = world.take(&Step::DeleteUntagged).await else {
         panic!("the delete was refused");
     };
@@ -404,7 +406,7 @@ async fn an_operator_is_warned_of_disabling_the_last_administrator() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_warns_of_an_owners_platform_that_is_deleted_with_its_index() {
+async fn a_run_keeps_a_platform_that_an_owners_set_names() {
     let steps = vec![
         Step::Push("shop/web", "v2", 4),
         set(Owner, &[&format!("shop/web@{}", IMAGES[2].digest)]),
@@ -415,5 +417,39 @@ async fn a_run_warns_of_an_owners_platform_that_is_deleted_with_its_index() {
         Step::Wait,
         Step::Retain(Admin),
     ];
-    check(vec![(steps, "that an owner keeps in an image set")]).await;
+    let (world, plan) = take(&steps).await;
+    assert_eq!(plan.warnings, [""; 0]);
+    let (view, name) = (
+        world.fixture.images.log.snapshot(),
+        crate::world::name("shop/web"),
+    );
+    assert!(
+        metadata::query::manifest(&view, &name, &IMAGES[2].digest)
+            .unwrap()
+            .is_some()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn requiring_signatures_is_no_harm_even_if_retention_will_delete_one() {
+    let rule =
+        json!({ "repositories": "shop/*", "keys": KEYS[0].public().to_pem(), "required": true });
+    let (_, plan) = take(&[
+        Step::Push("shop/web", "index", 4),
+        Step::Sign {
+            repository: "shop/web",
+            image: 4,
+            key: 0,
+            is_referrer: false,
+        },
+        Step::Push("shop/web", "platform", 2),
+        file("retention = [{repositories='shop/*', tags='index', keep_last=0}]"),
+        apply(Admin, "signature", &rule),
+    ])
+    .await;
+    assert!(
+        plan.warnings.concat().contains("deletes a signed index"),
+        "{plan:?}"
+    );
+    assert_eq!(plan.harms, [""; 0]);
 }

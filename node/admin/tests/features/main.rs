@@ -2,7 +2,7 @@
 //! sets, files, scans, releases, retention runs and garbage collections, and verifies each step with real requests.
 //! `FEATURE_SEEDS=1000..11000` runs other sequences.
 
-#![allow(clippy::unwrap_used, reason = "a test")]
+#![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test")]
 
 mod cases;
 mod consequences;
@@ -11,6 +11,7 @@ mod counting;
 mod explain;
 mod growth;
 mod guards;
+mod harm;
 mod mistakes;
 mod observe;
 mod oracles;

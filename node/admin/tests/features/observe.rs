@@ -96,6 +96,8 @@ impl World {
             upstream: None,
         };
         let request = ManifestRequest {
+            // An observation must not put the image in use.
+            is_sync: true,
             login: Some(&Reader(session)),
             user_agent: "docker/28",
             is_head: false,

@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use crate::observe::Observed;
 use crate::steps::{Actor, EXPIRED, Step};
-use crate::unattended;
 use crate::world::Outcome;
+use crate::{harm, unattended};
 
 pub(crate) struct Finding {
     pub(crate) oracle: &'static str,
@@ -36,7 +36,7 @@ pub(crate) fn judge(
     after: &Observed,
 ) -> Verdict {
     if matches!(step, Step::Retain(_) | Step::Collect) {
-        reasons_held(step, before, after)?;
+        reasons_held(before, after)?;
     }
     explanations_agree(step, outcome, before, after)?;
     let Outcome::Changed(plan) = outcome else {
@@ -48,6 +48,10 @@ pub(crate) fn judge(
         access_is_no_worse(before, after)?;
         unattended::nothing_is_worse(step, before, after)?;
     }
+    if plan.harms.is_empty() {
+        harm::nothing_unnamed_is_worse(step, before, after)?;
+    }
+    harm::safeguards_pass(step, plan, before)?;
     unattended::ordinary_changes_pass(step, plan, before, after)?;
     effects_match(step, plan, before, after)
 }
@@ -123,7 +127,7 @@ fn effects_match(step: &Step, plan: &Plan, before: &Observed, after: &Observed) 
     Ok(())
 }
 
-fn deployed(seen: &Observed) -> BTreeSet<&String> {
+pub(crate) fn deployed(seen: &Observed) -> BTreeSet<&String> {
     seen.sets.values().flatten().collect()
 }
 
@@ -229,26 +233,17 @@ fn access_is_no_worse(before: &Observed, after: &Observed) -> Verdict {
 }
 
 /// Stated without the product's table of reasons.
-fn reasons_held(step: &Step, before: &Observed, after: &Observed) -> Verdict {
+fn reasons_held(before: &Observed, after: &Observed) -> Verdict {
     let exists = |seen: &Observed, image: &str| {
         seen.tags.contains_key(image) || seen.manifests.contains(image)
     };
     let is_gone = |image: &&String| exists(before, image) && !exists(after, image);
-    let is_administrators = |kind: &str| {
-        let mut rules = before.resources.iter().filter(|(key, _)| key.0 == kind);
-        rules.any(|(_, rule)| rule.get("by_owner").is_none())
-    };
-    let owners_yield = matches!(step, Step::Retain(_)) && is_administrators("retention");
-    let binding = before
-        .sets
-        .iter()
-        .filter(|(set, _)| *set == "deployed" || !owners_yield);
+    let named = before.sets.values().flatten();
+    none("a deleter took what a set names", named.filter(is_gone))?;
     none(
-        "a deleter took what a set names",
-        binding.flat_map(|(_, named)| named).filter(is_gone),
+        "a deleter took an immutable tag",
+        before.immutable.iter().filter(is_gone),
     )?;
-    let immutable = before.immutable.iter().filter(|_| !owners_yield);
-    none("a deleter took an immutable tag", immutable.filter(is_gone))?;
     let needed = before
         .needed_by
         .iter()

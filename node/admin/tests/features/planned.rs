@@ -1,6 +1,6 @@
 //! Takes the steps that have a plan.
 
-use admin::{AdminError, Review, ReviewOptions, Reviewed as _};
+use admin::{AdminError, Held, Review, ReviewOptions, Reviewed as _};
 use metadata::imageset::ImageSets;
 use metadata::{query, resource};
 use proto::admin::{AddWebhookRequest, ApplyImageSetRequest, ApplyRequest, RewindRequest};
@@ -23,7 +23,8 @@ impl World {
         self.releases -= 1;
     }
 
-    /// A dry run, and then the change under the plan's ID. It is strict unless the plan has warned.
+    /// A dry run, and then the change under the plan's ID. It is strict unless the plan has warned. A harmful change
+    /// is first tried without the ID, and must be stopped.
     pub(crate) async fn take_planned(&mut self, step: &Step) -> Outcome {
         self.releases += usize::from(matches!(step, Step::Release(..)));
         let dry_run = Review::new(ReviewOptions {
@@ -39,6 +40,18 @@ impl World {
             assert!(!is_fault, "{step:?}: {refusal}");
             return Outcome::Refused;
         };
+        if !plan.harms.is_empty() {
+            let (unconfirmed, committed) = (
+                Review::new(ReviewOptions::default()),
+                self.fixture.log().committed(),
+            );
+            self.change(step, &unconfirmed).await.unwrap_err();
+            assert_eq!(unconfirmed.held(), Some(Held::Harm), "{step:?}");
+            assert!(
+                matches!(step, Step::Release(..)) || self.fixture.log().committed() == committed,
+                "{step:?}"
+            );
+        }
         let review = Review::new(ReviewOptions {
             strict: plan.warnings.is_empty(),
             plan_id: plan.id.clone(),

@@ -187,6 +187,16 @@ fn only_drops_expired_allowance(before: &Observed, after: &Observed) -> bool {
     tidied == after.resources && tidied != before.resources
 }
 
+/// Returns true if two repositories have different signatures of one image, so that a copy may have to leave one out.
+fn has_rival_signatures(seen: &Observed) -> bool {
+    let mut first = std::collections::BTreeMap::new();
+    let mut tags = seen
+        .tags
+        .iter()
+        .filter_map(|(image, digest)| Some((image.split_once(":sha256-")?.1, digest)));
+    tags.any(|(tag, digest)| *first.entry(tag).or_insert(digest) != digest)
+}
+
 /// Returns true if the observed outcome shows that the step is an ordinary change that needs no warning.
 fn is_ordinary(step: &Step, before: &Observed, after: &Observed) -> bool {
     let (was, is) = (&before.accounts, &after.accounts);
@@ -210,7 +220,10 @@ fn is_ordinary(step: &Step, before: &Observed, after: &Observed) -> bool {
             after.pulls.contains_key(image) && !has_rule("signature") && !may_expose
         }
         Step::Release(..) => {
-            no_tag_is_refused && before.with_room == after.with_room && !has_rule("scan")
+            no_tag_is_refused
+                && before.with_room == after.with_room
+                && !has_rule("scan")
+                && !has_rival_signatures(before)
         }
         _ => false,
     }

@@ -215,13 +215,16 @@ fn count(cache: &Cache, view: &dyn MetadataView, set: &Stored<ImageSet>) -> Resu
         Platforms::parse(&set.body.platforms).unwrap_or_default(),
         SetProgress::default(),
     );
-    let mut hasher = Hasher::new(Algorithm::Sha256);
+    let (mut hasher, blocks) = (
+        Hasher::new(Algorithm::Sha256),
+        crate::block::Blocked::load(view)?,
+    );
     hasher.update(format!("{:?}{:?}", set.body.platforms, set.body.regions).as_bytes());
     for member in imageset::members(view, &set.name)?
         .into_iter()
         .filter(|member| !member.body.is_dropped)
     {
-        let standing = imageset::standing(view, &member.body, &platforms)?;
+        let standing = blocks.standing(view, &member.body, &platforms)?;
         if !matches!(standing, Standing::Missing(_)) {
             let moved = imageset::moved_to(view, &member.body)?
                 .map(|digest| digest.to_string())

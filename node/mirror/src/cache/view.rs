@@ -89,6 +89,28 @@ impl Cache {
         Ok(Some(root))
     }
 
+    /// Points a cached tag to the image that a pull of it would get now. Does nothing for other tags and for digests.
+    pub async fn refresh_tag(
+        self: &Arc<Self>,
+        name: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<()> {
+        let target = self
+            .cached_target(name)?
+            .filter(|_| reference.tag().is_some());
+        let Some(target) = &target else {
+            return Ok(());
+        };
+        let document = self.view(target).manifest(name, reference).await?;
+        self.store_if_new(target, reference, &document).await?;
+        if self.local.resolve(&target.local, reference).await? != document.digest {
+            return Err(MirrorError::unavailable(format!(
+                "the cached tag {name}:{reference} changed while it was being refreshed; try again"
+            )));
+        }
+        Ok(())
+    }
+
     async fn store_if_new(
         self: &Arc<Self>,
         target: &Target,

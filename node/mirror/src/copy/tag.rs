@@ -32,13 +32,19 @@ impl Copier<'_> {
         self.untagged(pair, digest).await?;
         // Check the guard only after the image is copied, because the tag may have moved at the destination during a
         // long copy.
-        if let Some(guard) = &self.guard
-            && current != Some(digest)
-            && !guard.allows(pair, tag, digest).await?
+        let guard = self.guard.as_ref().filter(|_| !self.only_compares);
+        if let Some(guard) = guard.filter(|_| current != Some(digest))
+            && let Some(vetoed) = guard.veto(pair, tag, digest).await?
         {
-            return Ok(Copied::Vetoed);
+            return Ok(vetoed);
         }
-        self.set_tag(pair, tag, digest, current).await
+        let copied = self.set_tag(pair, tag, digest, current).await?;
+        if let Some(guard) = guard {
+            guard
+                .agreed(pair, tag, digest, copied == Copied::Moved)
+                .await?;
+        }
+        Ok(copied)
     }
 
     /// Returns the referrers that `tag` lists if it is an OCI referrers fallback tag. The content must be inspected,

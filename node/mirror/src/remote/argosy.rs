@@ -40,6 +40,11 @@ impl Remote {
         self.with_header(headers::STORED, headers::ONLY)
     }
 
+    /// Returns a client that tells another Argosy cluster that its requests come from a sync rule.
+    pub(crate) fn for_sync(self) -> Remote {
+        self.with_header(headers::PURPOSE, "sync")
+    }
+
     /// Returns a client that lets a remote cache fetch from its upstream. This undoes [`Remote::only_stored`].
     pub(crate) fn through_caches(mut self) -> Remote {
         self.headers.remove(headers::STORED);

@@ -30,16 +30,21 @@ pub(super) enum Followed {
 
 impl Worker {
     pub(super) async fn follow(&self, remote: &Remote, cursor: u64) -> Result<Followed> {
-        let is_wanted = |event: &Event| self.concerns(event, &ACTIONS);
+        let is_unblock = |event: &Event| event.action == "block.delete";
+        let is_wanted = |event: &Event| self.concerns(event, &ACTIONS) || is_unblock(event);
         let (chain, batch) = self.local.look(|view| {
             Ok((
                 event::chain(view)?,
                 event::after(view, cursor, BATCH_EVENTS, is_wanted)?,
             ))
         })?;
-        if cursor < chain.removed || cursor > chain.last || batch.omits_tags {
+        if cursor < chain.removed
+            || cursor > chain.last
+            || batch.omits_tags
+            || batch.events.iter().any(is_unblock)
+        {
             // Events can be missing because they expired, or after a restore or a large import. Request a full sync to
-            // cover them.
+            // cover them, and to send the images that a lifted block has held back.
             return self
                 .update(|progress| {
                     (progress.requested, progress.event_cursor) =
@@ -124,7 +129,7 @@ impl Worker {
                 deleted.err().map(|error| failure(name.as_str(), &error)),
             ));
         }
-        self.note_push(&name, event).await?;
+
         self.follow_push(copier, pair, event).await
     }
 

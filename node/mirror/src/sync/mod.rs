@@ -1,18 +1,22 @@
 //! Sync rules: the leader copies tags from or to another registry. Progress is replicated, so the next leader resumes.
 
+mod agreements;
+mod conflicts;
 mod events;
 mod follow;
+mod guard;
 mod moves;
+mod peer;
 mod prune;
 mod run;
 mod sharing;
-mod two_way;
+mod withheld;
 mod worker;
 
 use std::sync::Arc;
 
 use access::Name;
-use metadata::feature_level::GUARDS_LEVEL;
+use metadata::feature_level::{GUARDS_LEVEL, OPT_OUTS_LEVEL};
 use metadata::log::MetadataLog;
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, Invalid, Kind};
@@ -21,7 +25,10 @@ use proto::resource::{SyncProgress, SyncRule, SyncRun};
 use registry::Registry;
 use runtime::Shutdown;
 
-pub use self::two_way::{conflict_warnings, reply_to_peer};
+pub use self::agreements::Agreements;
+pub use self::conflicts::conflict_warnings;
+pub use self::peer::reply_to_peer;
+pub use self::withheld::{confined, residency_problems};
 pub use crate::age::SYNC_SUBJECT_PREFIX as SUBJECT_PREFIX;
 use crate::cache::Cache;
 use crate::local::Local;
@@ -44,7 +51,9 @@ impl Kind for Rules {
     const MAX_BYTES: usize = trust::pem::RESOURCE_MAX_BYTES;
 
     fn feature_level(rule: &SyncRule) -> u32 {
-        if follows_source(rule)
+        if rule.overwrites || rule.ignores_residency {
+            OPT_OUTS_LEVEL
+        } else if follows_source(rule)
             || rule.prune
             || rule.max_bytes_per_second > 0
             || !rule.platforms.is_empty()
@@ -92,6 +101,8 @@ impl Kind for Rules {
         } else if rule.prune && rule.is_push {
             "this sync rule pushes to another registry, and only a rule that pulls can prune"
                 .to_owned()
+        } else if rule.overwrites && rule.no_overwrite {
+            "a sync rule cannot have both force_overwrite = true and overwrite = false".to_owned()
         } else if (1..RATE_MIN).contains(&rule.max_bytes_per_second) {
             "the rate must be at least 10kB a second; write the rate with a unit, such as 5MB"
                 .to_owned()

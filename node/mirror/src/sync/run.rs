@@ -39,6 +39,15 @@ pub(super) fn fail(run: &mut SyncRun, what: &str, error: &MirrorError) {
     }
 }
 
+/// Reports a pattern of the rule that matches nothing. This fails `sync verify`, because users end a migration on its result.
+fn unmatched_pattern(copier: &Copier<'_>, run: &mut SyncRun, pattern: String, reason: &str) {
+    if copier.only_compares {
+        fail(run, &pattern, &MirrorError::Invalid(reason.to_owned()));
+    } else {
+        copier.warn(pattern, reason);
+    }
+}
+
 fn collect(copier: &Copier<'_>, run: &mut SyncRun) {
     run.copied_bytes += copier.take_bytes();
     run.warnings.extend(copier.warnings());
@@ -108,7 +117,9 @@ impl Worker {
                 .iter()
                 .filter(|pattern| !catalog.iter().any(|name| glob_matches(pattern, name)))
             {
-                copier.warn(
+                unmatched_pattern(
+                    copier,
+                    run,
                     pattern.clone(),
                     "it matches no repository in the source's catalog",
                 );
@@ -136,7 +147,9 @@ impl Worker {
             }
         }
         for pattern in unmatched {
-            copier.warn(
+            unmatched_pattern(
+                copier,
+                run,
                 format!("the tag {pattern}"),
                 "it is in none of the rule's repositories",
             );
@@ -248,8 +261,9 @@ impl Worker {
             };
             match copied {
                 Ok(Copied::Moved) => run.copied_tags += 1,
-                Ok(Copied::Unchanged | Copied::Vetoed) => run.unchanged_tags += 1,
-                Ok(Copied::Fallback | Copied::Uncached) => {}
+                Ok(Copied::Unchanged | Copied::Ahead) => run.unchanged_tags += 1,
+                Ok(Copied::Conflict) => run.conflicting_tags += 1,
+                Ok(Copied::Blocked | Copied::Fallback | Copied::Uncached) => {}
                 Err(error) => fail(run, &format!("{name}:{text}"), &error),
             }
             (run.tag_unix_ms, run.tag) = (unix_ms, text);

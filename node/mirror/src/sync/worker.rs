@@ -13,13 +13,16 @@ use proto::resource::{SyncProgress, SyncRule};
 use runtime::{Job, JobProgress, Pacer, Shutdown, Turns};
 
 use super::events::Followed;
-use super::two_way::TwoWayGuard;
+use super::guard::Guard;
+use super::withheld::confinement;
 use super::{Progress, Rules, SUBJECT_PREFIX, follows_source, secret_name};
+use crate::block::BlockCache;
 use crate::cache::Cache;
 use crate::copy::{Copied, Copier, Pair};
 use crate::local::Local;
 use crate::remote::Remote;
 use crate::{MirrorError, Result, rule_scope};
+use metadata::placement::Topology;
 
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_FIRST: Duration = Duration::from_millis(500);
@@ -44,7 +47,8 @@ pub(super) struct Worker {
     /// reset a tag to an older digest.
     repositories: Turns<RepositoryName>,
     pub(super) is_peer_identified: AtomicBool,
-    /// The time at which the conflicts of a two-way sync were last checked.
+    pub(super) blocks: BlockCache,
+    /// The time at which the conflicts were last checked.
     pub(super) rechecked_at: parking_lot::Mutex<Option<Instant>>,
 }
 
@@ -83,6 +87,7 @@ impl Worker {
             blobs: Turns::default(),
             repositories: Turns::default(),
             is_peer_identified: AtomicBool::new(false),
+            blocks: BlockCache::default(),
             rechecked_at: parking_lot::Mutex::default(),
         }
     }
@@ -229,7 +234,7 @@ impl Worker {
             .connector()
             .connect_stored(&endpoint, &secret_name(&self.name))?;
         remote.is_linearizable = follows_source(&self.rule) || self.rule.prune;
-        let remote = remote.in_background();
+        let remote = remote.in_background().for_sync();
         Ok(if self.rule.is_push {
             remote
         } else {
@@ -245,7 +250,7 @@ impl Worker {
             copier.named_source = Some(Box::new(remote.clone().through_caches()));
             copier
         };
-        copier.guard = Some(Box::new(TwoWayGuard {
+        copier.guard = Some(Box::new(Guard {
             worker: self,
             remote,
         }));
@@ -299,6 +304,10 @@ impl Worker {
         let to = RepositoryName::parse(&rule_scope::destination(&self.rule, from))?;
         if !self.rule.is_push {
             self.cache.require_pushable(&to)?;
+        } else if let Some(reason) =
+            confinement(&self.local.look(Topology::load)?, &self.rule, from)
+        {
+            return Err(MirrorError::Denied(reason));
         }
         if to != *from && self.wants(to.as_str()) && self.reads_own_cluster()? {
             return Err(MirrorError::Invalid(format!(
@@ -336,6 +345,11 @@ impl Worker {
     ) -> Result<Result<Copied>> {
         if self.rule.is_push && self.has_earlier_image(&pair.from, reference)? {
             return Ok(Ok(Copied::Uncached));
+        } else if self.rule.is_push
+            && let Some(reason) = self.block_of(&pair.from, reference)?
+        {
+            copier.warn(format!("{} {reference} is left out", pair.from), reason);
+            return Ok(Ok(Copied::Blocked));
         }
         let mut pair = pair.clone();
         pair.is_named = self.is_named(reference);

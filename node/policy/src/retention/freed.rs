@@ -2,12 +2,12 @@
 
 use std::collections::{HashMap, HashSet};
 
-use metadata::keep::{Deleter, Reasons};
+use metadata::keep::Reasons;
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName};
 
-use super::plan::Plan;
+use super::plan::{Plan, YIELDING};
 
 #[derive(Default)]
 pub(super) struct Freed {
@@ -34,11 +34,6 @@ pub(super) fn freed(
     if pending.is_empty() {
         return Ok(freed);
     }
-    // Follow the order of a real run, in which the deletions that override owners' protections come last. The order
-    // matters because a manifest is deleted along with its last reference.
-    let overriding =
-        HashSet::<Digest>::from_iter(pending.iter().filter(|root| root.1).map(|root| root.0));
-    pending.sort_by_key(|(_, overrides_owners)| !overrides_owners);
     let reasons = Reasons::of(view, name)?;
     let staying = plan.decisions.iter().filter(|one| !one.is_deleted);
     let tagged = HashSet::<Digest>::from_iter(staying.map(|one| one.digest));
@@ -50,18 +45,17 @@ pub(super) fn freed(
     let mut tried = HashSet::new();
     let mut gone = HashSet::new();
     let mut released = HashMap::<Digest, usize>::new();
-    while let Some((digest, overrides_owners)) = pending.pop() {
-        let overrides_owners = overrides_owners || overriding.contains(&digest);
+    while let Some(digest) = pending.pop() {
         let is_listed = match indexes_left.get(&digest) {
             Some(left) => *left > 0,
             None => !query::referencing(view, name, &digest, 1)?.is_empty(),
         };
-        let deleter = Deleter::retention(overrides_owners);
+
         if is_listed
             || tagged.contains(&digest)
             || gone.contains(&digest)
-            || (reasons.has_sets() && !tried.insert((digest, overrides_owners)))
-            || reasons.protecting_digest(digest, deleter)?.is_some()
+            || (reasons.has_sets() && !tried.insert(digest))
+            || reasons.protecting_digest(digest, YIELDING)?.is_some()
         {
             continue;
         }
@@ -80,7 +74,7 @@ pub(super) fn freed(
             };
             indexes_left.insert(listed, left.saturating_sub(1));
             freed.unlisted.push((digest, listed));
-            pending.push((listed, overrides_owners));
+            pending.push(listed);
         }
         for blob in HashSet::<Digest>::from_iter(references.blobs) {
             *released.entry(blob).or_default() += 1;

@@ -1,16 +1,18 @@
-//! Predicts how the retention rules will affect a single image, or the images in owners' image sets.
+//! Predicts how the retention rules will affect a single image or repository.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 
-use metadata::keep::{self, Deleter, Reason, Reasons};
+use metadata::keep::{Reason, Reasons};
 use metadata::resource::Stored;
 use metadata::view::{MetadataView, ViewError};
-use metadata::{imageset, policy, query};
+use metadata::{policy, query};
 use oci::{Digest, Reference, RepositoryName, Tag, glob_matches};
 use proto::resource::RetentionRule;
 
 use super::freed::freed;
-use super::plan::{Retentions, decide, decide_among, deleter_of, is_deciding, untagged_rule};
+use super::plan::{
+    Retentions, YIELDING, decide, decide_among, deleter_of, is_deciding, untagged_rule,
+};
 use super::{UNTAGGED_REASON, times_of};
 
 type Read<T> = Result<T, ViewError>;
@@ -57,14 +59,16 @@ pub fn outlook(
         });
     } else if let Some(rule) = untagged_rule(&plan.rules).filter(|_| is_untagged)
         && Reasons::of(view, name)?
-            .protecting_digest(digest, Deleter::retention(!rule.body.by_owner))?
+            .protecting_digest(digest, YIELDING)?
             .is_none()
     {
         let period = input::duration_in_words(rule.body.untagged_ms);
         let reason = Reason::Retention {
             rule: rule.name.clone(),
             by_owner: rule.body.by_owner,
-            condition: format!("the image had a tag or was pulled within the last {period}"),
+            condition: format!(
+                "the image is in use, or had a tag or was pulled within the last {period}"
+            ),
         };
         outlook.kept.push((None, reason));
     }
@@ -133,69 +137,6 @@ fn threat<'r>(
     let mut patterns = deciding.clone().flat_map(|rule| &rule.body.keep_tags);
     let is_safe = tag.attachment().is_some()
         || patterns.any(|pattern| glob_matches(pattern, tag.as_str()))
-        || reasons.protecting_tag(tag, deleter)?.is_some();
+        || reasons.protecting_tag(tag, YIELDING)?.is_some();
     Ok(deciding.next().filter(|_| !is_safe))
-}
-
-/// Returns a rule that may eventually delete the manifest. The rule could delete the manifest together with its last
-/// tag, or could delete it later as an untagged image.
-fn threat_to_manifest<'r>(
-    view: &dyn MetadataView,
-    name: &RepositoryName,
-    (rules, reasons): (&'r [Stored<RetentionRule>], &Reasons<'_>),
-    digest: Digest,
-) -> Read<Option<&'r Stored<RetentionRule>>> {
-    if query::manifest(view, name, &digest)?.is_none_or(|record| record.subject.is_some())
-        || reasons
-            .protecting_digest(digest, Deleter::AdminRetention)?
-            .is_some()
-    {
-        return Ok(None);
-    }
-    let untagged = untagged_rule(rules);
-    let mut worst = untagged;
-    let safe = keep::find_tag_above(view, name, digest, |tag| {
-        match threat(rules, reasons, &tag) {
-            Ok(Some(rule)) => {
-                worst = worst.filter(|worst| !worst.body.by_owner).or(Some(rule));
-                None
-            }
-            // Retention will not delete this tag. But unless the tag is immutable, a push may move it and leave the
-            // manifest untagged.
-            Ok(None) => {
-                let immutable = reasons.protecting_tag(&tag, Deleter::Person);
-                Some(immutable.map(|immutable| untagged.filter(|_| immutable.is_none())))
-            }
-            Err(error) => Some(Err(error)),
-        }
-    })?;
-    safe.unwrap_or(Ok(worst))
-}
-
-/// Finds the images that an administrator's retention rule may delete although an owner's image set lists them. Returns
-/// a map from (set, image) to the rule's name.
-pub fn overruled(
-    view: &dyn MetadataView,
-    name: &RepositoryName,
-) -> Read<BTreeMap<(String, String), String>> {
-    let mut found = BTreeMap::new();
-    let rules = policy::matching::<Retentions>(view, name)?;
-    if rules.iter().all(|rule| rule.body.by_owner) {
-        return Ok(found);
-    }
-    let reasons = Reasons::of(view, name)?;
-    for (reference, keep) in imageset::named(view, name)? {
-        let (image, rule) = match reference {
-            _ if !keep.by_owner => continue,
-            Reference::Tag(tag) => (format!("{name}:{tag}"), threat(&rules, &reasons, &tag)?),
-            Reference::Digest(digest) => (
-                format!("{name}@{digest}"),
-                threat_to_manifest(view, name, (&rules, &reasons), digest)?,
-            ),
-        };
-        if let Some(rule) = rule.filter(|rule| !rule.body.by_owner) {
-            found.insert((keep.set, image), rule.name.clone());
-        }
-    }
-    Ok(found)
 }

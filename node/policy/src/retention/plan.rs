@@ -1,17 +1,16 @@
 //! Decides which tags of a repository the retention rules delete. The decision depends only on the metadata and a given
 //! time.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use metadata::age::{Now, Stamp};
 use metadata::ids::{LogIndex, LogTime};
 use metadata::keep::{Deleter, Reason, Reasons};
-use metadata::policy;
 use metadata::query::{self, ManifestRecord};
 use metadata::resource::Stored;
 use metadata::view::{MetadataView, ViewError};
+use metadata::{policy, pulls};
 use oci::{Algorithm, Digest, Hasher, RepositoryName, Tag, glob_matches};
 use proto::resource::RetentionRule;
 
@@ -27,6 +26,9 @@ metadata::plain_kind! {
     /// Retention rules, named by their repository pattern and their tag pattern.
     pub Retentions(RetentionRule) = "retention",
     fn feature_level(rule: &RetentionRule) -> u32 {
+        if rule.ignores_pulls {
+            return metadata::feature_level::OPT_OUTS_LEVEL;
+        }
         metadata::feature_level::guards_if(rule.by_owner || rule.untagged_ms > 0)
     }
     fn spares_scan_database(rule: &RetentionRule) -> bool {
@@ -40,6 +42,19 @@ metadata::plain_kind! {
     }
 }
 
+/// Retention always acts as this deleter, so that it never deletes what an immutability rule or an image set protects,
+/// whoever made the rule.
+pub(super) const YIELDING: Deleter = Deleter::OwnerRetention;
+
+/// Returns the period within which a client's pull keeps an image from this rule.
+pub fn in_use_ms(rule: &RetentionRule) -> u64 {
+    if rule.pulled_within_ms == 0 && !rule.ignores_pulls {
+        pulls::IN_USE_MS
+    } else {
+        rule.pulled_within_ms
+    }
+}
+
 pub(super) struct Decision {
     pub(super) tag: Tag,
     pub(super) digest: Digest,
@@ -47,8 +62,6 @@ pub(super) struct Decision {
     pub(super) reason: String,
     /// The reason why the tag is kept. `None` if the tag is deleted, or is kept only because no rule covers it.
     pub(super) kept: Option<Box<Reason>>,
-    /// True if an administrator's rule covers the tag, and overrides an owner's immutability rule or image set.
-    pub(super) overrides_owners: bool,
 }
 
 #[derive(Default)]
@@ -58,11 +71,6 @@ pub(super) struct Plan {
     pub(super) decisions: Vec<Decision>,
     /// The untagged images to delete, each with the time at which it lost its last tag.
     pub(super) untagged: Vec<(Digest, LogTime)>,
-    /// True if an administrator's rule deletes the untagged images, in which case owners' image sets do not protect
-    /// them.
-    pub(super) untagged_overrides_owners: bool,
-    /// The number of deleted untagged images and platform manifests that are listed in an owner's image set.
-    pub(super) overruled_images: u64,
     /// An explanation for each image that would be deleted if an image set did not protect it.
     pub(super) kept_images: Vec<String>,
     pub(super) freed: Freed,
@@ -78,8 +86,8 @@ pub(super) struct Times {
 /// Returns the time since the last pull of a manifest or any of its children. Children count because a client may pull
 /// a platform manifest directly by digest.
 fn idle_ms(view: &dyn MetadataView, name: &RepositoryName, digest: Digest, now: Now) -> Read<u64> {
-    let pulls = crate::recorded_pulls(view, name, digest)?.into_iter();
-    let ages = pulls.map(|pull| now.age_ms(crate::pulls::stamp(pull)));
+    let pulls = pulls::recorded(view, name, digest)?.into_iter();
+    let ages = pulls.map(|pull| now.age_ms(pulls::stamp(pull)));
     Ok(ages.min().unwrap_or(u64::MAX))
 }
 
@@ -118,8 +126,14 @@ fn kept_by(
             rule.pulled_within_ms,
         )
     });
-    if kept.is_some() || rule.pulled_within_ms == 0 {
+    if kept.is_some() {
         return Ok(kept);
+    } else if rule.pulled_within_ms == 0 {
+        let is_in_use =
+            pulls::is_in_use(view, (name, tag.record.digest), in_use_ms(rule), times.now)?;
+        return Ok(is_in_use
+            .then(|| within("pulled", 0, in_use_ms(rule)))
+            .flatten());
     }
     Ok(within(
         "pulled or pushed",
@@ -136,15 +150,11 @@ fn kept_by(
 }
 
 impl Plan {
-    /// Returns the digests of the deleted tags and untagged images. The flag is true if the deletion overrides owners'
-    /// protections.
-    pub(super) fn roots(&self) -> Vec<(Digest, bool)> {
+    /// Returns the digests of the deleted tags and untagged images.
+    pub(super) fn roots(&self) -> Vec<Digest> {
         let expired = self.decisions.iter().filter(|one| one.is_deleted);
-        let untagged = self.untagged.iter();
-        expired
-            .map(|one| (one.digest, one.overrides_owners))
-            .chain(untagged.map(|(digest, _)| (*digest, self.untagged_overrides_owners)))
-            .collect()
+        let untagged = self.untagged.iter().map(|(digest, _)| *digest);
+        expired.map(|one| one.digest).chain(untagged).collect()
     }
 
     /// Returns a hash of the plan's deletions, or `None` if it deletes nothing.
@@ -167,29 +177,8 @@ impl Plan {
 pub(super) fn plan(view: &dyn MetadataView, name: &RepositoryName, times: Times) -> Read<Plan> {
     let mut plan = decide(view, name, times)?;
     plan.freed = freed(view, name, &plan)?;
-    plan.overruled_images += overruled_platforms(view, name, &plan)?;
-    Ok(plan)
-}
 
-/// Counts the platform manifests that an image set lists, but that are deleted along with their index.
-fn overruled_platforms(view: &dyn MetadataView, name: &RepositoryName, plan: &Plan) -> Read<u64> {
-    if plan.freed.manifests.is_empty() {
-        return Ok(0);
-    }
-    let named = metadata::imageset::named(view, name)?;
-    let mut listed =
-        HashSet::<&Digest>::from_iter(named.iter().filter_map(|(reference, _)| reference.digest()));
-    if !listed.is_empty() {
-        plan.roots()
-            .iter()
-            .for_each(|(root, _)| _ = listed.remove(root));
-    }
-    Ok(plan
-        .freed
-        .manifests
-        .iter()
-        .filter(|digest| listed.contains(digest))
-        .count() as u64)
+    Ok(plan)
 }
 
 pub(super) fn covers(rule: &Stored<RetentionRule>, tag: &Tag) -> bool {
@@ -221,29 +210,9 @@ struct Judge<'a> {
     reasons: &'a Reasons<'a>,
     times: Times,
     ranks: Vec<Ranking>,
-    /// For each manifest, caches an image set that protects it from owners' rules, and an image set that protects it
-    /// from administrators' rules. The lookup is slow if many indexes list the manifest, and many tags may point to the
-    /// same manifest.
-    sets: HashMap<Digest, [Option<Reason>; 2]>,
 }
 
 impl Judge<'_> {
-    fn set_of(&mut self, digest: Digest, overrides_owners: bool) -> Read<Option<Reason>> {
-        if !self.reasons.has_sets() {
-            return Ok(None);
-        }
-        let sets = match self.sets.entry(digest) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(slot) => slot.insert([
-                self.reasons
-                    .protecting_digest(digest, Deleter::OwnerRetention)?,
-                self.reasons
-                    .protecting_digest(digest, Deleter::AdminRetention)?,
-            ]),
-        };
-        Ok(sets[usize::from(overrides_owners)].clone())
-    }
-
     /// Evaluates the rules for a tag, and returns a reason to keep it and a reason to delete it. The reason to keep
     /// takes precedence. Both are `None` for an ordinary tag that no rule covers.
     fn by_rules(
@@ -294,16 +263,15 @@ impl Judge<'_> {
         let digest = aged.record.digest;
         let deleter = deleter_of(self.rules, &aged.tag);
         let protections = self.reasons.of_tag(&aged.tag)?;
-        let mut overrides_owners = protections.iter().any(|reason| !reason.stops(deleter));
         let (by_rule, deleted) = self.by_rules(&aged, deleter)?;
-        let kept = match protections.into_iter().find(|reason| reason.stops(deleter)) {
+        let kept = match protections
+            .into_iter()
+            .find(|reason| reason.stops(YIELDING))
+        {
             Some(immutable @ Reason::Immutable { .. }) => Some(immutable),
             set => by_rule.or(set.filter(|_| deleted.is_some())),
         };
         let is_deleted = kept.is_none() && deleted.is_some();
-        if is_deleted && deleter == Deleter::AdminRetention {
-            overrides_owners |= self.set_of(digest, false)? != self.set_of(digest, true)?;
-        }
         let reason = kept.as_ref().map(Reason::to_string).or(deleted);
         Ok(Decision {
             tag: aged.tag,
@@ -311,31 +279,26 @@ impl Judge<'_> {
             is_deleted,
             reason: reason.unwrap_or_else(|| proto::UNCOVERED.to_owned()),
             kept: kept.map(Box::new),
-            overrides_owners,
         })
     }
 
     /// If an image set lists an image by digest, removes that image from the plan's deletions. The image's tags may
     /// still be deleted.
-    fn leave_kept_images(&mut self, plan: &mut Plan) -> Read<()> {
+    fn leave_kept_images(&self, plan: &mut Plan) -> Read<()> {
         if !self.reasons.has_sets() {
             return Ok(());
         }
-        let is_administered =
-            |rule: &Stored<RetentionRule>| rule.body.untagged_ms > 0 && !rule.body.by_owner;
-        plan.untagged_overrides_owners = self.rules.iter().any(is_administered);
         let mut kept = BTreeMap::new();
-        for (digest, overrides_owners) in plan.roots() {
+        // Look each manifest up once, because the lookup is slow if many indexes list the manifest.
+        for digest in HashSet::<Digest>::from_iter(plan.roots()) {
             kept.extend(
-                self.set_of(digest, overrides_owners)?
+                self.reasons
+                    .protecting_digest(digest, YIELDING)?
                     .map(|set| (digest, set)),
             );
         }
         plan.untagged
             .retain(|(digest, _)| !kept.contains_key(digest));
-        for (digest, _) in &plan.untagged {
-            plan.overruled_images += u64::from(self.set_of(*digest, false)?.is_some());
-        }
         let name = self.name;
         let stays = |(digest, set)| format!("{name}@{digest} stays, because it is {set}");
         plan.kept_images = kept.into_iter().map(stays).collect();
@@ -370,7 +333,6 @@ pub(super) fn decide_among(
         reasons: &Reasons::of(view, name)?,
         times,
         ranks: vec![Ranking::default(); rules.len()],
-        sets: HashMap::new(),
     };
     for aged in age::newest_first(view, name, times.now.unix_ms)? {
         if only.is_none_or(|only| only.contains(&aged.record.digest)) {
@@ -391,8 +353,8 @@ pub(super) fn untagged_rule(rules: &[Stored<RetentionRule>]) -> Option<&Stored<R
     all.max_by_key(|rule| (!rule.body.by_owner, rule.body.untagged_ms))
 }
 
-/// Returns the images that have been untagged for longer than the rule's period, and were not pulled during that
-/// period.
+/// Returns the images that have been untagged for longer than the rule's period, were not pulled during that period,
+/// and are not in use.
 fn untagged(
     view: &dyn MetadataView,
     name: &RepositoryName,
@@ -400,9 +362,10 @@ fn untagged(
     times: Times,
     only: Option<&HashSet<Digest>>,
 ) -> Read<Vec<(Digest, LogTime)>> {
-    let Some(period_ms) = untagged_rule(rules).map(|rule| rule.body.untagged_ms) else {
+    let Some(rule) = untagged_rule(rules).map(|rule| &rule.body) else {
         return Ok(Vec::new());
     };
+    let period_ms = rule.untagged_ms;
     let (now, mut old, mut doomed) = (query::time(view)?.0, Vec::new(), Vec::new());
     let mut visit = |digest: Digest, record: ManifestRecord| {
         // Skip referrers, because their subject may be in another repository. Garbage collection removes referrers
@@ -428,6 +391,7 @@ fn untagged(
     for (digest, since) in old {
         if idle_ms(view, name, digest, times.now)?.min(times.now.age_ms(times.pulls_known_since))
             > period_ms
+            && !pulls::is_in_use(view, (name, digest), in_use_ms(rule), times.now)?
         {
             doomed.push((digest, since));
         }

@@ -150,7 +150,10 @@ fn a_rewind_under_a_wrong_clock_does_not_age_its_tag() {
 
 #[test]
 fn owners_decide_only_the_tags_that_no_administrator_covers() {
-    for (owner_keeps, left) in [(0, &["pr-2", "v1"][..]), (9, &["pr-2", "v1", "v2"])] {
+    for (owner_keeps, left) in [
+        (0, &["pr-1", "pr-2", "v1"][..]),
+        (9, &["pr-1", "pr-2", "v1", "v2"]),
+    ] {
         let images = Images::new("app");
         for name in ["pr-1", "pr-2", "v1", "v2"] {
             push(&images, 1, name);

@@ -2,9 +2,12 @@
 //! and images that are due for a rescan have separate queues, so that a long backlog of one kind cannot displace the
 //! other. The size of the backlog is known once the pass has ended.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use metadata::age::Now;
+use metadata::pulls::{self, IN_USE_MS};
 use metadata::query::{self, browse};
 use metadata::resource::{self, Stored};
 use mirror::{Result, optional};
@@ -35,8 +38,9 @@ pub(super) const QUEUED_MAX: usize = if cfg!(test) { 64 } else { 65_536 };
 
 pub(super) type Image = (RepositoryName, Digest);
 
-/// Due images and their sizes in bytes, sorted by the Unix time at which each image became due.
-type DueQueue = BTreeMap<(u64, Image), u64>;
+/// Due images and their sizes in bytes, with the images that are in use first, and then sorted by the Unix time
+/// at which each image became due.
+type DueQueue = BTreeMap<(Reverse<bool>, u64, Image), u64>;
 
 /// The images that one pass has found to be due.
 #[derive(Default)]
@@ -104,7 +108,7 @@ impl Policies {
             .await
     }
 
-    /// Returns the image whose rescan is most overdue, among those that the pass has found.
+    /// Returns the next image to rescan, among those that the pass has found.
     pub(super) async fn next_rescan(&self, due: &mut DueImages) -> Result<Option<Image>> {
         self.take_due(&mut due.found.rescans, &mut due.found.queued_bytes)
             .await
@@ -115,7 +119,7 @@ impl Policies {
         queue: &mut DueQueue,
         queued_bytes: &mut u64,
     ) -> Result<Option<Image>> {
-        while let Some(((_, (name, digest)), size_bytes)) = queue.pop_first() {
+        while let Some(((.., (name, digest)), size_bytes)) = queue.pop_first() {
             *queued_bytes -= size_bytes;
             // The image may have been scanned on request since the pass found it.
             if self.due_since_ms(&name, digest).await?.is_some() {
@@ -192,7 +196,15 @@ impl Policies {
             } else {
                 &mut found.rescans
             };
-            queue.insert((since_ms, image), size_bytes);
+            let is_in_use = self.local.look(|view| {
+                pulls::is_in_use(
+                    view,
+                    (&name, *digest),
+                    IN_USE_MS,
+                    Now::read(view, self.clock.unix_ms())?,
+                )
+            })?;
+            queue.insert((Reverse(is_in_use), since_ms, image), size_bytes);
             found.queued_bytes += size_bytes;
             if queue.len() > QUEUED_MAX
                 && let Some((_, size_bytes)) = queue.pop_last()

@@ -30,6 +30,7 @@ use proto::resource::{Finding, ScanDatabase, ScanRequest, ScanResult, ScanRule, 
 
 use self::overview::tags_above;
 pub use self::overview::{overview, severity_counts};
+pub use self::pending::rescan_ms;
 pub use self::results::counts_of;
 use self::results::{result, visit_scanned};
 pub use self::stale::Refresh;
@@ -57,6 +58,9 @@ metadata::plain_kind! {
         format!("block {}{unfixed}{allow}{:.1000}{exempt}", rule.block.map_or("nothing", severity_name), allowed.join(","))
     }
     fn feature_level(rule: &ScanRule) -> u32 {
+        if rule.scans_once {
+            return metadata::feature_level::OPT_OUTS_LEVEL;
+        }
         if rule.ignores_unfixed { UNFIXED_LEVEL } else { gate::feature_level(&rule.exempt, rule.by_owner) }
     }
 }

@@ -29,14 +29,31 @@ enum Pending {
 }
 
 /// Returns true if an image is due for another scan, because a rule's interval has passed or a failed scan should be
-/// retried.
+/// retried. The daily rescan of a rule without an interval makes no result outdated.
 pub(super) fn is_outdated(own: &ScanResult, rules: &[Stored<ScanRule>], now_ms: u64) -> bool {
-    next_scan_ms(own, rules).is_some_and(|due_ms| due_ms <= now_ms)
+    scan_after_ms(own, rules, shortest_interval_ms(rules)).is_some_and(|due_ms| due_ms <= now_ms)
+}
+
+/// Returns the interval at which a rule rescans images, or `None` if it scans each image only once.
+pub fn rescan_ms(rule: &ScanRule) -> Option<u64> {
+    let given = Some(rule.interval_ms).filter(|interval_ms| *interval_ms > 0);
+    given.or((!rule.scans_once).then_some(DAY_MS))
 }
 
 /// Returns the Unix time at which an image is due for its next scan, or `None` if no rule will scan it again.
 pub(super) fn next_scan_ms(own: &ScanResult, rules: &[Stored<ScanRule>]) -> Option<u64> {
-    let interval_ms = shortest_interval_ms(rules);
+    scan_after_ms(
+        own,
+        rules,
+        rules.iter().filter_map(|rule| rescan_ms(&rule.body)).min(),
+    )
+}
+
+fn scan_after_ms(
+    own: &ScanResult,
+    rules: &[Stored<ScanRule>],
+    interval_ms: Option<u64>,
+) -> Option<u64> {
     let wait_ms = if own.error.is_empty() || rules.is_empty() {
         interval_ms
     } else {
@@ -50,7 +67,7 @@ pub(super) fn next_scan_ms(own: &ScanResult, rules: &[Stored<ScanRule>]) -> Opti
     Some(own.attempted_unix_ms.saturating_add(wait_ms?))
 }
 
-/// Returns the shortest interval of the rules, or `None` if they all scan each image only once.
+/// Returns the shortest interval that any of the rules gives.
 pub(super) fn shortest_interval_ms(rules: &[Stored<ScanRule>]) -> Option<u64> {
     let intervals = rules.iter().map(|rule| rule.body.interval_ms);
     intervals.filter(|interval_ms| *interval_ms > 0).min()

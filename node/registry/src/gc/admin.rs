@@ -208,6 +208,7 @@ impl Registry {
                 let (name, lost_subject) = (&unneeded.repository, unneeded.lost_subject);
                 let digest = unneeded.manifest.digest;
                 if let Some(rule) = UntaggedRule::soonest(rules, name, lost_subject)
+                    && !rule.spares(view, &unneeded, self.shutdown.clock().unix_ms())?
                     && Reasons::of(view, name)?
                         .protecting_manifest(digest, Deleter::Collection)?
                         .is_none()

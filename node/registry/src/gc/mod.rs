@@ -49,11 +49,27 @@ pub struct UntaggedRule {
     pub pattern: RepositoryPattern,
     /// How long a manifest must have been without a tag, in milliseconds of log time.
     pub min_age_ms: u64,
+    /// A manifest that a client has pulled within this many milliseconds is spared.
+    pub pulled_within_ms: u64,
     /// Only those whose subject was deleted, such as signatures.
     pub only_referrers: bool,
 }
 
 impl UntaggedRule {
+    /// Returns true if the rule spares the manifest, because a client has pulled it lately.
+    pub(crate) fn spares(
+        &self,
+        view: &dyn metadata::view::MetadataView,
+        found: &metadata::query::Unneeded,
+        unix_ms: u64,
+    ) -> Result<bool, metadata::view::ViewError> {
+        let (image, now) = (
+            (&found.repository, found.manifest.digest),
+            metadata::age::Now::read(view, unix_ms)?,
+        );
+        metadata::pulls::is_in_use(view, image, self.pulled_within_ms, now)
+    }
+
     pub(crate) fn matches(&self, repository: &RepositoryName, lost_subject: bool) -> bool {
         (lost_subject || !self.only_referrers) && self.pattern.matches(repository)
     }

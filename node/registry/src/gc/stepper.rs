@@ -303,9 +303,15 @@ impl Registry {
                 let matches =
                     |found: &Unneeded| rule.matches(&found.repository, found.lost_subject);
                 let matching = Vec::from_iter(page.into_iter().filter(matches));
-                let found = self.gc_look(|view| cached::without_earlier_images(view, matching))?;
-                let found: Vec<UnneededManifest> =
-                    found.into_iter().map(|found| found.manifest).collect();
+                let found = self.gc_look(|view| {
+                    let mut idle = Vec::new();
+                    for found in cached::without_earlier_images(view, matching)? {
+                        if !rule.spares(view, &found, self.shutdown.clock().unix_ms())? {
+                            idle.push(found.manifest);
+                        }
+                    }
+                    Ok(idle)
+                })?;
                 self.collect_manifests(epoch, rule.min_age_ms, &found, round)
                     .await?;
                 if !is_wanted || after.is_none() {

@@ -422,6 +422,7 @@ async fn it_can_say_why_something_is_kept_and_when_it_goes() {
 async fn the_dry_run_and_the_explanation_know_what_a_set_keeps() {
     let mut options = with_default_times();
     options.gc.untagged = vec![crate::gc::UntaggedRule {
+        pulled_within_ms: metadata::pulls::IN_USE_MS,
         pattern: "*".parse().unwrap(),
         min_age_ms: HOUR_MS,
         only_referrers: false,

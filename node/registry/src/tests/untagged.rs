@@ -10,6 +10,7 @@ use crate::gc::{Candidate, RepositoryPattern, UntaggedRule};
 async fn untagged_manifests_go_only_where_asked_and_never_what_is_needed() {
     let mut options = at_once();
     options.gc.untagged = vec![UntaggedRule {
+        pulled_within_ms: metadata::pulls::IN_USE_MS,
         pattern: RepositoryPattern::parse("team/a*").unwrap(),
         min_age_ms: HOUR_MS,
         only_referrers: false,
@@ -60,6 +61,7 @@ async fn untagged_manifests_go_only_where_asked_and_never_what_is_needed() {
 async fn signatures_go_after_their_image_and_others_stay() {
     let mut options = at_once();
     options.gc.untagged = vec![UntaggedRule {
+        pulled_within_ms: metadata::pulls::IN_USE_MS,
         pattern: RepositoryPattern::parse("*").unwrap(),
         min_age_ms: HOUR_MS,
         only_referrers: true,

@@ -61,6 +61,8 @@ async fn a_call_that_forgets_its_review_fails_and_no_dry_run_becomes_real() {
         log.refuse_dry_runs(runtime::DryRun::is_active);
         let before = log.committed();
         let mut request = Request::new(PlannedCall {
+            yes: false,
+            given_options: Vec::new(),
             call: "Sites/ApplyImageSet".to_owned(),
             request: Bytes::new(),
             dry_run,

@@ -109,3 +109,29 @@ async fn a_failure_without_a_quorum_is_neither_a_failure_nor_a_success() {
     job.run(ready(FAILED)).await;
     assert!(status().is_failing);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_run_that_nothing_wakes_hangs_and_a_long_one_does_not() {
+    let work = Shutdown::new();
+    let mut job = Job::new(&work, "gc", "collect", HOUR).on_leader(|| true);
+    let hung_for = || work.jobs().list()[0].hung_for;
+    let busy = async {
+        for _ in 0..600 {
+            sleep(Duration::from_secs(60)).await;
+        }
+        DONE
+    };
+    let watch = async |hours| {
+        for _ in 0..hours * 60 {
+            sleep(Duration::from_secs(60)).await;
+            work.jobs().announce_change();
+        }
+        hung_for()
+    };
+    assert_eq!(tokio::join!(job.run(busy), watch(9)).1, None);
+    tokio::select! {
+        _ = job.run(pending::<Result<(), &str>>()) => unreachable!(),
+        hung = watch(3) => assert_eq!(hung, Some(2 * HOUR)),
+    }
+    assert_eq!(hung_for(), None);
+}

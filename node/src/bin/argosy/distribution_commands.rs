@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::io::BufRead as _;
-use std::os::unix::process::CommandExt as _;
+
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
@@ -15,7 +15,7 @@ pub(crate) struct GcFlags {
     /// Show what would be collected, and change nothing.
     #[arg(short, long)]
     dry_run: bool,
-    /// Ignored with a warning. To delete untagged manifests, set gc.untagged.
+    /// Also delete the images that have no tag, unless a client has pulled them in the last seven days.
     #[arg(short = 'm', long)]
     delete_untagged: bool,
     /// Print only errors.
@@ -93,11 +93,36 @@ fn plain_flag(word: OsString) -> Option<OsString> {
 
 /// Runs `clusterctl gc` against the local node, because Argosy collects garbage while the node is running.
 pub(crate) fn garbage_collect(config: &Config, flags: &GcFlags) -> ExitCode {
+    let mut steps = vec![vec!["gc", if flags.dry_run { "dry-run" } else { "run" }]];
     if flags.delete_untagged {
-        eprintln!(
-            "argosy: warning: --delete-untagged is ignored; set gc.untagged to collect untagged manifests"
+        let delete = ["manifest", "delete", "*", "--untagged", "--spare-in-use"];
+        steps.insert(
+            0,
+            delete
+                .into_iter()
+                .chain(flags.dry_run.then_some("--dry-run"))
+                .collect(),
         );
     }
+    for words in steps {
+        match clusterctl(config, flags).args(words).status() {
+            Ok(status) if status.success() => {}
+            Ok(status) => {
+                return status
+                    .code()
+                    .and_then(|code| u8::try_from(code).ok())
+                    .map_or(ExitCode::FAILURE, ExitCode::from);
+            }
+            Err(error) => {
+                eprintln!("argosy: failed to run clusterctl: {error}");
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    ExitCode::SUCCESS
+}
+
+fn clusterctl(config: &Config, flags: &GcFlags) -> Command {
     let beside = std::env::current_exe().map(|program| program.with_file_name("clusterctl"));
     let mut command = Command::new(
         beside
@@ -119,11 +144,7 @@ pub(crate) fn garbage_collect(config: &Config, flags: &GcFlags) -> ExitCode {
     if flags.quiet {
         command.stdout(std::process::Stdio::null());
     }
-    let error = command
-        .args(["gc", if flags.dry_run { "dry-run" } else { "run" }])
-        .exec();
-    eprintln!("argosy: failed to run clusterctl: {error}");
-    ExitCode::FAILURE
+    command
 }
 
 pub(crate) fn htpasswd(flags: Htpasswd) -> ExitCode {

@@ -1,6 +1,6 @@
 //! The commands of `argosy` that prepare a new node: `init`, `join` and `kubernetes-secrets`.
 
-use std::io::{self, IsTerminal as _, Read as _};
+use std::io::{self, Read as _};
 use std::process::ExitCode;
 
 use clap::Subcommand;
@@ -8,7 +8,6 @@ use node::config::Config;
 use node::kubernetes::{ApiError, ensure_secret};
 use node::remedy::quoted;
 use node::setup::{self, Founded, Identity, Joining, Machine, Restored, SetupError, Source};
-use tokio::signal::unix::{SignalKind, signal};
 
 const TOKEN_MAX_BYTES: u64 = 32 << 10;
 
@@ -60,7 +59,7 @@ pub(crate) async fn run(mut command: Command) -> ExitCode {
     // A signal drops the command's future, which removes the files that it has written so far.
     tokio::select! {
         biased;
-        Ok(()) = interrupted() => {
+        _ = runtime::interruption() => {
             // Ignore write errors, because the terminal may already be closed.
             drop(io::Write::write_all(&mut io::stderr(), b"argosy: interrupted; nothing was set up\n"));
             ExitCode::FAILURE
@@ -69,22 +68,8 @@ pub(crate) async fn run(mut command: Command) -> ExitCode {
     }
 }
 
-async fn interrupted() -> io::Result<()> {
-    let (mut terminate, mut hangup) = (
-        signal(SignalKind::terminate())?,
-        signal(SignalKind::hangup())?,
-    );
-    // SIGHUP only interrupts the command if its output goes to a terminal. Under `nohup`, which redirects the output,
-    // it must keep running.
-    let has_terminal = io::stdout().is_terminal() || io::stderr().is_terminal();
-    tokio::select! {
-        outcome = tokio::signal::ctrl_c() => outcome,
-        _ = terminate.recv() => Ok(()),
-        _ = hangup.recv(), if has_terminal => Ok(()),
-    }
-}
-
 async fn complete(command: Command) -> ExitCode {
+    let is_init = matches!(command, Command::Init { .. });
     let outcome = match command {
         Command::Init {
             identity,
@@ -112,13 +97,23 @@ async fn complete(command: Command) -> ExitCode {
             .map_err(|error| SetupError::Failed(error.to_string())),
     };
     match outcome {
-        Ok(report) => crate::report_write(
-            "the report",
-            io::Write::write_all(
+        Ok(report) => {
+            let written = io::Write::write_all(
                 &mut io::stdout(),
                 input::printable_lines(&report).as_bytes(),
-            ),
-        ),
+            );
+            match written {
+                // The report has the only copy of the password, so a closed pipe is an error too.
+                Err(error) if is_init => {
+                    eprintln!(
+                        "argosy: the node is set up, but its report cannot be written: {error}; start the node, and set \
+                         the password with `clusterctl user passwd admin`"
+                    );
+                    ExitCode::FAILURE
+                }
+                written => crate::report_write("the report", written),
+            }
+        }
         Err(error) => {
             let errors = match error {
                 SetupError::Several(all) => all,

@@ -223,8 +223,9 @@ impl<'a> Installation<'a> {
 
 impl Drop for Installation<'_> {
     fn drop(&mut self) {
-        if self.owns_data {
-            drop(assigned::discard(&self.config.raw.node.data_dir));
+        // If the data is still in use, keep the marker and the files, so that the next run removes them all.
+        if self.owns_data && assigned::discard(&self.config.raw.node.data_dir).is_err() {
+            return;
         }
         for path in self.created.iter().rev() {
             drop(fs::remove_file(path).or_else(|_| fs::remove_dir(path)));

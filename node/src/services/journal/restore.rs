@@ -1,7 +1,7 @@
 //! Restores the metadata from a bucket onto an empty node, which then replaces the cluster that wrote the metadata.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bucket::{Bucket, BucketError, Load};
@@ -34,6 +34,8 @@ pub struct Restorer {
     raft: Arc<RaftNode>,
     pub(crate) bucket: Arc<Bucket>,
     directory: Mutex<PathBuf>,
+    /// The result of this process's restore, which is repeated to a caller who has missed it.
+    restored: OnceLock<RestoreBucketReply>,
     /// True if the node restores automatically at startup. That applies if `bucket.metadata` is on and the node would
     /// otherwise bootstrap a single-node cluster.
     is_automatic: bool,
@@ -53,6 +55,7 @@ impl Restorer {
                 && raw.cluster.members.len() <= 1
                 && !raw.cluster.waits_to_be_added(),
             waiting: watch::Sender::default(),
+            restored: OnceLock::new(),
         }
     }
 
@@ -110,7 +113,7 @@ impl Restorer {
     ) -> Result<RestoreBucketReply, LoadError> {
         let directory = self.directory.lock().await;
         if self.raft.prepare_restore(FROM_BUCKET)?.is_some() {
-            return Ok(RestoreBucketReply::default());
+            return Ok(self.restored.get().copied().unwrap_or_default());
         }
         let outcome = self
             .load(
@@ -120,7 +123,10 @@ impl Restorer {
             )
             .await;
         drop(tokio::fs::remove_dir_all(&*directory).await);
-        outcome.inspect(|_| drop(self.waiting.send_replace(None)))
+        outcome.inspect(|reply| {
+            self.restored.get_or_init(|| *reply);
+            self.waiting.send_replace(None);
+        })
     }
 
     async fn load(

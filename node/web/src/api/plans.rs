@@ -1,4 +1,4 @@
-//! Handles the `dry_run`, `strict` and `plan` parameters for all REST operations.
+//! Handles the `dry_run`, `strict`, `plan` and `yes` parameters for all REST operations.
 //!
 //! [`proto::operations`] lists the operations that support plans. The other inputs of an operation are read from its
 //! OpenAPI declaration.
@@ -9,7 +9,7 @@ use axum::body::Bytes;
 use axum::response::{IntoResponse as _, Response};
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
-use http::{HeaderName, StatusCode};
+use http::{HeaderName, StatusCode, Uri};
 use input::Limits;
 use metadata::resource::Invalid;
 use proto::admin::Plan;
@@ -22,7 +22,7 @@ use super::stray;
 use crate::error::Result;
 
 /// The parameters that control dry runs and plans, each with its OpenAPI type and description.
-const CONTROLS: [(&str, &str, &str); 3] = [
+const CONTROLS: [(&str, &str, &str); 4] = [
     (
         "dry_run",
         "boolean",
@@ -38,6 +38,11 @@ const CONTROLS: [(&str, &str, &str); 3] = [
         "plan",
         "string",
         "Respond with 409, and change nothing, unless the plan has this ID.",
+    ),
+    (
+        "yes",
+        "boolean",
+        "Make the change even if its plan has harms. Without this parameter or `plan`, such a call gets 409.",
     ),
 ];
 const WARNING: HeaderName = HeaderName::from_static("argosy-warning");
@@ -116,12 +121,13 @@ struct Reading {
 }
 
 impl Reading {
-    /// Records the parameter if it is `dry_run`, `strict` or `plan`, and returns false for any other name. A repeated
+    /// Records the parameter if it is `dry_run`, `strict`, `plan` or `yes`, and returns false for any other name. A repeated
     /// flag is set if any of its values is true.
     fn control(&mut self, name: &str, value: &str) -> bool {
         let flag = match name {
             "dry_run" => &mut self.options.dry_run,
             "strict" => &mut self.options.strict,
+            "yes" => &mut self.options.yes,
             "plan" if value.is_empty() => {
                 return self
                     .object("plan is empty; pass the plan ID that a dry run returned".to_owned());
@@ -224,7 +230,7 @@ impl Operation {
                 .all(|(own, given)| own == given || own.starts_with('{'))
     }
 
-    /// Removes `dry_run`, `strict` and `plan` from the query and the body. Returns those options and the remaining
+    /// Removes `dry_run`, `strict`, `plan` and `yes` from the query and the body. Returns those options and the remaining
     /// body.
     pub(crate) fn read(&self, request: &mut Parts, body: Bytes) -> Result<(Review, Bytes)> {
         let mut reading = Reading::default();
@@ -248,7 +254,7 @@ impl Operation {
             if stray::resembles_dry_run(&name) {
                 reading.object(format!(
                     "unknown input {shown} looks like a request for a dry run; the supported \
-                     parameters are dry_run, strict and plan"
+                     parameters are dry_run, strict, plan and yes"
                 ));
             } else if is_destructive && stray::resembles_selection(&name, self.query.iter()) {
                 reading.object(format!(
@@ -364,7 +370,7 @@ fn ascii(c: char) -> char {
 /// Adds the plan and its warnings to a handler's response. If the change was stopped, by a dry run for example,
 /// replaces the response with the plan or an error.
 pub(crate) async fn with_plan(
-    operation: &Operation,
+    (operation, uri): (&Operation, &Uri),
     review: &Review,
     outcome: Result<Response>,
 ) -> Result<Response> {
@@ -377,6 +383,14 @@ pub(crate) async fn with_plan(
         .map_or(&review.options().warnings, |plan| &plan.warnings);
     let mut response = match review.held() {
         Some(Held::DryRun) => Json(json!({})).into_response(),
+        Some(Held::Harm) => {
+            let id = plan.as_ref().map_or("", |plan| &plan.id);
+            let separator = if uri.query().is_some() { '&' } else { '?' };
+            let target = uri.path_and_query().map_or("", |target| target.as_str());
+            let line = format!("{} {target}{separator}plan={id}", operation.method);
+            let detail = json!({ "plan": plan, "proceed_with": line });
+            return Err(HttpError::from(AdminError::Held(Held::Harm)).detail(detail));
+        }
         Some(held) => {
             return Err(HttpError::from(AdminError::Held(held)).detail(json!({ "plan": plan })));
         }

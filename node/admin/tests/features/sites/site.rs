@@ -143,6 +143,7 @@ impl Site {
         base: Option<String>,
     ) -> Option<Archive> {
         let options = ExportOptions {
+            is_encrypted: false,
             selection,
             base,
             missing: [].into(),
@@ -211,6 +212,7 @@ impl Site {
             allow_older: false,
             tag_unix_ms: Vec::new(),
             upstreams: Default::default(),
+            incomplete: Vec::new(),
         };
         let manifests = stream::iter(archive.manifests.clone()).map(Ok).boxed();
         let input = std::future::ready(Ok((archive.json.clone(), manifests)));
