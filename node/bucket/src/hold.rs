@@ -78,6 +78,7 @@ impl Bucket {
                     // Renew in a separate task, which shutdown does not cancel. A cancelled write could still reach the
                     // store later and overwrite the release of the lease.
                     let bucket = bucket.clone();
+                    #[expect(clippy::disallowed_methods, reason = "it must outlive the shutdown")]
                     let renewal = tokio::spawn(async move { bucket.renew_hold().await });
                     renewal.await.unwrap_or(Err(BucketError::Timeout))
                 };

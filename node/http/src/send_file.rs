@@ -204,6 +204,7 @@ impl AsyncWrite for FileStream {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "tests spawn tasks")]
 mod tests {
     use std::io::{Read, Write};
     use std::time::Duration;

@@ -157,6 +157,7 @@ pub(crate) async fn serve_behind(
             continue;
         };
         let (server, watcher) = (server.clone(), graceful.watcher());
+        #[expect(clippy::disallowed_methods, reason = "the watcher tracks the connection")]
         tokio::spawn(async move {
             if let Err(error) = server.connection(stream, peer, is_proxy, watcher).await {
                 tracing::debug!(error = %error, "connection ended early");
@@ -345,6 +346,7 @@ impl Server {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "tests spawn tasks")]
 mod tests {
     use std::io::{ErrorKind, Read as _, Write as _};
 

@@ -86,6 +86,7 @@ pub mod uploads;
 mod whole_list;
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "tests spawn tasks")]
 mod tests;
 
 pub use backup::{HOLD_TTL_MS, Located, is_hold_open};

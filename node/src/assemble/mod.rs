@@ -267,7 +267,9 @@ impl Node {
             bucket,
             stopping,
             work,
+            #[expect(clippy::disallowed_methods, reason = "`stop` waits for it")]
             http: (http_stop, tokio::spawn(http)),
+            #[expect(clippy::disallowed_methods, reason = "`stop` waits for it")]
             grpc: (grpc_stop, tokio::spawn(grpc)),
             config: config.clone(),
             directory: Arc::new(disk.directory),

@@ -76,6 +76,7 @@ fn limit_stay(socket: &TcpStream, places: &Arc<Semaphore>) -> io::Result<()> {
         .try_acquire_owned()
         .map_err(io::Error::other)?;
     let socket = socket.as_fd().try_clone_to_owned()?;
+    #[expect(clippy::disallowed_methods, reason = "it only closes a socket")]
     tokio::spawn(async move {
         tokio::time::sleep(STRANGER_TIME).await;
         // Fails when the caller has left.

@@ -11,6 +11,7 @@ static SIGNALS: LazyLock<watch::Sender<()>> = LazyLock::new(watch::Sender::defau
 /// Installs the SIGHUP handler. From then on, the signal triggers a reload instead of ending the process.
 pub fn listen() -> io::Result<()> {
     let mut signals = signal(SignalKind::hangup())?;
+    #[expect(clippy::disallowed_methods, reason = "it lasts as long as the process")]
     tokio::spawn(async move {
         while signals.recv().await.is_some() {
             tracing::info!(

@@ -213,4 +213,5 @@ impl Worker {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "tests spawn tasks")]
 mod tests;
