@@ -112,6 +112,9 @@ pub const CLOSED_LEVEL: u32 = 8;
 /// safe defaults.
 pub const OPT_OUTS_LEVEL: u32 = 8;
 
+/// From this level on, nodes scan the repositories that are confined to their region if the leader is elsewhere.
+pub const REGIONAL_SCANS_LEVEL: u32 = 8;
+
 crate::plain_kind! {
     /// A resource, so that version 0.3.0 stores it although it does not understand it.
     pub Hold(UpgradeHold) = "upgrade-hold",

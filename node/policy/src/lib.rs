@@ -91,7 +91,7 @@ impl Policies {
         policies
     }
 
-    /// Returns true if a scanner is configured on this node. Scans run only while the node is the leader.
+    /// Returns true if a scanner is configured on this node.
     pub fn has_scanner(&self) -> bool {
         self.options.scanner.is_some()
     }

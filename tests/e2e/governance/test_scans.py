@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from harness import artifacts
+from harness import artifacts, repeatable
 from harness.cluster import Cluster, wait_for
 from harness.governance import denied, digest_of, docker_pull, docker_push, refused
 from harness.images import tar_of
@@ -287,3 +287,28 @@ def test_only_an_administrators_rule_without_a_scanner_fails_the_scan_job():
         wait_for(lambda: job()["last_success_unix_ms"] != before, "a round with the owner's rule", 20)
         admin(node, "scan", "set", "prod/*")
         wait_for(lambda: "no scanner" in job()["last_error"], "a round with the administrator's rule", 20)
+
+
+def test_a_confined_image_is_scanned_in_its_region(monkeypatch):
+    for key, value in repeatable.STABLE_LEADER.items():
+        monkeypatch.setenv(key, value)
+    configuration, places = settings("stand-in"), Path("places").absolute()
+    note_place = f"print(os.getcwd(), file=open('{places}', 'a'), flush=True)\n"
+    Path("stand-in").write_text(STAND_IN.replace("package = b", note_place + "package = b"))
+    with Cluster(3, configuration, start=False) as cluster:
+        far, near, _ = cluster.nodes
+        for node, region in zip(cluster.nodes, ("us", "eu", "eu"), strict=True):
+            node.environment["ARGOSY__NODE__REGION"] = region
+        cluster.start()
+        wait_for_level(far, 8)
+        if leader_of(cluster.nodes) is not far:
+            admin(far, "leader", "transfer", far.id)
+        Path("rules.toml").write_text('[[rule]]\nrepositories = "eu/*"\nregions = ["eu"]\n')
+        admin(far, "placement", "set", "rules.toml")
+        push_database(far.registry(), "stand-in", "libold")
+        admin(far, "scan", "set", "*", "--block", "high")
+        for name, scanner in (("eu/app", near), ("app", far)):
+            places.write_text("")
+            push_debian(far.registry(), name, "v1", {**debian_with("libold"), "name": name})
+            assert CVE in refused(far, "scan", "wait", f"{name}:v1")
+            assert {Path(place).is_relative_to(scanner.directory) for place in places.read_text().split()} == {True}

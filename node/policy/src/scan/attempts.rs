@@ -1,4 +1,4 @@
-//! Records each scan before it starts. If the scan takes its node down, the next leader finds the record and counts a
+//! Records each scan before it starts. If the scan takes its node down, its successor finds the record and counts a
 //! failure, instead of scanning the same image at once.
 
 use std::time::Duration;
@@ -11,8 +11,9 @@ use proto::resource::ScanAttempt;
 use runtime::{Age as _, Shutdown};
 
 use super::due::Image;
+use super::share::Share;
 
-/// How long a leader waits for its predecessor to delete the records of the scans that it has given up.
+/// How long a node waits for its predecessor to delete the records of the scans that it has given up.
 const WITHDRAWAL_TIME: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -63,14 +64,15 @@ impl Drop for Attempt {
     }
 }
 
-/// Returns the images whose scans ended with their node. Call this only while this node runs no scan.
-pub(super) async fn interrupted(local: &Local) -> Result<Vec<Image>> {
+/// Returns the images in `share` whose scans ended with their node. Call this only while this node runs no scan.
+pub(super) async fn interrupted(local: &Local, share: &Share) -> Result<Vec<Image>> {
     let started = runtime::now();
     loop {
-        let left = local.look(|view| resource::list::<Attempts>(view, "", None, usize::MAX))?;
+        let all = local.look(|view| resource::list::<Attempts>(view, "", None, usize::MAX))?;
+        let images = all.iter().filter_map(|one| parse_image_name(&one.name));
+        let left = Vec::from_iter(images.filter(|(name, _)| share.covers(name)));
         if left.is_empty() || started.age() >= WITHDRAWAL_TIME {
-            let images = left.iter().filter_map(|one| parse_image_name(&one.name));
-            return Ok(images.collect());
+            return Ok(left);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -18,6 +18,7 @@ use runtime::{Age as _, JobProgress};
 use super::Scans;
 use super::pending::{next_scan_ms, shortest_interval_ms};
 use super::results::own_result;
+use super::share::Share;
 use crate::class::Class;
 use crate::{Policies, Pull};
 
@@ -87,7 +88,7 @@ impl DueImages {
 
 impl Policies {
     /// Advances the pass over all images. It pauses after a while, so that scans do not wait for the end of a long pass.
-    pub(super) async fn advance_pass(&self, due: &mut DueImages) -> Result<()> {
+    pub(super) async fn advance_pass(&self, due: &mut DueImages, share: &Share) -> Result<()> {
         if due.position.is_none() {
             self.begin_pass_if_needed(due).await?;
         }
@@ -96,7 +97,7 @@ impl Policies {
             && let Some((name, after)) = due.position.take()
         {
             let step_began = runtime::now();
-            self.continue_pass(due, name, after).await?;
+            self.continue_pass(due, share, name, after).await?;
             due.pass_time += step_began.age();
         }
         Ok(())
@@ -176,11 +177,12 @@ impl Policies {
     async fn continue_pass(
         &self,
         due: &mut DueImages,
+        share: &Share,
         name: RepositoryName,
         after: Option<Digest>,
     ) -> Result<()> {
         let rules = self.rules(&name)?;
-        let limit = if rules.scans.is_empty() { 0 } else { STEP };
+        let limit = if rules.scans.is_empty() || !share.covers(&name) { 0 } else { STEP };
         let digests = self
             .local
             .look(|view| browse::manifests(view, &name, after.as_ref(), limit))?;

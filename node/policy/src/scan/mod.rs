@@ -9,6 +9,7 @@ mod queue;
 mod refusals;
 mod report;
 mod results;
+mod share;
 mod stale;
 #[cfg(test)]
 mod tests;

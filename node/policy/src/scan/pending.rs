@@ -171,7 +171,7 @@ impl Policies {
         Ok(())
     }
 
-    /// Asks the leader to scan an image, or the platforms of an index, whether or not a rule covers it.
+    /// Requests a scan of an image, or of the platforms of an index, whether or not a rule covers it.
     pub async fn request_scan(
         &self,
         repository: &RepositoryName,

@@ -12,6 +12,7 @@ use oci::Digest;
 
 use super::Requests;
 use super::due::{DueImages, Image};
+use super::share::Share;
 use crate::Policies;
 
 /// While rescans are due, at least one in every `RESCAN_SHARE` scans is a rescan.
@@ -21,6 +22,8 @@ pub(super) const BATCH: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Queue {
+    /// The repositories whose images are queued.
+    share: Share,
     /// The cursor of the last event that was handled. If `None`, only future events are handled.
     events: Option<u64>,
     /// The newly pushed images that were found in the events so far, oldest first.
@@ -31,6 +34,16 @@ pub(super) struct Queue {
 }
 
 impl Queue {
+    /// Starts again if the node's share has changed, because the pass has skipped the repositories of other nodes.
+    pub(super) fn assign(&mut self, share: &Share) {
+        if self.share != *share {
+            *self = Queue {
+                share: share.clone(),
+                ..Queue::default()
+            };
+        }
+    }
+
     /// Returns true if the scan job should continue without a pause.
     pub(super) fn has_work(&self) -> bool {
         !self.pushed.is_empty() || self.due.has_work()
@@ -65,18 +78,18 @@ impl Policies {
         queue.since_rescan += 1;
         if queue.since_rescan >= RESCAN_SHARE {
             queue.since_rescan = 0;
-            self.advance_pass(&mut queue.due).await?;
+            self.advance_pass(&mut queue.due, &queue.share).await?;
             if let Some(image) = self.next_rescan(&mut queue.due).await? {
                 return Ok(Some(image));
             }
         }
-        if let Some(image) = self.next_requested(taken).await? {
+        if let Some(image) = self.next_requested(&queue.share, taken).await? {
             return Ok(Some(image));
         }
         if let Some(image) = self.next_pushed(queue).await? {
             return Ok(Some(image));
         }
-        self.advance_pass(&mut queue.due).await?;
+        self.advance_pass(&mut queue.due, &queue.share).await?;
         if let Some(image) = self.next_unscanned(&mut queue.due).await? {
             return Ok(Some(image));
         }
@@ -87,12 +100,12 @@ impl Policies {
     /// Returns the image of the oldest scan request. This method reads all requests, because they are sorted by digest.
     /// If it read only the first few, new requests with lower digests could starve an old request. Reading all requests
     /// costs far less than the scan that follows.
-    async fn next_requested(&self, taken: &BTreeSet<Image>) -> Result<Option<Image>> {
-        let taken = taken.clone();
+    async fn next_requested(&self, share: &Share, taken: &BTreeSet<Image>) -> Result<Option<Image>> {
+        let (share, taken) = (share.clone(), taken.clone());
         let oldest = move |view: &dyn MetadataView| {
             let mut oldest = None;
             resource::select::<Requests, ()>(view, None, usize::MAX, |request| {
-                let image = parse_image_name(&request.name).filter(|image| !taken.contains(image));
+                let image = parse_image_name(&request.name).filter(|image| share.covers(&image.0) && !taken.contains(image));
                 let found = image.map(|image| (request.created, image));
                 oldest = oldest.take().into_iter().chain(found).min();
                 None
@@ -117,6 +130,7 @@ impl Policies {
             for event in &page.events {
                 if let (Some(name), Ok(digest)) =
                     (event::repository(event), Digest::parse(&event.digest))
+                    && queue.share.covers(&name)
                     && !self.rules(&name)?.scans.is_empty()
                 {
                     let images = self.images(&name, digest).await?;

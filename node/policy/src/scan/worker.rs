@@ -1,5 +1,5 @@
-//! The leader's scan job, which scans requested images, newly pushed images and images that are due for a rescan.
-//! Pending work is derived from the replicated state, so a new leader continues where the old one stopped.
+//! The scan job, which scans requested images, newly pushed images and images that are due for a rescan.
+//! Pending work is derived from the replicated state, so another node can continue where this one stopped.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use metadata::keep::Deleter;
 use metadata::policy::{image_name, parse_image_name};
 use metadata::query;
 use metadata::view::MetadataView;
-use metadata::{log, resource};
+use metadata::resource;
 use mirror::{Destination as _, Document, MirrorError, Result, Source as _, optional};
 use oci::{Algorithm, Descriptor, Digest, MediaType, Reference, RepositoryName, media_type};
 use proto::resource::{ScanDatabase, ScanResult};
@@ -24,6 +24,7 @@ use super::attempts::{self, Attempt, Attempts};
 use super::due::Image;
 use super::queue::{BATCH, Queue};
 use super::results::{is_unchanged, own_result, store_command};
+use super::share::Share;
 use super::trivy::{Reports, ScanError, Trivy};
 use super::{Database, Read, Requests, STALE_DATABASE_MS, Scans};
 use crate::Policies;
@@ -46,42 +47,69 @@ enum RoundError {
     #[error("{0}: {1}")]
     Image(String, String),
     #[error(
-        "scan rules exist, but the leader has no scanner configured; set scan.trivy on every node"
+        "scan rules exist, but this node has no scanner configured; set scan.trivy on every node"
     )]
     NoScanner,
 }
 
 impl Policies {
     pub(crate) async fn scan_forever(self: Arc<Self>, work: Shutdown) {
+        let log = self.local.log.clone();
         let mut job = Job::new(&work, "scans", "scan images", POLL_INTERVAL)
-            .on_leader(log::leading(&self.local.log))
+            .on_leader(move || Share::current(&*log).is_some())
             .retrying(ROUND_RETRY, ROUND_RETRY);
         let Some(options) = &self.options.scanner else {
             loop {
-                job.run(self.fail_requests()).await;
+                job.run(self.with_share(async |share| self.fail_requests(share).await)).await;
                 job.run_next_in(ROUND_RETRY);
             }
         };
         let trivy = Trivy::new(options.clone(), self.local.clone());
         let (mut queue, mut failed, progress) = (Queue::default(), BTreeSet::new(), job.progress());
         loop {
-            let round = async {
-                self.fail_interrupted().await?;
+            let round = self.with_share(async |share| {
+                queue.assign(share);
+                self.fail_interrupted(share).await?;
                 let images = self
                     .scan_round((&trivy, &work), &mut queue, options.parallel, &progress)
                     .await?;
                 let is_busy = !images.is_empty();
                 self.check_failures(&mut failed, images)?;
                 Ok(is_busy)
-            };
+            });
             match job.run(round).await {
-                // The outcome is `None` if this node has lost leadership. Resetting the queue starts a new pass over all
-                // images, which finds the scans that the interrupted round dropped.
-                None | Some(Err(RoundError::Cluster(_))) => (queue, failed) = Default::default(),
-                Some(Ok(true)) => job.run_next_in(Duration::ZERO),
+                // Resetting the queue starts a new pass over all images, which finds the scans that the interrupted round
+                // dropped.
+                None | Some(Ok(None) | Err(RoundError::Cluster(_))) => (queue, failed) = Default::default(),
+                Some(Ok(Some(true))) => job.run_next_in(Duration::ZERO),
                 _ if queue.has_work() => job.run_next_in(Duration::ZERO),
                 _ => job.run_next_in(POLL_INTERVAL),
             }
+        }
+    }
+
+    /// Runs `round` for this node's share. Returns `None` as soon as the share changes, so that the node which takes an
+    /// image over does not mistake a running scan for one that has crashed.
+    async fn with_share<T>(
+        &self,
+        round: impl AsyncFnOnce(&Share) -> std::result::Result<T, RoundError>,
+    ) -> std::result::Result<Option<T>, RoundError> {
+        let current = || Share::current(&*self.local.log);
+        let Some(share) = current() else {
+            return Ok(None);
+        };
+        let changed = async {
+            loop {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                if current().as_ref() != Some(&share) {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            outcome = round(&share) => outcome.map(Some),
+            () = changed => Ok(None),
         }
     }
 
@@ -138,10 +166,10 @@ impl Policies {
     }
 
     /// Counts a failure for each scan that ended with its node, so that the image waits for its back-off.
-    pub(super) async fn fail_interrupted(&self) -> Result<()> {
-        for (name, digest) in attempts::interrupted(&self.local).await? {
+    async fn fail_interrupted(&self, share: &Share) -> Result<()> {
+        for (name, digest) in attempts::interrupted(&self.local, share).await? {
             let deletion = resource::delete::<Attempts>(&image_name(&name, &digest), None);
-            let reason = "the leader failed while it scanned the image, perhaps for lack of memory";
+            let reason = "a node failed while it scanned the image, perhaps for lack of memory";
             self.scan(
                 Err(ScanError::Unscannable(reason.to_owned())),
                 (name, digest),
@@ -152,17 +180,18 @@ impl Policies {
         Ok(())
     }
 
-    /// Marks queued scan requests as failed, because this leader has no scanner. Another node accepted the requests,
+    /// Marks queued scan requests as failed, because this node has no scanner. Another node accepted the requests,
     /// and clients may be waiting for the results.
-    async fn fail_requests(&self) -> std::result::Result<(), RoundError> {
+    async fn fail_requests(&self, share: &Share) -> std::result::Result<(), RoundError> {
         let requests = self
             .local
             .look(|view| resource::list::<Requests>(view, "", None, BATCH))?;
         for image in requests
             .iter()
             .filter_map(|request| parse_image_name(&request.name))
+            .filter(|(name, _)| share.covers(name))
         {
-            let error = ScanError::Failed("the leader has no scan.trivy".to_owned());
+            let error = ScanError::Failed(format!("node {} has no scan.trivy", self.local.log.node_id()));
             self.scan(Err(error), image).await?;
         }
         // An owner's scan rule must not make the whole cluster's health check fail. The owner is warned about the missing
