@@ -85,23 +85,41 @@ def retention(bench: Any) -> None:
             say("peak memory", f"{server.memory_mib('VmHWM'):.0f} MiB")
 
 
+def run_seconds(bench: Any, server: Any, kept: int) -> dict[str, float]:
+    """Deletes all tags but `kept`, after a dry run."""
+    ask(bench, server, "retention", "add", "bench/*", "--keep-last", str(kept), "--yes")
+    seconds = {}
+    for command in ("retention run --dry-run", "retention run"):
+        started = time.monotonic()
+        ask(bench, server, *command.split())
+        seconds[command] = time.monotonic() - started
+    return seconds
+
+
+def compare(title: str, rounds: list[tuple[dict[str, float], dict[str, float]]]) -> None:
+    for command in rounds[0][0]:
+        seconds = statistics.median(now[command] for _, now in rounds)
+        ratio = statistics.median(now[command] / before[command] for before, now in rounds)
+        say(f"{title}{command}", f"{seconds:.2f} s, {ratio:.2f}x the last release")
+
+
 def plans(bench: Any) -> None:
-    """The same plans over 100,000 tags, in turn with the last release."""
+    """The same plans and retention runs over 100,000 tags, in turn with the last release."""
+    tags, count = bench.options.images or 100_000, bench.options.rounds
     with argosy(bench, 1, program=bench.options.previous) as old, argosy(bench, 1) as new:
         layout = Path(new.home, "layout")
-        write_images(layout, bench.options.images or 100_000, 0)
+        write_images(layout, tags, 0)
         for server in (old, new):
             ask(bench, server, "import", str(layout), "--repository", "bench/app")
             # The import's peak would hide that of the plans.
             server.kill(0)
             server.revive(0)
             server.wait("/readyz")
-        rounds = [(plan_seconds(bench, old), plan_seconds(bench, new)) for _ in range(bench.options.rounds)]
-        for command in PLANNED:
-            seconds = statistics.median(now[command] for _, now in rounds)
-            ratio = statistics.median(now[command] / before[command] for before, now in rounds)
-            say(f"plan of {command}", f"{seconds:.2f} s, {ratio:.2f}x the last release")
+        compare("plan of ", [(plan_seconds(bench, old), plan_seconds(bench, new)) for _ in range(count)])
         say("peak memory", f"{new.memory_mib('VmHWM'):.0f} MiB, and {old.memory_mib('VmHWM'):.0f} MiB before")
+        # Each round deletes an equal part of the tags.
+        left = [tags * part // count for part in reversed(range(count))]
+        compare("", [(run_seconds(bench, old, kept), run_seconds(bench, new, kept)) for kept in left])
 
 
 def team_seconds(bench: Any, count: int) -> dict[str, float]:
