@@ -81,12 +81,6 @@ pub(crate) enum CommandError {
     /// No failure: the command has printed its plan, and ends there.
     #[error("dry run: nothing was changed")]
     DryRun,
-    /// The node is older than 0.4.0.
-    #[error(
-        "this node is too old for plans and dry runs, so nothing was changed; upgrade it to 0.4.0 \
-         or later"
-    )]
-    NoPlans,
 }
 
 impl CommandError {
@@ -103,7 +97,6 @@ impl CommandError {
             | CommandError::Busy(_)
             | CommandError::Pending(_)
             | CommandError::Denied(_)
-            | CommandError::NoPlans
             | CommandError::DryRun => false,
         }
     }
@@ -119,7 +112,6 @@ impl CommandError {
             | CommandError::NodeRemoved(_)
             | CommandError::Busy(_)
             | CommandError::Pending(_)
-            | CommandError::NoPlans
             | CommandError::Denied(_) => 1,
             CommandError::DryRun => 0,
             CommandError::Usage(_) => 2,

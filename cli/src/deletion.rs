@@ -41,22 +41,8 @@ impl Deletion<'_> {
             let change = plan::Change {
                 call,
                 review: &review,
-                works_without_plan: false,
             };
-            let (deleted, planned, refusal) = match change.send(endpoints, request()).await {
-                // The node is too old to support plans. It can still delete a whole repository, so ask for confirmation
-                // without a plan. It cannot delete tags by a pattern.
-                Err(CommandError::NoPlans) if !review.strict && !self.lists_effects => {
-                    confirm(
-                        &format!("delete all of {}?", self.repository),
-                        "nothing was deleted",
-                    )?;
-                    return Ok(plan::submit(endpoints, format, call, request())
-                        .await?
-                        .into_inner());
-                }
-                outcome => outcome?,
-            };
+            let (deleted, planned, refusal) = change.send(endpoints, request()).await?;
             if let Some(deleted) = deleted {
                 return Ok(deleted);
             }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::admin::heal_client::HealClient;
 use proto::admin::{ImageName, ListLostRequest};
 use serde_json::{Value, json};
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 use crate::client;
 
@@ -32,12 +32,10 @@ impl BrokenImages {
                 after,
                 with_images: true,
             };
-            let page = match client.list_lost(client::request(request)).await {
-                Ok(page) => page.into_inner(),
-                // Version 0.1.0 does not implement this call.
-                Err(status) if status.code() == Code::Unimplemented => return Ok(()),
-                Err(status) => return Err(status),
-            };
+            let page = client
+                .list_lost(client::request(request))
+                .await?
+                .into_inner();
             self.is_partial |= page.omits_images;
             for blob in page.blobs {
                 for ImageName {

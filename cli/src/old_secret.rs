@@ -91,14 +91,11 @@ pub(crate) async fn adopt(
         return Ok(());
     };
     let is_given = !request.old_secret.is_empty();
-    let reply = match client::backup(endpoints)
-        .await?
+    let mut client = client::backup(endpoints).await?;
+    let reply = client
         .adopt_secrets(client::request(request))
-        .await
-    {
-        Err(status) if status.code() == tonic::Code::Unimplemented && !is_given => return Ok(()),
-        reply => reply?.into_inner(),
-    };
+        .await?
+        .into_inner();
     if reply.lost_authority {
         replace_authority(endpoints).await?;
     }

@@ -120,8 +120,7 @@ pub(crate) fn obstacles(rows: &[Row]) -> impl Iterator<Item = String> {
     })
 }
 
-/// Returns the conditions that keep the node from accepting pushes, as JSON. Returns null if the node is too old to
-/// report them.
+/// Returns the conditions that keep the node from accepting pushes, as JSON.
 pub(crate) fn obstacles_as_json(reply: &StatusReply) -> serde_json::Value {
     let as_json = |obstacle: &proto::admin::Obstacle| serde_json::json!({"cause": obstacle.cause, "reason": obstacle.reason, "blocks_pulls": obstacle.blocks_pulls});
     let obstacles = reply.obstacles.as_ref();

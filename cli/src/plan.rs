@@ -8,10 +8,9 @@ use prost::Message;
 use proto::admin::plans_client::PlansClient;
 use proto::admin::{Effect, Plan, PlannedCall};
 use serde_json::{Value, json};
-use tonic::client::Grpc;
-use tonic::{Code, Request, Response};
+use tonic::{Request, Response};
 
-use crate::client::{CommandError, Connection, Endpoints};
+use crate::client::{CommandError, Endpoints};
 use crate::confirm::confirm;
 use crate::output::{self, Format, printable};
 use crate::review::Review;
@@ -36,7 +35,6 @@ pub(crate) async fn submit<R: Wire>(
     let change = Change {
         call,
         review: endpoints.review(),
-        works_without_plan: !endpoints.review().dry_run,
     };
     Ok(Response::new(
         change.make(endpoints, format, request).await?.0,
@@ -54,7 +52,6 @@ pub(crate) async fn submit_or_try<R: Wire>(
     let change = Change {
         call,
         review: endpoints.review(),
-        works_without_plan: true,
     };
     let (reply, plan) = change.make(endpoints, format, request).await?;
     Ok((reply, plan.filter(|_| change.review.dry_run)))
@@ -82,13 +79,11 @@ pub(crate) async fn await_scans<T>(
 pub(crate) struct Change<'c> {
     pub(crate) call: &'c str,
     pub(crate) review: &'c Review,
-    /// True if the request can safely be sent directly to a node older than 0.4.0, which does not support plans.
-    pub(crate) works_without_plan: bool,
 }
 
 impl Change<'_> {
-    /// Sends the change and returns the response and the plan, which is `None` if the node is too old. If the node only
-    /// planned the change, prints the plan and returns an error.
+    /// Sends the change and returns the response and the plan. If the node only planned the change, prints the plan and
+    /// returns an error.
     pub(crate) async fn make<R: Wire>(
         &self,
         endpoints: &Endpoints,
@@ -139,19 +134,14 @@ impl Change<'_> {
         endpoints: &Endpoints,
         request: Request<impl Wire>,
     ) -> Result<(Option<R>, Option<Plan>, String), CommandError> {
-        let (
-            connection,
-            Review {
-                dry_run,
-                strict,
-                plan_id,
-                yes,
-                given_options,
-            },
-        ) = (endpoints.connection().await?, self.review.clone());
-        let is_bare = self.works_without_plan && !strict && plan_id.is_empty();
-        let (metadata, extensions, message) = request.into_parts();
-        let wrapped = PlannedCall {
+        let Review {
+            dry_run,
+            strict,
+            plan_id,
+            yes,
+            given_options,
+        } = self.review.clone();
+        let wrapped = request.map(|message| PlannedCall {
             call: self.call.to_owned(),
             request: message.encode_to_vec().into(),
             dry_run,
@@ -159,56 +149,13 @@ impl Change<'_> {
             plan_id,
             yes,
             given_options,
-        };
-        let mut plans =
-            PlansClient::new(connection.clone()).max_decoding_message_size(REPLY_MAX_BYTES);
-        match plans
-            .run(Request::from_parts(
-                metadata.clone(),
-                extensions.clone(),
-                wrapped,
-            ))
-            .await
-        {
-            Err(status) if status.code() == Code::Unimplemented && is_bare => {
-                let reply = self
-                    .bare(
-                        connection,
-                        Request::from_parts(metadata, extensions, message),
-                    )
-                    .await?;
-                Ok((Some(reply), None, String::new()))
-            }
-            Err(status) if status.code() == Code::Unimplemented => Err(CommandError::NoPlans),
-            outcome => {
-                let outcome = outcome?.into_inner();
-                let reply = outcome
-                    .reply
-                    .map(R::decode)
-                    .transpose()
-                    .map_err(|error| CommandError::Refused(error.to_string()))?;
-                Ok((reply, outcome.plan, outcome.refusal))
-            }
-        }
-    }
-
-    async fn bare<R: Wire>(
-        &self,
-        connection: Connection,
-        request: Request<impl Wire>,
-    ) -> Result<R, CommandError> {
-        let mut client = Grpc::new(connection).max_decoding_message_size(REPLY_MAX_BYTES);
-        client
-            .ready()
-            .await
-            .map_err(|error| CommandError::Unavailable(error.to_string()))?;
-        let path = proto::admin_path(self.call)
-            .parse()
-            .map_err(|_| CommandError::Usage(self.call.to_owned()))?;
-        Ok(client
-            .unary(request, path, tonic_prost::ProstCodec::default())
-            .await?
-            .into_inner())
+        });
+        let mut plans = PlansClient::new(endpoints.connection().await?)
+            .max_decoding_message_size(REPLY_MAX_BYTES);
+        let outcome = plans.run(wrapped).await?.into_inner();
+        let reply = outcome.reply.map(R::decode).transpose();
+        let reply = reply.map_err(|error| CommandError::Refused(error.to_string()))?;
+        Ok((reply, outcome.plan, outcome.refusal))
     }
 }
 

@@ -25,7 +25,10 @@ use crate::review::Review;
 const CONNECT_TIME: Duration = Duration::from_secs(5);
 /// How long to wait for a direct connection to a member before also trying a relayed one.
 const RELAY_DELAY: Duration = Duration::from_secs(1);
-/// The timeout for asking a node whether it is stalled. A node that does not respond in time is used anyway.
+/// The major and minor version of the last release.
+const OLDEST_VERSION: [u32; 2] = [0, 6];
+/// The timeout for asking a node for its version and whether it is stalled. A node that does not respond in time is used
+/// anyway.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval between HTTP/2 keep-alive pings during a request. They detect a node that lost power without closing
 /// the connection.
@@ -56,7 +59,7 @@ pub(crate) struct Endpoints {
     /// The index of the address to try first. It points to the node that last accepted a connection, until `pass_over`
     /// advances it.
     first: Arc<AtomicUsize>,
-    /// True once the check for stalled nodes has run. The check runs only before the command's first request.
+    /// True once the check for old or stalled nodes has run. The check runs only before the command's first request.
     is_probed: Arc<AtomicBool>,
     identity: Identity,
     /// The name that a node's TLS certificate must contain.
@@ -75,15 +78,30 @@ async fn probe(channel: &Channel) -> Option<StatusReply> {
     status.ok().map(tonic::Response::into_inner)
 }
 
-/// Returns the reason to skip this node: it lags, or it has no quorum. Returns `None` if the node has neither problem,
-/// or if it does not respond in time.
-async fn reason_to_skip(channel: &Channel) -> Option<String> {
-    let status = probe(channel).await?;
+/// Returns the reason to skip this node: it lags, or it has no quorum.
+fn reason_to_skip(status: &StatusReply) -> Option<String> {
     if status.is_lagging {
         Some(format!("node {} lags", status.node_id))
     } else {
         (!status.reaches_quorum()).then(|| format!("node {} has no quorum", status.node_id))
     }
+}
+
+/// Refuses a node older than [`OLDEST_VERSION`], which would silently ignore the options that it does not know.
+fn require_supported(status: &StatusReply) -> Result<(), CommandError> {
+    let numbers = status
+        .version
+        .split('.')
+        .map_while(|part| part.parse::<u32>().ok());
+    if numbers.ge(OLDEST_VERSION) {
+        return Ok(());
+    }
+    let [major, minor] = OLDEST_VERSION;
+    Err(CommandError::Refused(format!(
+        "node {} runs version {}, and this clusterctl needs {major}.{minor}.0 or later, so nothing was changed; upgrade \
+         the node, or use the clusterctl of its version",
+        status.node_id, status.version
+    )))
 }
 
 impl Endpoints {
@@ -281,10 +299,13 @@ impl Endpoints {
     /// has one of these problems, the first reachable node is used.
     async fn connect_past_stalled(&self) -> Result<Channel, CommandError> {
         let first_channel = self.connect(None).await?;
-        if self.is_probed.swap(true, Ordering::Relaxed) || self.addresses.len() < 2 {
+        if self.relay.is_some() || self.is_probed.load(Ordering::Relaxed) {
             return Ok(first_channel);
         }
-        let Some(skipped) = reason_to_skip(&first_channel).await else {
+        let status = probe(&first_channel).await;
+        status.iter().try_for_each(require_supported)?;
+        self.is_probed.store(true, Ordering::Relaxed);
+        let Some(skipped) = status.as_ref().and_then(reason_to_skip) else {
             return Ok(first_channel);
         };
         let (first, count) = (self.first.load(Ordering::Relaxed), self.addresses.len());
@@ -295,7 +316,8 @@ impl Endpoints {
                 let endpoint = self.endpoint(&self.addresses[number], None).ok()?;
                 let channel = endpoint.connect().await.ok()?;
                 let status = probe(&channel).await?;
-                (!status.is_lagging && status.reaches_quorum()).then_some((number, channel))
+                (reason_to_skip(&status).is_none() && require_supported(&status).is_ok())
+                    .then_some((number, channel))
             });
         let mut others = FuturesUnordered::from_iter(others);
         while let Some(tried) = others.next().await {
@@ -311,18 +333,8 @@ impl Endpoints {
     async fn relayed(&self, id: u64) -> Result<Channel, CommandError> {
         let channel = self.connect(Some(id)).await?;
         let request = request_until(StatusRequest {}, Instant::now() + STATUS_TIME);
-        // A node older than 0.4.0 cannot relay and handles the request itself, so check which node responded.
-        if AdminClient::new(channel.clone())
-            .status(request)
-            .await?
-            .get_ref()
-            .node_id
-            != id
-        {
-            return Err(CommandError::Unreachable(
-                "the contacted node is too old to relay requests to other members".to_owned(),
-            ));
-        }
+        // Only a request shows whether the relay reaches the member.
+        AdminClient::new(channel.clone()).status(request).await?;
         Ok(channel)
     }
 

@@ -223,7 +223,7 @@ impl Server {
             {
                 (
                     Code::FailedPrecondition,
-                    "; logging in needs Argosy 0.4.0 or later. If a proxy is in front of the \
+                    "; check that this is an Argosy registry. If a proxy is in front of the \
                      registry, it must forward requests for /api/"
                         .to_owned(),
                 )

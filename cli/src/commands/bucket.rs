@@ -141,16 +141,12 @@ pub(super) async fn status(endpoints: &Endpoints) -> Result<BucketStatus, Comman
     Ok(status.into_inner())
 }
 
-/// Asks the leader to delete the bucket's unused objects now. Returns `None` if the leader is older than 0.5.0 and does
-/// not support this.
-pub(super) async fn sweep(endpoints: &Endpoints) -> Result<Option<BucketSweep>, CommandError> {
+/// Asks the leader to delete the bucket's unused objects now.
+pub(super) async fn sweep(endpoints: &Endpoints) -> Result<BucketSweep, CommandError> {
     let attempt = async || {
         let leader = crate::client::leader(endpoints).await?;
         let mut client = BucketClient::new(leader.channel().await?);
-        match client.sweep(SweepBucketRequest {}).await {
-            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
-            reply => Ok(Some(reply?.into_inner())),
-        }
+        Ok(client.sweep(SweepBucketRequest {}).await?.into_inner())
     };
     crate::client::insist_through_election(endpoints, attempt).await
 }
@@ -168,17 +164,13 @@ pub(crate) async fn find_archived(endpoints: &Endpoints) -> Result<(), CommandEr
     each_page(async |cursor| client.find_archived(cursor).await).await
 }
 
-/// Repeats a paginated call until it has processed the last page. Does nothing if the node is too old to support the
-/// call.
+/// Repeats a paginated call until it has processed the last page.
 async fn each_page(
     mut call: impl AsyncFnMut(ObjectCursor) -> tonic::Result<tonic::Response<ObjectCursor>>,
 ) -> Result<(), CommandError> {
     let mut cursor = ObjectCursor::default();
     loop {
-        cursor = match call(cursor).await {
-            Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(()),
-            reply => reply?.into_inner(),
-        };
+        cursor = call(cursor).await?.into_inner();
         if cursor.after.is_empty() {
             return Ok(());
         }
@@ -241,12 +233,8 @@ async fn report_claim(endpoints: &Endpoints, format: Format) -> Result<(), Comma
 pub(crate) async fn require_unfenced(endpoints: &Endpoints) -> Result<(), CommandError> {
     let status = BucketClient::new(endpoints.channel().await?)
         .status(request(BucketStatusRequest {}))
-        .await;
-    let status = match status {
-        // A node of version 0.1.0 does not support buckets, so there is nothing to check.
-        Err(error) if error.code() == tonic::Code::Unimplemented => return Ok(()),
-        status => status?.into_inner(),
-    };
+        .await?
+        .into_inner();
     if !status.owner_error.is_empty() {
         return Err(CommandError::Refused(format!(
             "failed to determine who owns the node's bucket.url: {}",

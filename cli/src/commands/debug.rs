@@ -36,7 +36,7 @@ pub(crate) async fn run(
     let mut nodes = Vec::new();
     if let Some((endpoints, (members, status))) = status {
         files.push(("status.json".to_owned(), format!("{status:#}\n")));
-        match health::any_verdict(&endpoints).await {
+        match health::verdict(&endpoints).await {
             Ok(verdict) => {
                 files.push(("health.json".to_owned(), format!("{:#}\n", json!(verdict))))
             }

@@ -7,7 +7,6 @@ use proto::admin::health_client::HealthClient;
 use proto::admin::{Backlog, HealthRequest, HealthVerdict, JobStatus, StopCheck};
 use serde_json::json;
 use tokio::time::{Instant, sleep_until, timeout_at};
-use tonic::Code;
 
 use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format, printable};
@@ -32,53 +31,10 @@ pub(crate) enum JobCommand {
     List,
 }
 
-/// Asks a node for the cluster's health. Returns `None` if the node is older than 0.3.0, which introduced this call.
-async fn verdict(endpoints: &Endpoints) -> Result<Option<HealthVerdict>, CommandError> {
-    match HealthClient::new(endpoints.connection().await?)
-        .check(request(HealthRequest {}))
-        .await
-    {
-        Err(status) if status.code() == Code::Unimplemented => Ok(None),
-        reply => Ok(Some(reply?.into_inner())),
-    }
-}
-
-/// Derives the cluster's health from the status of its nodes. This is the fallback during an upgrade from a version
-/// before 0.3.0.
-async fn verdict_from_status(endpoints: &Endpoints) -> Result<HealthVerdict, CommandError> {
-    let (first, rows) = overview::look(endpoints).await?;
-    let has_quorum = overview::with_quorum(&first, &rows).is_some();
-    let mut problems =
-        Vec::from_iter((!has_quorum).then(|| "the cluster has no quorum".to_owned()));
-    problems.extend(overview::unready(&rows));
-    problems.extend(overview::broken_lines(
-        endpoints,
-        &overview::broken_images(endpoints, &first, &rows).await,
-    ));
-    let mut warnings = overview::differing_settings(&rows);
-    warnings.push(format!(
-        "node {} is too old to report on jobs, disks and the bucket",
-        first.node_id
-    ));
-    Ok(HealthVerdict {
-        healthy: problems.is_empty(),
-        has_quorum,
-        problems,
-        warnings,
-        jobs: Vec::new(),
-        survival: None,
-        zone_survival: None,
-        edges: None,
-        stop_check: None,
-    })
-}
-
-/// Returns the cluster's health, using the status as a fallback if the node is too old for the health call.
-pub(super) async fn any_verdict(endpoints: &Endpoints) -> Result<HealthVerdict, CommandError> {
-    match verdict(endpoints).await? {
-        Some(verdict) => Ok(verdict),
-        None => verdict_from_status(endpoints).await,
-    }
+/// Asks a node for the cluster's health.
+pub(super) async fn verdict(endpoints: &Endpoints) -> Result<HealthVerdict, CommandError> {
+    let mut client = HealthClient::new(endpoints.connection().await?);
+    Ok(client.check(request(HealthRequest {})).await?.into_inner())
 }
 
 /// Prints the cluster's problems and warnings. Returns an error if the cluster is unhealthy.
@@ -88,7 +44,7 @@ pub(crate) async fn run(
     arguments: Arguments,
 ) -> Result<(), CommandError> {
     let Some(wait_ms) = arguments.wait else {
-        return report(&any_verdict(&nodes()?).await?, format);
+        return report(&verdict(&nodes()?).await?, format);
     };
     let verdict = wait(nodes, Duration::from_millis(wait_ms)).await?;
     let check = verdict.stop_check.clone().unwrap_or_default();
@@ -132,7 +88,7 @@ async fn wait(
     loop {
         let next = Instant::now() + POLL_INTERVAL;
         // The endpoints are looked up each time, because the local node may still be starting.
-        let check = async { any_verdict(&nodes()?).await };
+        let check = async { verdict(&nodes()?).await };
         let checked = timeout_at(deadline.max(Instant::now() + CHECK_TIMEOUT), check).await;
         let is_last = Instant::now() >= deadline;
         let why = match checked {
@@ -190,9 +146,7 @@ fn report(verdict: &HealthVerdict, format: Format) -> Result<(), CommandError> {
 }
 
 pub(crate) async fn list_jobs(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
-    let verdict = verdict(endpoints)
-        .await?
-        .ok_or_else(|| CommandError::Refused("this node is too old to list jobs".to_owned()))?;
+    let verdict = verdict(endpoints).await?;
     let row = |job: &JobStatus| {
         [
             job.name.clone(),
@@ -245,7 +199,7 @@ pub(crate) async fn list_jobs(endpoints: &Endpoints, format: Format) -> Result<(
 /// Returns the backlogs of the jobs whose names start with `prefix`. If the cluster's health cannot be read,
 /// returns an empty list, so that the `status` command still works.
 pub(super) async fn backlogs(endpoints: &Endpoints, prefix: &str) -> Vec<Backlog> {
-    let verdict = verdict(endpoints).await.ok().flatten();
+    let verdict = verdict(endpoints).await.ok();
     let jobs = verdict.into_iter().flat_map(|verdict| verdict.jobs);
     jobs.filter(|job| job.name.starts_with(prefix))
         .flat_map(|job| job.backlogs)

@@ -9,7 +9,6 @@ use input::counted;
 use proto::admin::{DrainReply, DrainRequest, RemoveMemberRequest};
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use tonic::{Code, Status};
 
 use super::risks::is_holder;
 use crate::client::{self, CommandError, Endpoints};
@@ -153,14 +152,6 @@ pub(crate) async fn replace(
         }
         // This is the same command once more. When the node is a member still, what follows finishes that.
         Err(CommandError::NodeRemoved(_)) => {}
-        // A 0.1.0 leader sends no error code; a read-only request shows whether the node was removed.
-        Err(refused @ CommandError::Refused(_)) => {
-            let probe = async || ask(endpoints, node, None).await;
-            let probed = client::insist(endpoints, deadline, probe).await;
-            if !matches!(probed, Err(CommandError::NodeRemoved(_))) {
-                return Err(refused);
-            }
-        }
         Err(error) => return Err(error),
     }
     let arguments = RemoveArguments {
@@ -253,19 +244,7 @@ async fn ask(
         draining,
     });
     let mut client = client::connect(endpoints).await?;
-    match client.drain(request).await {
-        Ok(reply) => Ok(reply.into_inner()),
-        Err(status) => Err(drain_error(status, draining)),
-    }
-}
-
-/// A read-only drain request has one precondition: that the node was not removed.
-fn drain_error(status: Status, draining: Option<bool>) -> CommandError {
-    if draining.is_none() && status.code() == Code::FailedPrecondition {
-        CommandError::NodeRemoved(status.message().to_owned())
-    } else {
-        CommandError::from(status)
-    }
+    Ok(client.drain(request).await?.into_inner())
 }
 
 /// Looks again. Without an answer, for example while a leader is elected, what was known stays.
@@ -341,20 +320,15 @@ mod tests {
 
     #[test]
     fn a_removed_node_is_recognised_by_code_and_not_by_text() {
-        let mut coded = Status::failed_precondition("no");
+        let mut coded = tonic::Status::failed_precondition("no");
         let code = tonic::metadata::MetadataValue::from_static("NODE_REMOVED");
         coded.metadata_mut().insert("argosy-error-code", code);
-        for (status, draining, expected) in [
-            (coded, Some(true), true),
-            (Status::failed_precondition("no"), None, true),
-            (
-                Status::failed_precondition("was removed"),
-                Some(true),
-                false,
-            ),
-            (Status::not_found("no"), None, false),
+        for (status, expected) in [
+            (coded, true),
+            (tonic::Status::failed_precondition("was removed"), false),
+            (tonic::Status::not_found("no"), false),
         ] {
-            let error = drain_error(status, draining);
+            let error = CommandError::from(status);
             let is_removed = matches!(error, CommandError::NodeRemoved(_));
             assert_eq!(is_removed, expected, "{error:?}");
             assert_eq!((error.exit_code(), error.may_pass()), (1, false));

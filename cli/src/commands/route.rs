@@ -54,11 +54,7 @@ pub(crate) async fn run(
             clients_trust_ca,
         } => {
             let done = format!("routed {network} to the region {region}");
-            let mut entry = json!({ "network": network, "region": region });
-
-            if clients_trust_ca {
-                entry["clients_trust_ca"] = true.into();
-            }
+            let entry = json!({ "network": network, "region": region, "clients_trust_ca": clients_trust_ca });
             policy::set(endpoints, format, KIND, entry, &done).await
         }
         Command::List => {

@@ -9,7 +9,6 @@ use proto::admin::remotes_client::RemotesClient;
 use proto::admin::{ListRemotesRequest, RemoteName, SkippedImages};
 use proto::resource::SkippedImage;
 use serde_json::json;
-use tonic::Code;
 
 use super::access::report;
 use crate::client::{CommandError, Endpoints, request};
@@ -49,15 +48,12 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Fetches the skipped images, grouped by source. Returns an empty list from a node of version 0.2.0, which does not
-/// record them.
+/// Fetches the skipped images, grouped by source.
 async fn sources(endpoints: &Endpoints) -> Result<Vec<SkippedImages>, CommandError> {
     let mut remotes =
         RemotesClient::new(endpoints.channel().await?).max_decoding_message_size(64 << 20);
-    match remotes.list_skipped(request(ListRemotesRequest {})).await {
-        Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
-        reply => Ok(reply?.into_inner().sources),
-    }
+    let listed = remotes.list_skipped(request(ListRemotesRequest {})).await?;
+    Ok(listed.into_inner().sources)
 }
 
 async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {
@@ -140,11 +136,7 @@ pub(crate) async fn record(
         images: skipped.iter().take(REPORTED_MAX).map(image).collect(),
         ..SkippedImages::default()
     };
-    match RemotesClient::new(endpoints.channel().await?)
-        .report_skipped(request(images))
-        .await
-    {
-        Err(status) if status.code() != Code::Unimplemented => Err(status.into()),
-        _ => Ok(()),
-    }
+    let mut remotes = RemotesClient::new(endpoints.channel().await?);
+    remotes.report_skipped(request(images)).await?;
+    Ok(())
 }

@@ -4,7 +4,6 @@ use clap::Subcommand;
 use proto::admin::upgrade_client::UpgradeClient;
 use proto::admin::{UpgradeRequest, UpgradeStatus};
 use serde_json::json;
-use tonic::Code;
 
 use crate::client::{self, CommandError, Endpoints};
 use crate::output::Format;
@@ -26,12 +25,7 @@ pub(crate) async fn run(
     command: Command,
 ) -> Result<(), CommandError> {
     let status =
-        match client::insist_through_election(endpoints, async || call(endpoints, command).await)
-            .await?
-        {
-            Some(status) => status,
-            None => call_upgraded_member(endpoints, command).await?,
-        };
+        client::insist_through_election(endpoints, async || call(endpoints, command).await).await?;
     if format == Format::Json {
         println!("{:#}", json!(status));
     } else {
@@ -46,8 +40,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Runs the command on one node. Returns `None` if the node is too old to support it.
-async fn call(node: &Endpoints, command: Command) -> Result<Option<UpgradeStatus>, CommandError> {
+async fn call(node: &Endpoints, command: Command) -> Result<UpgradeStatus, CommandError> {
     let mut client = UpgradeClient::new(node.channel().await?);
     let request = client::request(UpgradeRequest {});
     let reply = match command {
@@ -55,29 +48,7 @@ async fn call(node: &Endpoints, command: Command) -> Result<Option<UpgradeStatus
         Command::Finalize => client.finalize(request).await,
         Command::Status => client.status(request).await,
     };
-    match reply {
-        Err(status) if status.code() == Code::Unimplemented => Ok(None),
-        reply => Ok(Some(reply?.into_inner())),
-    }
-}
-
-async fn call_upgraded_member(
-    endpoints: &Endpoints,
-    command: Command,
-) -> Result<UpgradeStatus, CommandError> {
-    let members = client::status(endpoints).await?.members;
-    for member in members.iter().filter(|member| !member.is_silent_edge) {
-        match call(&endpoints.of(member), command).await {
-            Ok(Some(status)) => return Ok(status),
-            Ok(None) | Err(CommandError::Unreachable(_)) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Err(CommandError::Refused(
-        "no reachable node runs version 0.4.0 or later; upgrade one node first, then run this \
-         command before you upgrade the last node"
-            .to_owned(),
-    ))
+    Ok(reply?.into_inner())
 }
 
 fn print(status: &UpgradeStatus) {

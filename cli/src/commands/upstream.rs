@@ -123,7 +123,7 @@ pub(crate) async fn run(
 /// Prints a warning for each upstream that is failing on some node. Uses the cluster-wide health report, because each
 /// node knows only about its own fetches.
 async fn warn_of_failures(endpoints: &Endpoints) -> Result<(), CommandError> {
-    for job in super::health::any_verdict(endpoints).await?.jobs {
+    for job in super::health::verdict(endpoints).await?.jobs {
         if let Some(name) = job.name.strip_prefix("upstream:") {
             let text = format!(
                 "the upstream {name} fails on node {}: {}",

@@ -137,7 +137,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         registry_id: facts.registry_id.clone(),
         is_removed: parts.raft.is_removed(),
         tls_hosts: Some(parts.checks.tls_hosts.clone()),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: storage::failpoints::version(env!("CARGO_PKG_VERSION")),
         commit: crate::commit::get().to_owned(),
         members: members.collect(),
         ready: not_ready.is_none(),

@@ -55,6 +55,15 @@ pub fn feature_level(known: u32) -> u32 {
     known
 }
 
+/// Returns the version that this program reports. With the feature `failpoints`, `FAILPOINTS_VERSION` overrides it.
+pub fn version(own: &str) -> String {
+    #[cfg(feature = "failpoints")]
+    if let Ok(other) = std::env::var("FAILPOINTS_VERSION") {
+        return other;
+    }
+    own.to_owned()
+}
+
 /// Keeps the failpoints set. They are all off when it is dropped.
 pub struct Armed {
     #[cfg(feature = "failpoints")]

@@ -129,13 +129,9 @@ fn print_status(format: Format, status: &AuthStatus) {
         return println!("{status:#}");
     }
     let ids = |nodes: &[u64]| Vec::from_iter(nodes.iter().map(u64::to_string)).join(" ");
-    let mut sources: Vec<_> = of_cluster
+    let sources: Vec<_> = of_cluster
         .map(|one| format!(", {} (on node {})", one.source, ids(&one.nodes)))
         .collect();
-    // A node of version 0.2.0 reports only its own login sources, not those of the whole cluster.
-    if sources.is_empty() {
-        sources.extend(status.sources.iter().map(|source| format!(", {source}")));
-    }
     println!(
         "authentication is {}",
         if status.enabled { "on" } else { "off" }

@@ -88,11 +88,7 @@ pub(super) async fn all<M: prost::Message + Default>(
                 .map(|(name, _)| name.clone())
                 .unwrap_or_default(),
         });
-        let page = match access.list(request).await {
-            // An older node rejects a resource kind that it does not know. Treat that as an empty list.
-            Err(status) if status.code() == tonic::Code::InvalidArgument => Vec::new(),
-            reply => reply?.into_inner().resources,
-        };
+        let page = access.list(request).await?.into_inner().resources;
         if page.is_empty() {
             return Ok(found);
         }

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use proto::admin::{AddRobotRequest, ListAccessRequest, RemoveAccountRequest};
+use proto::admin::{AddRobotRequest, RemoveAccountRequest};
 use proto::resource::{Claim, OidcTrust, Robot};
 use serde_json::{Value, json};
 
 use super::{all, bare, disable, disabled, enable, report, subject, token, warn};
-use crate::client::{self, CommandError, Endpoints, request};
+use crate::client::{CommandError, Endpoints, request};
 use crate::output::{self, Format};
 use crate::plan;
 use crate::small_files::read_input;
@@ -107,9 +107,6 @@ pub(crate) async fn run(
             replace,
             team,
         } => {
-            if team.is_some() {
-                require_teams(endpoints).await?;
-            }
             let robot = Robot {
                 description: token.description.clone(),
                 oidc: oidc.trust()?,
@@ -152,21 +149,6 @@ pub(crate) async fn run(
         Command::List => list(endpoints, format).await?,
     }
     Ok(())
-}
-
-/// Fails if the node is too old to support teams. Version 0.2.0 would silently ignore the robot's team. To detect that
-/// version, we list the resource kind `disabled`, which 0.2.0 does not know.
-async fn require_teams(endpoints: &Endpoints) -> Result<(), CommandError> {
-    let probe = request(ListAccessRequest {
-        kind: "disabled".to_owned(),
-        after: String::new(),
-    });
-    match client::access(endpoints).await?.list(probe).await {
-        Err(status) if status.code() == tonic::Code::InvalidArgument => Err(CommandError::Refused(
-            "this node is too old for --team; upgrade it first".to_owned(),
-        )),
-        reply => Ok(reply.map(drop)?),
-    }
 }
 
 async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError> {

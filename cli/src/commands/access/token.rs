@@ -152,6 +152,7 @@ pub(super) async fn create(
     };
     let mut access = client::access(endpoints).await?;
     let created = access.create_token(request(wanted)).await?.into_inner();
+    // The check of the version lets a slow node pass, and an unlimited token must never be handed out.
     if is_limited && !created.is_limited {
         access
             .revoke_token(request(RevokeTokenRequest { id: created.id }))

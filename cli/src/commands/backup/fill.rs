@@ -12,7 +12,6 @@ use oci::Digest;
 use proto::admin::backup_client::BackupClient;
 use proto::admin::{CountOutsideRequest, FillStatus, NoteAbsentRequest};
 use serde::Serialize;
-use tonic::Code;
 use tonic::transport::Channel;
 
 use super::place::Place;
@@ -49,7 +48,7 @@ pub(super) async fn run(
     crate::commands::bucket::check_objects(endpoints).await?;
     crate::commands::bucket::find_archived(endpoints).await?;
     let client = client::backup(endpoints).await?;
-    let plan = Plan::new(endpoints, client.clone(), &arguments.repos);
+    let plan = Plan::new(client.clone(), &arguments.repos);
     let pending = note_absent(&client, &[]).await?;
     let (needs, nodes) = plan.needs().await?;
     let targets = Targets::connect(endpoints, client.clone(), &place, nodes).await;
@@ -116,11 +115,7 @@ async fn note_absent(
 ) -> Result<FillStatus, CommandError> {
     let digests = digests.iter().map(|one| one.to_key().into()).collect();
     let request = client::request(NoteAbsentRequest { digests });
-    match client.clone().note_absent(request).await {
-        // A node older than 0.6.0 has no pending restores.
-        Err(status) if status.code() == Code::Unimplemented => Ok(FillStatus::default()),
-        reply => Ok(reply?.into_inner()),
-    }
+    Ok(client.clone().note_absent(request).await?.into_inner())
 }
 
 /// Removes the marker that keeps a backup from being pruned while this cluster is restored from it. Does nothing while

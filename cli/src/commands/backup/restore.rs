@@ -2,9 +2,7 @@
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use input::{counted, plural};
-use proto::admin::{
-    DeferBlobsRequest, FillStatus, PrepareRestoreReply, PrepareRestoreRequest, RestoreStateReply,
-};
+use proto::admin::{DeferBlobsRequest, FillStatus, PrepareRestoreRequest, RestoreStateReply};
 use serde_json::json;
 
 use super::RestoreArguments;
@@ -79,18 +77,10 @@ async fn target(
     arguments: &RestoreArguments,
 ) -> Result<Target, CommandError> {
     let secret = arguments.old_secret.load()?;
-    // An empty ID only describes the node. One older than 0.5.0 refuses it, and restores no rules.
+    // An empty ID only describes the node.
     let request = client::request(PrepareRestoreRequest::default());
-    let node = match client::backup(endpoints)
-        .await?
-        .prepare_restore(request)
-        .await
-    {
-        Err(status) if status.code() == tonic::Code::InvalidArgument => {
-            PrepareRestoreReply::default()
-        }
-        reply => reply?.into_inner(),
-    };
+    let mut client = client::backup(endpoints).await?;
+    let node = client.prepare_restore(request).await?.into_inner();
     let given = secret.iter().flat_map(trust::ClusterSecret::key_ids);
     Ok(Target {
         key_ids: given.chain(node.key_ids).collect(),
@@ -300,10 +290,7 @@ impl Restore {
         let request = client::request(DeferBlobsRequest {
             backup_id: id.clone(),
         });
-        let unfilled = match client.defer_blobs(request).await {
-            Err(status) if status.code() == tonic::Code::Unimplemented => FillStatus::default(),
-            reply => reply?.into_inner(),
-        };
+        let unfilled = client.defer_blobs(request).await?.into_inner();
         if unfilled.unfilled_blobs == 0 {
             return self.blobs().await;
         }

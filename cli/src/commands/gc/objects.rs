@@ -23,15 +23,14 @@ impl InBucket {
         match insist_through_election(endpoints, async || bucket::status(endpoints).await).await {
             Ok(status) if status.is_in_use && now => {}
             Ok(status) if status.is_in_use => return InBucket::Waiting,
-            // `Refused` means that the node is too old to support buckets.
-            Ok(_) | Err(CommandError::Denied(_) | CommandError::Refused(_)) => {
+            Ok(_) | Err(CommandError::Denied(_)) => {
                 return InBucket::Nothing;
             }
             Err(error) if now => return InBucket::Failed(error),
             Err(_) => return InBucket::Nothing,
         }
         match bucket::sweep(endpoints).await {
-            Ok(sweep) => sweep.map_or(InBucket::Waiting, InBucket::Swept),
+            Ok(sweep) => InBucket::Swept(sweep),
             Err(error) => InBucket::Failed(error),
         }
     }

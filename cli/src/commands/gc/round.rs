@@ -156,14 +156,13 @@ fn print_unfinished(done: &GcRunNowReply) {
              the space now"
         );
     } else if done.kept_for_pushes > 0 {
-        // Print only the number of blobs. The reply names no repositories if images also use the kept blobs, or if the
-        // node is older than 0.5.0.
+        // Print only the number of blobs. The reply names no repositories if images also use the kept blobs.
         let kept = plural(done.kept_for_pushes, "blob is", "blobs are");
         println!("{kept} kept for unfinished pushes of the last hour");
     }
 }
 
-/// Prints how much space untagged images use, and how to free it. Prints nothing if the node is older than 0.5.0.
+/// Prints how much space untagged images use, and how to free it.
 async fn print_untagged(endpoints: &Endpoints) {
     let Ok(mut content) = client::content(endpoints).await else {
         return;

@@ -134,7 +134,6 @@ pub(super) async fn apply(endpoints: &Endpoints, format: Format, files: Files) -
     let change = Change {
         call: APPLY,
         review,
-        works_without_plan: wanted.get_ref().files.is_empty(),
     };
     let (reply, plan) = change.make::<ApplyReply>(endpoints, format, wanted).await?;
     let plan = plan.filter(|_| review.dry_run);
@@ -172,7 +171,6 @@ pub(super) async fn diff(endpoints: &Endpoints, format: Format, files: Files) ->
     let change = Change {
         call: APPLY,
         review: &review,
-        works_without_plan: false,
     };
     // As in diff(1), exit code 1 is reserved for a difference, so errors must use another code.
     let failed = |error: CommandError| {
@@ -264,11 +262,6 @@ pub(super) async fn get(endpoints: &Endpoints, format: Format, get: Get) -> Outc
         mine: get.mine,
     });
     let reply = connect(endpoints).await?.get(wanted).await?.into_inner();
-    if get.mine && !reply.is_mine {
-        return Err(CommandError::Refused(
-            "this node is too old for --mine".to_owned(),
-        ));
-    }
     for one in reply.resources {
         let entry: Value = serde_json::from_str(&one.json).unwrap_or_default();
         if format == Format::Json {

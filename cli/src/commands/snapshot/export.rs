@@ -120,20 +120,6 @@ async fn request(
             None => {}
         }
     }
-    // An older node would ignore `--imageset` and export all images.
-    if !request.imageset.is_empty() && client::status(endpoints).await?.feature_level < 5 {
-        return Err(refused(
-            "--imageset needs feature level 5; upgrade every node",
-        ));
-    }
-    // A node of version 0.2.0 would silently ignore `--platform` and `--layer-deltas`.
-    if (arguments.layer_deltas || !request.platforms.is_empty())
-        && client::status(endpoints).await?.feature_level < 4
-    {
-        return Err(refused(
-            "--platform and --layer-deltas need feature level 4; upgrade every node",
-        ));
-    }
     Ok(request)
 }
 

@@ -15,7 +15,6 @@ use super::targets::Targets;
 use crate::client::{self, CommandError, Endpoints};
 
 pub(super) struct DamagedNode {
-    endpoints: Endpoints,
     client: BackupClient<Channel>,
     /// A sender that uploads every blob to this node, and never to another node.
     target: Targets,
@@ -36,7 +35,6 @@ impl DamagedNode {
                 let target = Targets::connect(&endpoints, client.clone(), place, BTreeMap::new());
                 nodes.push(DamagedNode {
                     target: target.await,
-                    endpoints,
                     client,
                 });
             }
@@ -49,7 +47,7 @@ impl DamagedNode {
         &'a self,
         repositories: &'a [String],
     ) -> impl Stream<Item = Result<(&'a Targets, PlannedBlob), CommandError>> {
-        Plan::new(&self.endpoints, self.client.clone(), repositories)
+        Plan::new(self.client.clone(), repositories)
             .blobs()
             .try_filter(|blob| ready(blob.nodes.is_empty()))
             .map_ok(|blob| (&self.target, blob))

@@ -4,28 +4,21 @@ use std::collections::BTreeMap;
 
 use futures::{Stream, TryStreamExt as _, stream};
 use proto::admin::backup_client::BackupClient;
-use proto::admin::{FillPage, ListLostRequest, PlanFillRequest, PlannedBlob};
-use tonic::Code;
+use proto::admin::{FillPage, PlanFillRequest, PlannedBlob};
 use tonic::transport::Channel;
 
 use super::room::Needs;
-use crate::client::{self, CommandError, Endpoints};
+use crate::client::{self, CommandError};
 
 #[derive(Clone)]
 pub(super) struct Plan<'a> {
-    endpoints: &'a Endpoints,
     client: BackupClient<Channel>,
     repositories: &'a [String],
 }
 
 impl<'a> Plan<'a> {
-    pub(super) fn new(
-        endpoints: &'a Endpoints,
-        client: BackupClient<Channel>,
-        repositories: &'a [String],
-    ) -> Plan<'a> {
+    pub(super) fn new(client: BackupClient<Channel>, repositories: &'a [String]) -> Plan<'a> {
         Plan {
-            endpoints,
             client,
             repositories,
         }
@@ -33,39 +26,10 @@ impl<'a> Plan<'a> {
 
     async fn page(&self, after: String) -> Result<FillPage, CommandError> {
         let request = client::request(PlanFillRequest {
-            after: after.clone(),
+            after,
             repositories: self.repositories.to_vec(),
         });
-        match self.client.clone().plan_fill(request).await {
-            Err(status) if status.code() == Code::Unimplemented => self.unplaced_page(after).await,
-            reply => Ok(reply?.into_inner()),
-        }
-    }
-
-    /// Fetches a page of the list from a node older than 0.6.0. Such a node can list the lost blobs, but cannot assign
-    /// them to nodes, so all blobs are sent to that node.
-    async fn unplaced_page(&self, after: String) -> Result<FillPage, CommandError> {
-        if !self.repositories.is_empty() {
-            return Err(CommandError::Refused(
-                "--repos needs a node of version 0.6.0 or later".to_owned(),
-            ));
-        }
-        let request = client::request(ListLostRequest {
-            after,
-            with_images: false,
-        });
-        let mut heal = client::heal(self.endpoints).await?;
-        let page = heal.list_lost(request).await?.into_inner();
-        let blobs = page.blobs.into_iter().map(|blob| PlannedBlob {
-            digest: blob.digest,
-            size_bytes: blob.size_bytes,
-            ..PlannedBlob::default()
-        });
-        Ok(FillPage {
-            blobs: blobs.collect(),
-            next: page.next,
-            nodes: Vec::new(),
-        })
+        Ok(self.client.clone().plan_fill(request).await?.into_inner())
     }
 
     fn pages(self) -> impl Stream<Item = Result<FillPage, CommandError>> {

@@ -25,7 +25,7 @@ const SHUNNED_FOR: Duration = Duration::from_secs(60);
 
 struct Target {
     sender: Sender,
-    /// The node's free space, or `None` if its version is too old to report it.
+    /// The node's free space, if it reports any.
     room_bytes: Option<u64>,
     failed: Mutex<Option<Instant>>,
 }
@@ -60,11 +60,11 @@ impl Targets {
         let connect = async |id, address: &str| {
             let mut client = client::backup(&endpoints.of_node(id, address)).await?;
             let request = client::request(PrepareRestoreRequest::default());
-            let room_bytes = match client.prepare_restore(request).await {
-                // A node older than 0.5.0 rejects this request, because it has no backup ID.
-                Err(status) if status.code() == tonic::Code::InvalidArgument => None,
-                reply => reply?.into_inner().room_bytes,
-            };
+            let room_bytes = client
+                .prepare_restore(request)
+                .await?
+                .into_inner()
+                .room_bytes;
             Ok::<_, CommandError>(Target {
                 sender: sender(client),
                 room_bytes,
