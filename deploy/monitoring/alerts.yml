@@ -248,8 +248,7 @@ groups:
   - name: argosy-resources
     rules:
       - alert: ArgosyDiskSpaceLow
-        # The second half is for nodes older than 0.5.0.
-        expr: (argosy_storage_disk_room_ratio or argosy_storage_disk_free_bytes / argosy_storage_disk_total_bytes) < 0.1
+        expr: argosy_storage_disk_room_ratio < 0.1
         for: 5m
         labels:
           severity: warning

@@ -494,10 +494,8 @@ tests:
     input_series:
       - series: up{job="argosy", instance="a"}
         values: 1x120
-      - series: argosy_storage_disk_free_bytes{job="argosy", instance="a"}
-        values: 9x9 0x9
-      - series: argosy_storage_disk_total_bytes{job="argosy", instance="a"}
-        values: 100x20
+      - series: argosy_storage_disk_room_ratio{job="argosy", instance="a"}
+        values: 0.09x9 0x9
       - series: argosy_storage_health{job="argosy", instance="a", health="healthy"}
         values: 1x9 0x9
       - series: argosy_storage_health{job="argosy", instance="a", health="full"}

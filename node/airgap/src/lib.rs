@@ -13,7 +13,7 @@ pub use imageset::{ImageSet, SetImage};
 pub use inventory::{
     Deletion, File, Inventory, ManifestEntry, Patch, Repository, Source, TagEntry,
 };
-pub use names::{PrefixMap, Selection, attached_to, attachment_prefix};
+pub use names::{PrefixMap, Selection, attached_to};
 pub use receipt::Receipt;
 pub use signature::Signature;
 

@@ -81,11 +81,6 @@ fn any_matches(patterns: &[String], text: &str) -> bool {
     patterns.is_empty() || patterns.iter().any(|pattern| glob_matches(pattern, text))
 }
 
-/// Returns the prefix (`sha256-HEX`) of the cosign tags and the referrers fallback tag for the manifest `subject`.
-pub fn attachment_prefix(subject: &Digest) -> String {
-    Tag::fallback(subject).to_string()
-}
-
 /// Returns the digest of the manifest that a cosign tag or referrers fallback tag refers to, or `None` for any other
 /// tag.
 pub fn attached_to(tag: &Tag) -> Option<Digest> {

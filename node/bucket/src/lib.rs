@@ -297,23 +297,8 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Creates a `Bucket` with the default settings, without sending any request.
-    pub fn new(store: Store, log: Arc<dyn MetadataLog>, blobs: Arc<dyn BlobStore>) -> Arc<Bucket> {
-        Bucket::with_upkeep(store, log, blobs, Upkeep::default())
-    }
-
-    /// Like [`Bucket::new`], but with the given settings for the background jobs.
-    pub fn with_upkeep(
-        store: Store,
-        log: Arc<dyn MetadataLog>,
-        blobs: Arc<dyn BlobStore>,
-        upkeep: Upkeep,
-    ) -> Arc<Bucket> {
-        Bucket::with_clock(store, log, blobs, upkeep, Clock::default())
-    }
-
-    /// Like [`Bucket::with_upkeep`], but with the given clock.
-    pub fn with_clock(
+    /// Creates a `Bucket`, without sending any request.
+    pub fn new(
         store: Store,
         log: Arc<dyn MetadataLog>,
         blobs: Arc<dyn BlobStore>,

@@ -196,14 +196,6 @@ impl Store {
         .await
     }
 
-    /// Returns true if the prefix has an owner object, which means that a cluster keeps or once kept its blobs there.
-    pub async fn has_owner(&self) -> Result<bool> {
-        match self.owner().await {
-            Err(BucketError::OwnerDamaged) => Ok(true),
-            read => Ok(read?.is_some()),
-        }
-    }
-
     /// Returns the client settings, such as encryption, of the registry that last wrote to this prefix. Returns `None`
     /// if the prefix has no registry.
     pub async fn registry_settings(&self) -> Result<Option<BTreeMap<String, String>>> {

@@ -48,8 +48,7 @@ pub fn normalized(filter: &str) -> Result<String, String> {
         };
         directives.insert(0, general.to_owned());
     }
-    // Keep accepting `node::http`, which was the HTTP server's module path in version 0.4.0.
-    let filter = directives.join(",").replace("node::http", "node_http");
+    let filter = directives.join(",");
     EnvFilter::try_new(&filter).map_err(|error| error.to_string())?;
     Ok(filter)
 }
@@ -100,7 +99,7 @@ mod tests {
             ("Info, consensus=warning", "info,consensus=warn"),
             ("consensus=debug", "warn,consensus=debug"),
             ("off", "off"),
-            ("node::http::trace=debug", "warn,node_http::trace=debug"),
+            ("node_http::trace=debug", "warn,node_http::trace=debug"),
             ("info,tower", "info,tower"),
         ] {
             assert_eq!(normalized(written).as_deref(), Ok(meant));

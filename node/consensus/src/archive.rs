@@ -163,15 +163,7 @@ impl RaftNode {
     }
 
     /// Turns this empty node into a new cluster with the given `state`, in the same way as restoring a backup.
-    pub async fn restore_replayed(
-        self: &Arc<Self>,
-        state: Arc<dyn StateStore>,
-        keep: Keep,
-    ) -> Result<(), RestoreError> {
-        self.restore_with_rules(state, keep, Vec::new()).await
-    }
-
-    /// Like [`RaftNode::restore_replayed`], but also sets the given placement rules.
+    /// The cluster gets the given placement rules.
     pub async fn restore_with_rules(
         self: &Arc<Self>,
         state: Arc<dyn StateStore>,

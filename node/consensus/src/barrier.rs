@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use proto::raft as wire;
 use runtime::Age as _;
 use tokio::sync::{mpsc, oneshot};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::error::{Obstacle, log_error};
 use crate::forward::{Cluster, Leader};
@@ -227,10 +227,6 @@ impl Rounds {
                     if is_leaders && !leads {
                         return Ok(None);
                     }
-                }
-                // Its program is older than this question.
-                Err(status) if is_leaders && status.code() == Code::Unimplemented => {
-                    return Ok(None);
                 }
                 Err(_) if is_leaders => return Err(Obstacle::NoLeader),
                 Err(_) => {}

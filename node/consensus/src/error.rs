@@ -133,7 +133,6 @@ pub enum MembershipError {
         node: NodeId,
     },
     /// The number is spent: what is registered under it was removed.
-    // clusterctl 0.1.0 matches "was removed" in this message.
     #[error(
         "node {node} was removed, and node IDs cannot be reused; give the new node a different ID"
     )]

@@ -156,15 +156,11 @@ async fn end_of_log(log: &mut LogAdapter, applied: &[u8]) -> std::io::Result<Opt
 }
 
 impl RaftNode {
-    /// Gives what [`take_over`] left its new name. Returns the name.
+    /// Gives what [`take_over`] left a new cluster ID, and returns it. The node had applied the old cluster's log through
+    /// `fork`.
     ///
     /// # Errors
     /// The entry was not accepted by `deadline`.
-    pub async fn rename_cluster(&self, deadline: Instant) -> Result<String, MembershipError> {
-        self.succeed_cluster(self.applied(), deadline).await
-    }
-
-    /// [`RaftNode::rename_cluster`] for a node that had applied the old cluster's log through `fork`.
     pub async fn succeed_cluster(
         &self,
         fork: LogIndex,

@@ -157,7 +157,10 @@ pub(crate) async fn serve_behind(
             continue;
         };
         let (server, watcher) = (server.clone(), graceful.watcher());
-        #[expect(clippy::disallowed_methods, reason = "the watcher tracks the connection")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the watcher tracks the connection"
+        )]
         tokio::spawn(async move {
             if let Err(error) = server.connection(stream, peer, is_proxy, watcher).await {
                 tracing::debug!(error = %error, "connection ended early");

@@ -94,29 +94,6 @@ impl Policies {
         Ok(refusal.map_or(Forecast::Allowed, Forecast::Refused))
     }
 
-    /// For each rule that requires a signature, returns the rule's name and the digest of a signature that satisfies
-    /// the rule, if there is such a signature. Signatures of a parent index do not count.
-    pub async fn own_signatures(
-        &self,
-        repository: &RepositoryName,
-        digest: Digest,
-    ) -> Result<Vec<(String, Option<Digest>)>> {
-        let (rules, mut found) = (self.rules(repository)?, Vec::new());
-        let pull = Pull {
-            repository,
-            digest,
-            upstream: None,
-        };
-        for rule in rules.signatures.iter().filter(|rule| rule.body.is_required) {
-            let verified = self.verify_own(&pull, &rule.body).await?;
-            found.push((
-                rule.name.clone(),
-                verified.map(|verified| verified.signature),
-            ));
-        }
-        Ok(found)
-    }
-
     /// Predicts whether `rules` would allow a pull of `repository:tag` once the tag points to `digest`. `source` is the
     /// repository from which a release would copy the manifest and its signatures.
     ///

@@ -208,30 +208,8 @@ impl Registry {
             .0
     }
 
-    /// Returns the base URL (the part before `/v2/`) of the node from which the client at this IP address should
-    /// download the blob. Returns `None` if this node should serve it.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`Registry::open_blob`].
-    pub async fn nearer_node(
-        &self,
-        caller: &Caller,
-        blob: (&RepositoryName, &Digest),
-        client: IpAddr,
-        needs_tls: impl FnOnce() -> bool,
-    ) -> Result<Option<String>> {
-        let client = Client {
-            address: Some(client),
-            connection: if needs_tls() {
-                Connection::Tls
-            } else {
-                Connection::Plain
-            },
-            ..Client::default()
-        };
-        self.route_download(caller, blob, &client).await
-    }
-
+    /// Returns the base URL (the part before `/v2/`) of the node from which the client should download the blob.
+    /// Returns `None` if this node should serve it.
     pub(crate) async fn route_download(
         &self,
         caller: &Caller,

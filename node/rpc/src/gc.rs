@@ -12,7 +12,7 @@ use metadata::entry::OPERATOR;
 use oci::{Digest, RepositoryName};
 use proto::admin as wire;
 use proto::admin::gc_client::GcClient;
-use proto::admin::gc_server::{Gc, GcServer};
+use proto::admin::gc_server::Gc;
 use registry::Registry;
 use registry::gc::GcError;
 use tonic::metadata::MetadataValue;
@@ -37,36 +37,22 @@ const PAGE: usize = 1_000;
 pub struct GcFront {
     registry: Arc<Registry>,
     members: Members,
-    catalog: Option<Catalog>,
+    catalog: Catalog,
 }
 
 impl GcFront {
     /// Creates the service for this node's registry.
-    pub fn new(registry: Arc<Registry>, raft: Arc<RaftNode>, dialer: Dialer) -> GcFront {
+    pub fn new(
+        registry: Arc<Registry>,
+        catalog: Catalog,
+        raft: Arc<RaftNode>,
+        dialer: Dialer,
+    ) -> GcFront {
         GcFront {
             registry,
             members: Members::new(raft, dialer),
-            catalog: None,
+            catalog,
         }
-    }
-
-    /// Attaches the catalog service, which provides tag histories and restores deleted images for all APIs.
-    pub(crate) fn with_catalog(self, catalog: Catalog) -> GcFront {
-        GcFront {
-            catalog: Some(catalog),
-            ..self
-        }
-    }
-
-    fn catalog(&self) -> Result<&Catalog, Status> {
-        self.catalog.as_ref().ok_or_else(|| {
-            Status::unimplemented("this server does not provide tag histories or restores")
-        })
-    }
-
-    /// Returns the tonic service to add to the gRPC server.
-    pub fn into_service(self) -> GcServer<GcFront> {
-        GcServer::new(self)
     }
 }
 
@@ -222,7 +208,7 @@ impl Gc for GcFront {
         &self,
         request: Request<wire::TagHistoryRequest>,
     ) -> Reply<wire::TagHistoryReply> {
-        let (catalog, who, wanted) = open(self.catalog()?, request)?;
+        let (catalog, who, wanted) = open(&self.catalog, request)?;
         let events = catalog
             .tag_events(&who, &wanted.repository, &wanted.tag, page(wanted.limit))
             .await;
@@ -233,7 +219,7 @@ impl Gc for GcFront {
         &self,
         request: Request<wire::RestoreTagRequest>,
     ) -> Reply<wire::RestoreTagReply> {
-        let (catalog, who, wanted) = open(self.catalog()?, request)?;
+        let (catalog, who, wanted) = open(&self.catalog, request)?;
         reply(
             catalog
                 .restore_tag(&who, &wanted.repository, &wanted.tag, wanted.revision)
@@ -245,7 +231,7 @@ impl Gc for GcFront {
         &self,
         request: Request<wire::DeletedManifestsRequest>,
     ) -> Reply<wire::DeletedManifestsReply> {
-        let (catalog, who, wanted) = open(self.catalog()?, request)?;
+        let (catalog, who, wanted) = open(&self.catalog, request)?;
         let name = Some(wanted.repository.as_str()).filter(|name| !name.is_empty());
         reply(
             catalog
@@ -258,7 +244,7 @@ impl Gc for GcFront {
         &self,
         request: Request<wire::RestoreManifestRequest>,
     ) -> Reply<wire::RestoreManifestReply> {
-        let (catalog, who, wanted) = open(self.catalog()?, request)?;
+        let (catalog, who, wanted) = open(&self.catalog, request)?;
         let tags = catalog
             .restore(&who, &wanted.repository, &wanted.digest)
             .await;

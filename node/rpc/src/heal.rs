@@ -8,7 +8,7 @@ use metadata::command::NodeState;
 use metadata::ids::NodeId;
 use oci::Digest;
 use proto::admin as wire;
-use proto::admin::heal_server::{Heal, HealServer};
+use proto::admin::heal_server::Heal;
 use registry::Registry;
 use registry::heal::{HealCounts, LostBlob};
 use storage::blob::BlobHealth;
@@ -26,11 +26,6 @@ impl HealFront {
     /// A service over the registry of this node.
     pub fn new(node: NodeId, registry: Arc<Registry>) -> HealFront {
         HealFront { node, registry }
-    }
-
-    /// To be mounted on the gRPC front.
-    pub fn into_service(self) -> HealServer<HealFront> {
-        HealServer::new(self)
     }
 }
 

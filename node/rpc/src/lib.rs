@@ -95,7 +95,7 @@ impl Adapters {
             .add_service(sites::service(self.governance.clone()))
             .add_service(policies::service(self.governance))
             .add_service(remotes::service(self.remotes))
-            .add_service(servers::gc(self.gc.with_catalog(self.catalog.clone())))
+            .add_service(servers::gc(self.gc))
             .add_service(content::service(self.catalog))
             .add_service(servers::heal(self.heal))
             .add_service(servers::placement(self.placement))

@@ -9,7 +9,7 @@ use metadata::placement::{Acknowledgement, Goal, PlacementTerms, Topology};
 use metadata::query::{PlacedCopy, PlacementStatus};
 use oci::{Digest, RepositoryName};
 use proto::admin as wire;
-use proto::admin::placement_server::{Placement, PlacementServer};
+use proto::admin::placement_server::Placement;
 use proto::error_code;
 use registry::Registry;
 use registry::placement::PlacementError;
@@ -25,11 +25,6 @@ impl PlacementFront {
     /// A service over the registry of this node.
     pub fn new(registry: Arc<Registry>) -> PlacementFront {
         PlacementFront(registry)
-    }
-
-    /// To be mounted on the gRPC front.
-    pub fn into_service(self) -> PlacementServer<PlacementFront> {
-        PlacementServer::new(self)
     }
 }
 

@@ -272,8 +272,6 @@ mod tests {
             assert_eq!(status.code(), Code::FailedPrecondition);
             let code = status.metadata().get("argosy-error-code").unwrap();
             assert_eq!(code.to_str().unwrap(), "NODE_REMOVED");
-            // clusterctl 0.1.0 matches this phrase.
-            assert!(status.message().contains("was removed"), "{error}");
         }
     }
 }

@@ -47,9 +47,7 @@ impl WebCalls {
             .add_service(events::service(adapters.admin))
             .add_service(crate::sites::service(adapters.governance.clone()))
             .add_service(policies::service(adapters.governance))
-            .add_service(servers::gc(
-                adapters.gc.with_catalog(adapters.catalog.clone()),
-            ))
+            .add_service(servers::gc(adapters.gc))
             .add_service(content::service(adapters.catalog));
         WebCalls(plans::around(routes).prepare())
     }

@@ -279,15 +279,7 @@ async fn ask(
             Ok(Ok(Some(node))) => return Ok((NodeId(node), false)),
             Ok(Ok(None)) => {}
             Ok(Err(status)) => {
-                let is_old = status.code() == tonic::Code::Unimplemented;
-                failures.push(format!(
-                    "{address}: {}",
-                    if is_old {
-                        "this peer's version is too old to assign node IDs"
-                    } else {
-                        status.message()
-                    }
-                ));
+                failures.push(format!("{address}: {}", status.message()));
                 members.push(address);
             }
             Err(why) => failures.push(format!("{address}: {why}")),

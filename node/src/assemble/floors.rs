@@ -66,7 +66,7 @@ pub(crate) fn start(
     let store = settings.as_ref().map(Store::open).transpose()?;
     let bucket = store.map(|store| {
         let (upkeep, clock) = (upkeep(config, raft), work.clock().clone());
-        let bucket = Bucket::with_clock(store.clone(), log.clone(), blobs.clone(), upkeep, clock);
+        let bucket = Bucket::new(store.clone(), log.clone(), blobs.clone(), upkeep, clock);
         (store, bucket)
     });
     let objects = bucket

@@ -165,7 +165,7 @@ pub(crate) fn services(
         raft: raft.clone(),
         blobs: blob_server,
         admin: AdminFront::new(nodes),
-        gc: GcFront::new(registry.clone(), raft.clone(), dialer),
+        gc: GcFront::new(registry.clone(), web.catalog.clone(), raft.clone(), dialer),
         heal: HealFront::new(NodeId(config.raw.node.id), registry.clone()),
         placement: PlacementFront::new(registry.clone()),
         backup: BackupFront::new(registry.clone(), raft.clone()).with_node(region, authority),
@@ -274,7 +274,12 @@ fn web_calls(parts: &Parts<'_>, web: &WebServices, dialer: Dialer) -> rpc::WebCa
         catalog: web.catalog.clone(),
         cluster: web.cluster.clone(),
         governance: web.governance.clone(),
-        gc: GcFront::new(parts.registry.clone(), parts.raft.clone(), dialer),
+        gc: GcFront::new(
+            parts.registry.clone(),
+            web.catalog.clone(),
+            parts.raft.clone(),
+            dialer,
+        ),
     })
 }
 

@@ -8,7 +8,7 @@ use metadata::ids::NodeId;
 use metadata::log::{LogError, MetadataLog as _};
 use proto::admin as wire;
 use proto::admin::admin_client::AdminClient;
-use proto::admin::admin_server::{Admin, AdminServer};
+use proto::admin::admin_server::Admin;
 use rpc::{Auditor, state_name, status, was_forwarded};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -42,11 +42,6 @@ impl AdminFront {
     /// A service over the parts of this node.
     pub fn new(parts: AdminParts) -> AdminFront {
         AdminFront { parts }
-    }
-
-    /// To be mounted on the gRPC front.
-    pub fn into_service(self) -> AdminServer<AdminFront> {
-        AdminServer::new(self)
     }
 }
 

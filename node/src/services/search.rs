@@ -53,13 +53,10 @@ async fn identify(dialer: &Dialer, address: &str) -> Answer {
                 return is_foreign.then_some(Answer::OtherSecret);
             }
         };
-        match EnrollmentClient::new(channel)
+        let reply = EnrollmentClient::new(channel)
             .identify(IdentifyRequest {})
-            .await
-        {
-            Ok(reply) => Some(Answer::Identified(reply.into_inner())),
-            Err(status) => (status.code() == tonic::Code::Unimplemented).then_some(Answer::Old),
-        }
+            .await;
+        Some(Answer::Identified(reply.ok()?.into_inner()))
     };
     let answer = tokio::time::timeout(CALL_TIMEOUT, Box::pin(call)).await;
     answer.ok().flatten().unwrap_or(Answer::Silent)

@@ -47,12 +47,6 @@ fn obstacle(webhook: &Webhook, pattern: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns the first of the webhook's action patterns that cannot match any event that the webhook may receive.
-pub fn unknown_action(webhook: &Webhook) -> Option<&str> {
-    let mut patterns = webhook.actions.iter().map(String::as_str);
-    patterns.find(|pattern| obstacle(webhook, pattern).is_some())
-}
-
 /// Returns a phrase for each action pattern that cannot match any event that the webhook may receive.
 pub fn unmatched_actions(webhook: &Webhook) -> Vec<String> {
     let phrase = |pattern: &String| {

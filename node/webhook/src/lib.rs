@@ -14,7 +14,7 @@ mod kinds;
 mod slack;
 mod test_delivery;
 
-pub use actions::{unknown_action, unmatched_actions};
+pub use actions::unmatched_actions;
 pub use dispatch::Dispatcher;
 pub use endpoint::{DeliveryError, new_secret, secret_name, signing_secret};
 pub use hosts::AllowedHosts;

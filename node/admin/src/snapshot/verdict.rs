@@ -301,7 +301,7 @@ impl Job {
                 Some(last) if last.id != inventory.id => verdict.warnings.push(format!(
                     "snapshot {} was imported after this delta's base. If that snapshot changed a \
                      tag and the source changed it back later, the tag may not be reverted here. \
-                     This happens only if the source runs version 0.2.0 or no longer lists that \
+                     This happens only if the source no longer lists that \
                      snapshot as a base",
                     last.id
                 )),

@@ -346,7 +346,7 @@ impl Samples {
                 actions: vec![action],
                 ..Webhook::default()
             };
-            let is_known = webhook::unknown_action(&webhook).is_none();
+            let is_known = webhook::unmatched_actions(&webhook).is_empty();
             assert_eq!(is_known, seen[0], "a webhook for {}", kind.name);
         }
         for secret in &self.hidden {

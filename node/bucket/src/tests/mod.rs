@@ -79,7 +79,7 @@ fn bucket(fixture: &Fixture, log: Arc<dyn MetadataLog>, upkeep: Upkeep) -> Arc<B
         ..upkeep
     };
     let store = Store::of(fixture.objects.client(), &options);
-    Bucket::with_clock(
+    Bucket::new(
         store,
         log,
         fixture.blobs.clone(),

@@ -59,8 +59,6 @@ pub(crate) struct Connection {
     pub(super) heartbeats: Heartbeats,
     in_membership: String,
     pub(super) lane: Lane,
-    /// The peer was older than `AppendStream`, until a call failed.
-    pub(super) is_unary: bool,
 }
 
 impl Network {
@@ -74,7 +72,6 @@ impl Network {
             target: NodeId(target),
             in_membership: node.grpc_address.clone(),
             lane,
-            is_unary: false,
             heartbeats: Heartbeats::default(),
         }
     }
@@ -91,12 +88,9 @@ impl Connection {
     pub(crate) fn pipeline(
         &mut self,
         input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
-        option: RPCOption,
     ) -> BoxStream<'_, Rpc<AppendResult<TypeConfig>>> {
         let stopped = self.peers.stopped.clone().cancelled_owned();
-        Pipeline::run(self, input, option)
-            .take_until(stopped)
-            .boxed()
+        Pipeline::run(self, input).take_until(stopped).boxed()
     }
 
     pub(super) fn route(&self) -> Route {
@@ -275,9 +269,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let input = paced(input, self.peers.waiting.clone(), target, move || {
             quorum.is_voter(target)
         });
-        Box::pin(std::future::ready(Ok(
-            self.pipeline(Box::pin(input), option)
-        )))
+        Box::pin(std::future::ready(Ok(self.pipeline(Box::pin(input)))))
     }
 
     async fn vote(

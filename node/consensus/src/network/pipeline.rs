@@ -5,15 +5,13 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt as _};
-use openraft::RaftNetworkV2 as _;
-use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use prost::Message as _;
 use proto::raft as wire;
 use runtime::Age as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::client::{APPEND_TIMEOUT, Connection, Rpc, Sent, failed};
 use super::peers::{Lane, Route};
@@ -67,7 +65,6 @@ struct InFlight {
 /// acknowledged entry.
 pub(super) struct Pipeline<'a, S> {
     connection: &'a mut Connection,
-    option: RPCOption,
     /// The requests still to be sent, or `None` if this pipeline sends no more requests.
     input: Option<S>,
     call: Option<Call>,
@@ -79,11 +76,9 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
     pub(super) fn run(
         connection: &'a mut Connection,
         input: S,
-        option: RPCOption,
     ) -> impl Stream<Item = Outcome> + Send + 'a {
         let pipeline = Pipeline {
             connection,
-            option,
             input: Some(input),
             call: None,
             in_flight: VecDeque::new(),
@@ -131,48 +126,23 @@ impl<'a, S: Stream<Item = Append> + Unpin + Send + 'static> Pipeline<'a, S> {
             && self.in_flight.iter().map(|one| one.bytes).sum::<usize>() < IN_FLIGHT_BYTES
     }
 
-    /// Sends one request. Returns `None` if the request is now in flight, or the outcome if it has already completed or
-    /// failed.
+    /// Sends one request. Returns `None` if the request is now in flight, or the error if it has failed.
     async fn send(&mut self, request: Append) -> Option<Outcome> {
-        if self.connection.is_unary {
-            return Some(self.send_unary(request).await);
-        }
         let route = self.connection.route();
         if self.call.take_if(|call| call.route != route).is_some() && !self.in_flight.is_empty() {
             let moved = Status::aborted("the peer's address or our certificate changed");
             return Some(Err(failed(moved)));
         }
-        // When opening a stream, keep a copy of the request. It is resent as a unary call if the peer does not support
-        // `AppendStream`.
-        let fallback = self.call.is_none().then(|| request.clone());
         let (message, sent) = self.connection.prepare(request);
         if sent.is_shortened {
             self.input = None;
         }
         let (bytes, at) = (message.encoded_len(), runtime::now());
-        match (self.put(message, route).await, fallback) {
-            (Ok(()), _) => {
-                self.in_flight.push_back(InFlight { sent, at, bytes });
-                None
-            }
-            (Err(status), Some(request)) if status.code() == Code::Unimplemented => {
-                Some(self.send_unary(request).await)
-            }
-            (Err(status), _) => Some(Err(failed(status))),
+        if let Err(status) = self.put(message, route).await {
+            return Some(Err(failed(status)));
         }
-    }
-
-    async fn send_unary(&mut self, request: Append) -> Outcome {
-        let last = request.entries.last().map(|entry| entry.log_id);
-        let last = last.or(request.prev_log_id);
-        let response = self.connection.append_entries(request, self.option.clone());
-        let response = response.await;
-        self.connection.is_unary = response.is_ok();
-        // Stop if only some of the entries were appended, because the next request would leave a gap in the peer's log.
-        if matches!(response, Ok(Ok(matched)) if matched != last) {
-            self.input = None;
-        }
-        response
+        self.in_flight.push_back(InFlight { sent, at, bytes });
+        None
     }
 
     async fn put(&mut self, message: wire::AppendRequest, route: Route) -> Result<(), Status> {

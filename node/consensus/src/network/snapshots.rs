@@ -19,7 +19,7 @@ use runtime::Job;
 use storage::error::StorageError;
 use storage::failpoints::hit;
 use tokio::sync::{MutexGuard, mpsc};
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 use trust::Bearer;
 
 use crate::log_store::blocking;
@@ -125,12 +125,8 @@ impl Connection {
     async fn ask_progress(&self) -> Rpc<wire::SnapshotProgressResponse> {
         let question = wire::SnapshotProgressRequest {};
         let request = self.peers.request(self.target, question);
-        match self.client(self.lane)?.snapshot_progress(request).await {
-            Ok(progress) => Ok(progress.into_inner()),
-            // An older version keeps nothing.
-            Err(status) if status.code() == Code::Unimplemented => Ok(Default::default()),
-            Err(status) => Err(client::failed(status)),
-        }
+        let progress = self.client(self.lane)?.snapshot_progress(request).await;
+        Ok(progress.map_err(client::failed)?.into_inner())
     }
 }
 

@@ -5,7 +5,7 @@ use metadata::ids::NodeId;
 use proto::raft as wire;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::peers::{Lane, Peers, Route};
 
@@ -16,9 +16,6 @@ const UNANSWERED_MAX: usize = 64;
 #[derive(Default)]
 pub(crate) struct StandingCall {
     open: Option<Open>,
-    /// True if the peer is too old to support `StandingStream`, so unary calls are used. The stream is tried again
-    /// after a call fails.
-    is_unary: bool,
 }
 
 struct Open {
@@ -53,28 +50,16 @@ impl StandingCall {
         }
         self.open = None;
         let mut client = peers.client(Lane::Control, node, address)?;
-        if !self.is_unary {
-            let (requests, outgoing) = mpsc::channel(UNANSWERED_MAX);
-            let _ = requests.try_send(wire::StandingRequest {});
-            let request = peers.request(node, ReceiverStream::new(outgoing));
-            match client.standing_stream(request).await {
-                Ok(responses) => {
-                    let open = Open {
-                        requests,
-                        responses: responses.into_inner(),
-                        unanswered: 1,
-                        route,
-                    };
-                    return self.open.insert(open).last_response().await;
-                }
-                Err(status) if status.code() == Code::Unimplemented => self.is_unary = true,
-                Err(status) => return Err(status),
-            }
-        }
-        let request = peers.request(node, wire::StandingRequest {});
-        let response = client.standing(request).await;
-        self.is_unary = response.is_ok();
-        Ok(response?.into_inner())
+        let (requests, outgoing) = mpsc::channel(UNANSWERED_MAX);
+        let _ = requests.try_send(wire::StandingRequest {});
+        let request = peers.request(node, ReceiverStream::new(outgoing));
+        let open = Open {
+            requests,
+            responses: client.standing_stream(request).await?.into_inner(),
+            unanswered: 1,
+            route,
+        };
+        self.open.insert(open).last_response().await
     }
 }
 

@@ -42,7 +42,7 @@ async fn what_is_left_of_a_cluster_goes_on_alone() {
     cluster.open(survivor).await.unwrap();
     let node = cluster.node(survivor).clone();
     node.join().await.unwrap();
-    let new_name = node.rename_cluster(soon()).await.unwrap();
+    let new_name = node.succeed_cluster(node.applied(), soon()).await.unwrap();
     put(&node, "after").await.unwrap();
     let now = facts::cluster(&*node.state).unwrap().unwrap();
     assert_eq!(now.cluster_id, new_name);
@@ -90,7 +90,7 @@ async fn who_has_a_state_ahead_of_its_log_goes_on_behind_the_state() {
     }
     cluster.start(1).await.unwrap();
     let node = cluster.node(1);
-    node.rename_cluster(soon()).await.unwrap();
+    node.succeed_cluster(node.applied(), soon()).await.unwrap();
     put(node, "after").await.unwrap();
     assert!(has_tag(node, "c"));
 }
@@ -113,6 +113,6 @@ async fn who_lost_its_state_goes_on_alone_with_its_log() {
     }
     cluster.start(1).await.unwrap();
     let node = cluster.node(1);
-    node.rename_cluster(soon()).await.unwrap();
+    node.succeed_cluster(node.applied(), soon()).await.unwrap();
     assert!(has_tag(node, "before"));
 }

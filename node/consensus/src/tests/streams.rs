@@ -106,7 +106,7 @@ async fn a_long_link_has_several_appends_in_flight() {
         let _dropped_with_the_stream = &all_sent;
         append
     });
-    let outcomes = connection.pipeline(appends, RPCOption::new(Duration::from_secs(60)));
+    let outcomes = connection.pipeline(appends);
     let outcomes: Vec<_> = outcomes.collect().await;
     assert_eq!(outcomes, vec![Ok(Ok(None)); 5]);
     assert!(!has_timed_out.load(Ordering::SeqCst));

@@ -408,12 +408,4 @@ impl Cache {
             .look(|view| meaning(view, &table, name, namespace))?;
         Ok(meaning.imports.repositories().into_iter().next())
     }
-
-    /// Returns the cache repository that may serve a pull of `name`, if it has a different name.
-    pub fn default_alias(&self, name: &RepositoryName) -> Result<Option<RepositoryName>> {
-        let target = self.table()?.choose(name, None);
-        Ok(target
-            .map(|target| target.local)
-            .filter(|alias| alias != name))
-    }
 }

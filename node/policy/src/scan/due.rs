@@ -182,7 +182,11 @@ impl Policies {
         after: Option<Digest>,
     ) -> Result<()> {
         let rules = self.rules(&name)?;
-        let limit = if rules.scans.is_empty() || !share.covers(&name) { 0 } else { STEP };
+        let limit = if rules.scans.is_empty() || !share.covers(&name) {
+            0
+        } else {
+            STEP
+        };
         let digests = self
             .local
             .look(|view| browse::manifests(view, &name, after.as_ref(), limit))?;

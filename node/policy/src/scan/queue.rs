@@ -100,12 +100,17 @@ impl Policies {
     /// Returns the image of the oldest scan request. This method reads all requests, because they are sorted by digest.
     /// If it read only the first few, new requests with lower digests could starve an old request. Reading all requests
     /// costs far less than the scan that follows.
-    async fn next_requested(&self, share: &Share, taken: &BTreeSet<Image>) -> Result<Option<Image>> {
+    async fn next_requested(
+        &self,
+        share: &Share,
+        taken: &BTreeSet<Image>,
+    ) -> Result<Option<Image>> {
         let (share, taken) = (share.clone(), taken.clone());
         let oldest = move |view: &dyn MetadataView| {
             let mut oldest = None;
             resource::select::<Requests, ()>(view, None, usize::MAX, |request| {
-                let image = parse_image_name(&request.name).filter(|image| share.covers(&image.0) && !taken.contains(image));
+                let image = parse_image_name(&request.name)
+                    .filter(|image| share.covers(&image.0) && !taken.contains(image));
                 let found = image.map(|image| (request.created, image));
                 oldest = oldest.take().into_iter().chain(found).min();
                 None

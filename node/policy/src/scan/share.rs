@@ -24,7 +24,10 @@ impl Share {
     /// Returns this node's share, or `None` if it scans nothing now.
     pub(super) fn current(log: &dyn MetadataLog) -> Option<Share> {
         let node = log.node_id();
-        let leader = log.is_leader().then_some(node).or_else(|| log.known_leader());
+        let leader = log
+            .is_leader()
+            .then_some(node)
+            .or_else(|| log.known_leader());
         let leader = leader.filter(|_| log.has_quorum())?;
         log::read(log, |view| Share::read(view, node, leader)).ok()?
     }
@@ -48,7 +51,9 @@ impl Share {
             nodes.find(|other| topology.is_lasting(&[rule], *other))
         };
         let rules = topology.rules.rules.iter();
-        let rules = Vec::from_iter(rules.map(|rule| (rule.repositories.clone(), scanner(rule.id) == Some(node))));
+        let rules = Vec::from_iter(
+            rules.map(|rule| (rule.repositories.clone(), scanner(rule.id) == Some(node))),
+        );
         (node == leader || rules.iter().any(|(_, is_own)| *is_own)).then_some(Share {
             rules,
             leaves_rest: node != leader,
@@ -56,7 +61,10 @@ impl Share {
     }
 
     pub(super) fn covers(&self, repository: &RepositoryName) -> bool {
-        let rule = self.rules.iter().find(|(pattern, _)| pattern.matches(repository));
+        let rule = self
+            .rules
+            .iter()
+            .find(|(pattern, _)| pattern.matches(repository));
         rule.map_or(!self.leaves_rest, |(_, is_own)| *is_own)
     }
 }
@@ -93,7 +101,9 @@ mod tests {
         ["app", "eu/public", "eu/app"].map(|name| {
             let name = RepositoryName::parse(name).unwrap();
             let share = |node: &u64| Share::of(topology, NodeId(*node), NodeId(leader));
-            Vec::from_iter((1..=3).filter(|node| share(node).is_some_and(|share| share.covers(&name))))
+            Vec::from_iter(
+                (1..=3).filter(|node| share(node).is_some_and(|share| share.covers(&name))),
+            )
         })
     }
 

@@ -12,8 +12,8 @@ use metadata::command::{Command, DeleteManifest};
 use metadata::keep::Deleter;
 use metadata::policy::{image_name, parse_image_name};
 use metadata::query;
-use metadata::view::MetadataView;
 use metadata::resource;
+use metadata::view::MetadataView;
 use mirror::{Destination as _, Document, MirrorError, Result, Source as _, optional};
 use oci::{Algorithm, Descriptor, Digest, MediaType, Reference, RepositoryName, media_type};
 use proto::resource::{ScanDatabase, ScanResult};
@@ -60,7 +60,8 @@ impl Policies {
             .retrying(ROUND_RETRY, ROUND_RETRY);
         let Some(options) = &self.options.scanner else {
             loop {
-                job.run(self.with_share(async |share| self.fail_requests(share).await)).await;
+                job.run(self.with_share(async |share| self.fail_requests(share).await))
+                    .await;
                 job.run_next_in(ROUND_RETRY);
             }
         };
@@ -80,7 +81,9 @@ impl Policies {
             match job.run(round).await {
                 // Resetting the queue starts a new pass over all images, which finds the scans that the interrupted round
                 // dropped.
-                None | Some(Ok(None) | Err(RoundError::Cluster(_))) => (queue, failed) = Default::default(),
+                None | Some(Ok(None) | Err(RoundError::Cluster(_))) => {
+                    (queue, failed) = Default::default()
+                }
                 Some(Ok(Some(true))) => job.run_next_in(Duration::ZERO),
                 _ if queue.has_work() => job.run_next_in(Duration::ZERO),
                 _ => job.run_next_in(POLL_INTERVAL),
@@ -191,7 +194,10 @@ impl Policies {
             .filter_map(|request| parse_image_name(&request.name))
             .filter(|(name, _)| share.covers(name))
         {
-            let error = ScanError::Failed(format!("node {} has no scan.trivy", self.local.log.node_id()));
+            let error = ScanError::Failed(format!(
+                "node {} has no scan.trivy",
+                self.local.log.node_id()
+            ));
             self.scan(Err(error), image).await?;
         }
         // An owner's scan rule must not make the whole cluster's health check fail. The owner is warned about the missing

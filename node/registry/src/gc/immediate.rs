@@ -52,13 +52,6 @@ pub struct ImmediateRound {
 type Page = Vec<(RepositoryName, UnreferencedLink)>;
 
 impl Registry {
-    /// Runs [`Registry::collect_now`] while keeping the blobs of pushes in progress. Returns the round's result and the
-    /// number of blob links kept for those pushes.
-    pub async fn gc_run_now(&self, ask: &AskNodes<'_>) -> Result<(GcRound, u64), GcError> {
-        let done = self.collect_now(ask, false).await?;
-        Ok((done.round, done.kept_links))
-    }
-
     /// Purges deleted manifests and deletes their blobs at once. If a push in progress relied on one of those blobs,
     /// its manifest will be rejected.
     pub async fn collect_now(

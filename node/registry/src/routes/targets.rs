@@ -80,8 +80,7 @@ impl Obstacle {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Takes,
-    /// The client may not trust the node's certificate, but is redirected anyway for compatibility with version 0.4.0.
-    /// This verdict applies if the node runs version 0.4.0, or if the route was created by that version.
+    /// The client may not trust the node's certificate, but is redirected anyway, because version 0.4.0 stored the route.
     Doubtful(Obstacle),
     Blocked(Obstacle),
 }
@@ -110,9 +109,7 @@ impl Routed<'_> {
         }
         match self.distrust(offer) {
             None => Verdict::Takes,
-            Some(doubt) if self.trusts_ca.is_none() || offer.state.is_none() => {
-                Verdict::Doubtful(doubt)
-            }
+            Some(doubt) if self.trusts_ca.is_none() => Verdict::Doubtful(doubt),
             Some(obstacle) => Verdict::Blocked(obstacle),
         }
     }
@@ -263,7 +260,6 @@ mod tests {
         let same: fn(&mut Downloads) = |_| ();
         let other: fn(&mut Downloads) = |offer| certificate(offer).issuer.clear();
         let public: fn(&mut Downloads) = |offer| certificate(offer).is_public = true;
-        let released: fn(&mut Downloads) = |offer| (offer.state, offer.certificate) = (None, None);
         for (connection, trusts_ca, change, verdict) in [
             (Tls, Some(false), same, Verdict::Takes),
             (Tls, Some(false), other, Verdict::Blocked(OtherCa)),
@@ -272,13 +268,6 @@ mod tests {
             (TlsProxy, Some(true), same, Verdict::Takes),
             (TlsProxy, Some(false), public, Verdict::Takes),
             (TlsProxy, None, same, Verdict::Doubtful(BehindProxy)),
-            (
-                TlsProxy,
-                Some(false),
-                released,
-                Verdict::Doubtful(BehindProxy),
-            ),
-            (Tls, Some(false), released, Verdict::Takes),
         ] {
             assert_eq!(
                 judge(connection, trusts_ca, change),

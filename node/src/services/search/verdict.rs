@@ -8,8 +8,6 @@ use proto::admin::Identity;
 #[derive(Debug)]
 pub(super) enum Answer {
     Identified(Identity),
-    /// The peer shares this node's secret, but runs version 0.3.0 or older and cannot identify itself.
-    Old,
     OtherSecret,
     Silent,
 }
@@ -92,7 +90,6 @@ pub(super) fn conclude(own: &Lineage, answers: &[(Option<NodeId>, Answer)]) -> O
                     findings.push(Finding::OtherCluster(member));
                 }
             }
-            Answer::Old => may_live |= member.is_some(),
             Answer::OtherSecret => findings.extend(member.map(Finding::OtherSecret)),
             Answer::Identified(_) | Answer::Silent => {}
         }
@@ -209,7 +206,6 @@ mod tests {
             'v' => peer("ours", "", true, false),
             'e' => peer("ours", "", false, false),
             'q' => peer("ours", "", false, true),
-            'o' => Answer::Old,
             'x' => Answer::OtherSecret,
             _ => Answer::Silent,
         };
@@ -297,7 +293,7 @@ mod tests {
                 "{letters}"
             );
         }
-        for letters in ["F", "P", "BV", "SV", "Sv", "QS", "SO"] {
+        for letters in ["F", "P", "BV", "SV", "Sv", "QS"] {
             assert_eq!(
                 conclusion(letters),
                 Some(Finding::OtherCluster(NodeId(2))),

@@ -107,12 +107,7 @@ pub fn forget_return(root: &Path) -> Result<(), StorageError> {
     durable::remove_file(&root.join(RETURNED))
 }
 
-/// Makes [`finish_discarding`] empty the directory.
-pub fn mark_discarded(root: &Path) -> Result<(), StorageError> {
-    durable::write_file(&root.join(DISCARD), b"")
-}
-
-/// Empties the directory if [`mark_discarded`] has marked it.
+/// Empties the directory if an earlier release has left the marker `discard` in it.
 pub fn finish_discarding(root: &Path) -> Result<(), StorageError> {
     if !root.join(DISCARD).exists() {
         return Ok(());
@@ -197,7 +192,7 @@ mod tests {
         require_empty(root).unwrap_err();
 
         let open = DataDir::open(root, NodeId(2)).unwrap();
-        mark_discarded(root).unwrap();
+        durable::write_file(&root.join(DISCARD), b"").unwrap();
         finish_discarding(root).unwrap_err();
         drop(open);
         finish_discarding(root).unwrap();
