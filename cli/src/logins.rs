@@ -65,7 +65,7 @@ impl Logins {
         };
         let bytes = std::fs::read(&path).map_err(|error| failed(error.to_string()))?;
         input::Limits::SMALL
-            .json(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes))
+            .json(input::lossy_text(&bytes).as_bytes())
             .map_err(|error| failed(error.to_string()))
     }
 

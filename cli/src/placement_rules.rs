@@ -63,7 +63,8 @@ impl RulesFile {
                 lines.join(" ").trim_end()
             ))
         };
-        let text = std::fs::read_to_string(path).map_err(|error| unusable(&error))?;
+        let text = std::fs::read(path).and_then(|bytes| input::text(&bytes));
+        let text = text.map_err(|error| unusable(&error))?;
         let checked = input::Limits::SMALL.check_toml(&text);
         checked.map_err(|error| unusable(&error))?;
         let file: RulesFile = toml::from_str(&text).map_err(|error| unusable(&error.message()))?;

@@ -25,15 +25,13 @@ pub(crate) fn read_input(path: &Path, max_bytes: u64) -> Result<Vec<u8>, Command
     }
 }
 
-/// Reads a small text file and strips its byte order mark. Returns an empty string if `path` is `None`.
+/// Reads a small text file. Returns an empty string if `path` is `None`.
 pub(crate) fn read_text(path: Option<&Path>) -> Result<String, CommandError> {
     let bytes = path
         .map(|path| read_input(path, 64 << 10))
         .transpose()?
         .unwrap_or_default();
-    Ok(String::from_utf8_lossy(&bytes)
-        .trim_start_matches('\u{feff}')
-        .to_owned())
+    Ok(input::lossy_text(&bytes).into_owned())
 }
 
 /// Reads the certificates of a PEM file, and leaves out a private key beside them. Returns an empty string if `path` is

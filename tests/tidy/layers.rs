@@ -37,6 +37,7 @@ pub(crate) const ROOMS: &[Room] = &[
     },
     Room {
         libraries: Some(&[
+            "encoding_rs",
             "humantime",
             "parse-size",
             "serde",
@@ -52,6 +53,7 @@ pub(crate) const ROOMS: &[Room] = &[
             "aws-lc-rs",
             "base64",
             "hmac",
+            "percent-encoding",
             "serde",
             "serde_json",
             "sha2",
@@ -108,7 +110,7 @@ pub(crate) const ROOMS: &[Room] = &[
             "webpki-root-certs",
             "x509-parser",
         ]),
-        ..room("trust", &[])
+        ..room("trust", &["input"])
     },
     room("objects", &["input", "trust"]),
     Room {
@@ -181,7 +183,7 @@ pub(crate) const ROOMS: &[Room] = &[
         ],
     ),
     room("autopilot", &["metadata", "runtime", "proto", "consensus"]),
-    room("airgap", &["oci", "trust"]),
+    room("airgap", &["input", "oci", "trust"]),
     room(
         "admin",
         &[
@@ -261,7 +263,7 @@ pub(crate) const ROOMS: &[Room] = &[
         ],
     ),
     room("delta", &[]),
-    room("archive", &["oci", "trust", "airgap"]),
+    room("archive", &["input", "oci", "trust", "airgap"]),
     Room {
         grpc: true,
         ..room("node", &ALL_OF_THE_NODE)

@@ -131,12 +131,7 @@ fn keys<T>(path: &Path, expected: &str, parse: impl Fn(&str) -> Option<T>) -> Re
     std::fs::File::open(path)
         .and_then(|file| file.take(KEY_FILE_MAX_BYTES).read_to_end(&mut bytes))
         .at(path)?;
-    // Keys are ASCII. Dropping all other bytes removes a byte order mark, and the zero bytes of a file in UTF-16.
-    let text: String = bytes
-        .into_iter()
-        .filter(|byte| (1..128).contains(byte))
-        .map(char::from)
-        .collect();
+    let text = input::lossy_text(&bytes);
     let lines = text
         .lines()
         .map(str::trim)

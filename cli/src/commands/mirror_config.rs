@@ -66,7 +66,7 @@ fn write(
     let mut texts = Vec::new();
     for file in &generated.files {
         let path = directory.join(&file.path);
-        let text = match std::fs::read_to_string(&path) {
+        let text = match std::fs::read(&path).and_then(|bytes| input::text(&bytes)) {
             Ok(existing) => merge::text(Some(&existing), &file.content, target),
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 merge::text(None, &file.content, target)

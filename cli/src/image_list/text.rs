@@ -1,7 +1,7 @@
 //! Decodes an input file as a stream, and separates lines that are plain image names from the YAML around them.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::io::{BufReader, Bytes, Read};
+use std::io::{Read, Take};
 use std::iter::Peekable;
 
 use oci::ImageName;
@@ -12,69 +12,22 @@ const MAX_BYTES: u64 = 256 << 20;
 /// The number of characters read ahead to decide whether a line is an image name. No image name is this long.
 const LOOKAHEAD_CHARS: usize = 1024;
 
-/// Decodes UTF-8, or the UTF-16LE that PowerShell writes when output is redirected to a file.
-struct Decoder<R> {
-    bytes: Bytes<BufReader<R>>,
-    read_bytes: u64,
-    is_utf16: bool,
-}
-
-const UNDECODABLE: &str = "the input is not UTF-8 text";
-
-impl<R: Read> Decoder<R> {
-    fn byte(&mut self) -> Result<Option<u8>, String> {
-        self.read_bytes += 1;
-        match self
-            .bytes
-            .next()
-            .transpose()
-            .map_err(|error| error.to_string())?
-        {
-            Some(_) if self.read_bytes > MAX_BYTES => {
-                Err(format!("the input is larger than {MAX_BYTES} bytes"))
-            }
-            byte => Ok(byte),
-        }
-    }
-
-    fn more(&mut self) -> Result<u8, String> {
-        self.byte()?.ok_or_else(|| UNDECODABLE.to_owned())
-    }
-
-    fn char(&mut self, first: u8) -> Result<char, String> {
-        let decoded = if self.is_utf16 {
-            let mut units = vec![u16::from_le_bytes([first, self.more()?])];
-            if (0xd800..0xdc00).contains(&units[0]) {
-                units.push(u16::from_le_bytes([self.more()?, self.more()?]));
-            }
-            char::decode_utf16(units).next().and_then(Result::ok)
-        } else if first.is_ascii() {
-            Some(char::from(first))
-        } else if self.read_bytes == 1 && first == 0xff {
-            self.is_utf16 = self.more()? == 0xfe;
-            self.is_utf16.then_some('\u{feff}')
-        } else {
-            let mut bytes = vec![first];
-            for _ in 1..first.leading_ones().min(4) {
-                bytes.push(self.more()?);
-            }
-            str::from_utf8(&bytes)
-                .ok()
-                .and_then(|text| text.chars().next())
-        };
-        // Reject NUL, because the YAML parser would treat it as the end of the input.
-        decoded
-            .filter(|decoded| *decoded != '\0')
-            .ok_or_else(|| UNDECODABLE.to_owned())
-    }
-}
+/// The characters of an input of at most [`MAX_BYTES`].
+struct Decoder<R>(input::Chars<Take<R>>);
 
 impl<R: Read> Iterator for Decoder<R> {
     type Item = Result<char, String>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let first = self.byte().transpose()?;
-        Some(first.and_then(|first| self.char(first)))
+        let next = self.0.next();
+        if self.0.reader().limit() == 0 {
+            return Some(Err(format!("the input is larger than {MAX_BYTES} bytes")));
+        }
+        Some(match next? {
+            // The YAML parser would treat NUL as the end of the input.
+            Ok('\0') => Err("the input is not UTF-8 text".to_owned()),
+            next => next.map_err(|error| error.to_string()),
+        })
     }
 }
 
@@ -121,11 +74,7 @@ fn form_of(first: &str) -> Form {
 
 impl<R: Read> Text<R> {
     pub(super) fn new(input: R) -> Text<R> {
-        let decoder = Decoder {
-            bytes: BufReader::new(input).bytes(),
-            read_bytes: 0,
-            is_utf16: false,
-        };
+        let decoder = Decoder(input::Chars::new(input.take(MAX_BYTES + 1)));
         Text {
             chars: decoder.peekable(),
             ahead: VecDeque::new(),

@@ -31,7 +31,7 @@ impl Htpasswd {
                 "the file is larger than {MAX_BYTES} bytes"
             )));
         }
-        let text = decode(bytes);
+        let text = input::lossy_text(bytes);
         let mut file = Htpasswd::default();
         for (line, number) in text.lines().zip(1..) {
             let line = line.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
@@ -76,22 +76,6 @@ impl Htpasswd {
             )));
         }
         Ok(())
-    }
-}
-
-/// Decodes the file as UTF-16 if it starts with a little-endian UTF-16 BOM, and otherwise as UTF-8. UTF-16 is supported
-/// because Windows PowerShell uses it for redirected output.
-fn decode(bytes: &[u8]) -> String {
-    match bytes.strip_prefix(b"\xff\xfe") {
-        Some(wide) => {
-            let units = wide
-                .as_chunks()
-                .0
-                .iter()
-                .map(|pair| u16::from_le_bytes(*pair));
-            String::from_utf16_lossy(&units.collect::<Vec<_>>())
-        }
-        None => String::from_utf8_lossy(bytes).into_owned(),
     }
 }
 

@@ -25,7 +25,8 @@ pub(crate) fn key_set(json: &[u8]) -> Result<Vec<PublicKey>, String> {
     struct Set {
         keys: Vec<serde_json::Value>,
     }
-    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+    let text = input::lossy_text(json);
+    let json = text.as_bytes();
     let checked = input::Limits::SMALL.check_json(json);
     checked.map_err(|error| error.to_string())?;
     let set: Set = serde_json::from_slice(json).map_err(|error| {

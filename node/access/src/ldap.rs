@@ -29,11 +29,7 @@ impl Ldap {
         };
         let tls = tls.map_err(|error| SourceError::Tls(error.to_string()))?;
         let bind = options.bind.as_ref().map(|(dn, path)| {
-            let text = String::from_utf8_lossy(&trust::pem::read(path)?).into_owned();
-            match text
-                .trim_start_matches('\u{feff}')
-                .trim_end_matches(['\r', '\n'])
-            {
+            match input::lossy_text(&trust::pem::read(path)?).trim_end_matches(['\r', '\n']) {
                 "" => Err(SourceError::malformed(path, "the password is empty")),
                 password => Ok((dn.clone(), password.to_owned())),
             }

@@ -91,10 +91,8 @@ impl AccessOptions {
 /// Reads a password from a one-line file, ignoring a BOM and trailing newlines.
 fn read_password(path: &Path) -> Result<String, SourceError> {
     let bytes = read(path).map_err(|error| SourceError::malformed(path, error))?;
-    let text = String::from_utf8(bytes).map_err(|_| SourceError::malformed(path, "not UTF-8"))?;
-    let line = text
-        .trim_start_matches('\u{feff}')
-        .trim_end_matches(['\r', '\n']);
+    let text = input::text(&bytes).map_err(|error| SourceError::malformed(path, error))?;
+    let line = text.trim_end_matches(['\r', '\n']);
     password::check(line).map_err(|error| SourceError::malformed(path, error))?;
     Ok(line.to_owned())
 }

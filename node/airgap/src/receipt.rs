@@ -35,18 +35,9 @@ impl Receipt {
         }
     }
 
-    /// Parses a receipt file. Accepts a byte order mark, and the UTF-16LE encoding that Windows tools write.
+    /// Parses a receipt file.
     pub fn parse(bytes: &[u8]) -> Result<Receipt, FormatError> {
-        let start = [b"\xef\xbb\xbf".as_slice(), b"\xff\xfe"]
-            .into_iter()
-            .find(|mark| bytes.starts_with(mark));
-        // A receipt contains only ASCII, so dropping the zero bytes converts UTF-16 to UTF-8.
-        let json: Vec<u8> = bytes[start.map_or(0, <[u8]>::len)..]
-            .iter()
-            .copied()
-            .filter(|byte| *byte != 0)
-            .collect();
-        let receipt: Receipt = versioned("receipt", &json)?;
+        let receipt: Receipt = versioned("receipt", input::lossy_text(bytes).as_bytes())?;
         if !receipt.snapshot.as_deref().is_none_or(Inventory::is_id) {
             return Err(malformed("receipt", "the snapshot ID is invalid"));
         }

@@ -213,11 +213,11 @@ fn explained(mut message: String) -> String {
 
 /// Reads the file twice: typed, so that a wrong key is reported with its line, and as a table to merge into.
 fn read_file(path: &Path) -> Result<Table, ConfigError> {
-    let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Unreadable {
+    let text = std::fs::read(path).and_then(|bytes| input::text(&bytes));
+    let text = &text.map_err(|source| ConfigError::Unreadable {
         path: path.to_owned(),
         source,
     })?;
-    let text = text.trim_start_matches('\u{feff}');
     let syntax = |error: toml::de::Error| ConfigError::Syntax {
         path: path.to_owned(),
         message: explained(error.to_string()),

@@ -18,6 +18,7 @@ mod print;
 mod rate;
 mod scrub;
 mod shell;
+mod text;
 mod toml;
 
 pub use duration::{DurationError, duration, duration_note, period, show_duration};
@@ -30,3 +31,4 @@ pub use print::{printable, printable_lines, without_password};
 pub use rate::bytes_per_second;
 pub use scrub::{scrubbed, without_logins};
 pub use shell::shell_word;
+pub use text::{Chars, lossy_text, text};

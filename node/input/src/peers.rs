@@ -22,7 +22,7 @@ pub fn load(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Returns the first 32 addresses in a peers file. Accepts any line ending and skips `#` comments.
 pub fn parse(bytes: &[u8]) -> Vec<String> {
-    let text = String::from_utf8_lossy(bytes);
+    let text = crate::lossy_text(bytes);
     let lines = text
         .split(['\r', '\n'])
         .filter_map(|line| line.split('#').next());

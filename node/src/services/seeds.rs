@@ -47,7 +47,7 @@ pub(crate) fn read(config: &Config) -> Result<BTreeSet<String>, String> {
 /// then, whether it is empty or has older data.
 pub(crate) fn missing_volume(config: &Config) -> Option<String> {
     let bytes = load(config).ok()?;
-    let text = String::from_utf8_lossy(&bytes);
+    let text = input::lossy_text(&bytes);
     volume_lines(&config.raw.node.data_dir).find_map(|(directory, prefix)| {
         let mut lines = text.split(['\r', '\n']);
         let volume = lines.find_map(|line| line.strip_prefix(&prefix))?.trim();

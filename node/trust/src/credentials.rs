@@ -120,7 +120,9 @@ impl Credentials {
         key: &Path,
     ) -> Result<Credentials, TrustError> {
         let read = |path: &Path| {
-            std::fs::read_to_string(path).map_err(|source| TrustError::file(path, source))
+            std::fs::read(path)
+                .and_then(|bytes| input::text(&bytes))
+                .map_err(|source| TrustError::file(path, source))
         };
         let credentials = Credentials {
             authorities_pem: read(authorities)?,

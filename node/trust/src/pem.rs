@@ -142,8 +142,7 @@ impl Block {
 }
 
 fn blocks(pem: &[u8]) -> Result<Vec<Block>, PemError> {
-    // PEM only contains ASCII, so removing zero bytes is enough to decode UTF-16.
-    let text = String::from_utf8_lossy(pem).replace('\0', "");
+    let text = input::lossy_text(pem);
     let mut parts = text.split("-----BEGIN ");
     if parts
         .next()

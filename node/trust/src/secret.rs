@@ -202,15 +202,15 @@ pub(crate) fn read_private(path: &Path) -> Result<String, TrustError> {
             mode,
         });
     }
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     file.take(FILE_MAX_BYTES + 1)
-        .read_to_string(&mut text)
+        .read_to_end(&mut bytes)
         .map_err(failed)?;
-    if text.len() as u64 > FILE_MAX_BYTES {
+    if bytes.len() as u64 > FILE_MAX_BYTES {
         let message = format!("the file is longer than {FILE_MAX_BYTES} bytes");
         return Err(TrustError::malformed(path, message));
     }
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    input::text(&bytes).map_err(failed)
 }
 
 /// Never readable by others, not even for a moment, and never half of it: a node that lost power while it wrote its secret

@@ -99,7 +99,7 @@ impl Entry {
 pub(super) fn read(tree: &Tree, prefix: &str, naming: Naming<'_>, found: &mut Found) -> Result<()> {
     let path = format!("{prefix}{INDEX}");
     let json = tree.files().read(&path, Inventory::MAX_BYTES)?;
-    let index: Index = parse(&path, json.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&json))?;
+    let index: Index = parse(&path, input::lossy_text(&json).as_bytes())?;
     let entries = index.manifests.unwrap_or_default();
     // Entries without a name are referrers of the named entries. If the layout names only one repository, they are
     // imported into that repository.

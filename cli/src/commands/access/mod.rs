@@ -152,11 +152,8 @@ pub(super) fn read_password(is_piped: bool, prompt: &str) -> Result<String, Comm
     let usage = |message: &str| CommandError::Usage(message.to_owned());
     if is_piped {
         let bytes = read_input(Path::new("-"), PASSWORD_INPUT_MAX_BYTES)?;
-        let text = String::from_utf8(bytes).map_err(|_| usage("the password is not UTF-8"))?;
-        Ok(text
-            .trim_start_matches('\u{feff}')
-            .trim_end_matches(['\r', '\n'])
-            .to_owned())
+        let text = input::text(&bytes).map_err(|_| usage("the password is not UTF-8"))?;
+        Ok(text.trim_end_matches(['\r', '\n']).to_owned())
     } else if std::io::stdin().is_terminal() {
         rpassword::prompt_password(prompt).map_err(|error| usage(&error.to_string()))
     } else {

@@ -81,7 +81,7 @@ impl Oidc {
             issuer,
             audience: self.oidc_audience.unwrap_or_default(),
             claims: self.claims,
-            jwks: String::from_utf8_lossy(&jwks.unwrap_or_default()).into_owned(),
+            jwks: input::lossy_text(&jwks.unwrap_or_default()).into_owned(),
         }))
     }
 }

@@ -8,10 +8,9 @@ use toml::{Table, Value};
 
 use super::files::CA_FILE;
 
-/// Returns a file's text without a byte order mark, or `None` if the file cannot be read.
+/// Returns a file's text, or `None` if the file cannot be read.
 pub(super) fn text(path: &Path) -> Option<String> {
-    let text = std::fs::read_to_string(path).ok()?;
-    Some(text.trim_start_matches('\u{feff}').to_owned())
+    input::text(&std::fs::read(path).ok()?).ok()
 }
 
 /// Parses TOML within the limits for untrusted input.

@@ -216,7 +216,7 @@ pub(super) fn text(
     content: &Content,
     target: &Target,
 ) -> Result<String, String> {
-    let existing = existing.map(|text| text.trim_start_matches('\u{feff}').replace("\r\n", "\n"));
+    let existing = existing.map(|text| text.replace("\r\n", "\n"));
     match (content, existing.as_deref()) {
         (Content::Daemon, existing) => daemon(existing, target),
         (_, Some(text)) if !text.starts_with(MARK) => Err(

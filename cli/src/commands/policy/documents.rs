@@ -44,12 +44,8 @@ pub(crate) struct Get {
 }
 
 pub(super) fn read(path: &Path) -> Result<String, CommandError> {
-    String::from_utf8(read_input(path, FILE_MAX_BYTES)?).map_err(|_| {
-        CommandError::Usage(format!(
-            "{}: not UTF-8; save the file with UTF-8 encoding",
-            path.display()
-        ))
-    })
+    input::text(&read_input(path, FILE_MAX_BYTES)?)
+        .map_err(|error| CommandError::Usage(format!("{}: {error}", path.display())))
 }
 
 /// Reads the TOML and JSON files below `directory` into `files`, sorted by name. Skips hidden entries such as `.git`.
@@ -222,7 +218,6 @@ fn pruned_kinds(wanted: &ApplyRequest) -> BTreeSet<String> {
     }
     let texts = wanted.files.iter().map(|file| &file.text);
     for text in texts.chain([&wanted.document]) {
-        let text = text.trim_start_matches('\u{feff}');
         if let Ok(members) = input::members(text) {
             kinds.extend(members.iter().map(|(key, _)| key.to_lowercase()));
         } else if let Ok(table) = toml::de::DeTable::parse(text) {

@@ -58,13 +58,15 @@ pub(super) struct Settings(pub(super) BTreeMap<String, Setting>);
 
 impl Settings {
     pub(super) fn read_file(&mut self, path: &Path) -> Result<(), ConfigError> {
-        let mut text = String::new();
+        let mut bytes = Vec::new();
         let read = std::fs::File::open(path)
-            .and_then(|file| file.take(LIMITS.bytes as u64 + 1).read_to_string(&mut text));
-        read.map_err(|source| ConfigError::Unreadable {
-            path: path.to_owned(),
-            source,
-        })?;
+            .and_then(|file| file.take(LIMITS.bytes as u64 + 1).read_to_end(&mut bytes));
+        let text =
+            read.and_then(|_| input::text(&bytes))
+                .map_err(|source| ConfigError::Unreadable {
+                    path: path.to_owned(),
+                    source,
+                })?;
         self.parse(&text, &Source::File(path.to_owned()))
             .map_err(|message| ConfigError::Syntax {
                 path: path.to_owned(),
@@ -75,7 +77,7 @@ impl Settings {
     pub(super) fn parse(&mut self, text: &str, source: &Source) -> Result<(), String> {
         const EXPECTED: &str = "expected the YAML of Docker's registry (config.yml) as a single document; to use a \
              TOML file, pass it with --config";
-        let document = yaml(text.trim_start_matches('\u{feff}'));
+        let document = yaml(text);
         let mut document = document.map_err(|reason| format!("{EXPECTED} ({reason})"))?;
         document.apply_merge().map_err(|error| error.to_string())?;
         if !document.is_mapping() {

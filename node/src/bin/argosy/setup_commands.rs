@@ -51,7 +51,9 @@ pub(crate) async fn run(mut command: Command) -> ExitCode {
     if let Command::Join { token, .. } = &mut command
         && token == "-"
     {
-        match io::read_to_string(io::stdin().take(TOKEN_MAX_BYTES)) {
+        let mut bytes = Vec::new();
+        let read = io::stdin().take(TOKEN_MAX_BYTES).read_to_end(&mut bytes);
+        match read.and_then(|_| input::text(&bytes)) {
             Ok(text) => *token = text,
             Err(error) => return crate::refuse(&error),
         }

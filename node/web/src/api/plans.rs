@@ -312,8 +312,8 @@ impl Operation {
     }
 
     fn read_body(&self, reading: &mut Reading, body: Bytes) -> Bytes {
-        let text = String::from_utf8_lossy(&body);
-        let text = text.trim_start_matches('\u{feff}').trim();
+        let text = input::lossy_text(&body);
+        let text = text.trim();
         let Some(members) = Limits::SMALL
             .check_json(text.as_bytes())
             .ok()
