@@ -13,7 +13,7 @@ from compat.peer import MANIFEST, peer
 from harness.cluster import Cluster, binary, wait_for
 from harness.fleet import Fleet
 from harness.registry import ALL_MANIFESTS, OCI_INDEX, expect, sha256
-from harness.releases import COMMIT
+from harness.releases import COMMIT, FLOOR
 from harness.shell import run
 
 ARCHIVES = sorted(Path(__file__).with_name("releases").glob("*/initialized.tar.gz"))
@@ -93,8 +93,10 @@ def assert_sites_act(fleet, node, edge, recorded):
     def tags(name):
         return json.loads(fleet.curl(node, f"/v2/{name}/tags/list", *admin_login))["tags"]
 
+    level = max(recorded["feature_level"], FLOOR)
+    wait_for(lambda: node.admin("upgrade", "status")["feature_level"] == level, f"level {level}", 30)
     held = node.admin("upgrade", "status")
-    assert (held["is_held"], held["feature_level"]) == (True, recorded["feature_level"])
+    assert held["is_held"]
     assert node.admin("upgrade", "finalize")["feature_level"] == held["newest_level"]
     assert node.admin("status")["registry_id"] == recorded["registry_id"]
     assert node.admin("placement", "goal") == {"goal": "region"}

@@ -17,8 +17,9 @@ from harness import artifacts, secret
 from harness.cluster import Cluster, binary, wait_for
 from harness.governance import denied, digest_of, refused
 from harness.logins import basic, bearer, caller, ping
+from harness.probes import attempt, wait_for_level
 from harness.registry import expect, sha256
-from harness.releases import COMMIT
+from harness.releases import COMMIT, FLOOR
 from harness.remotes import BUCKET, object_store
 from harness.shell import run
 from operating import clusterctl
@@ -31,6 +32,8 @@ REMOVED_NAMES = set()
 FIRST = "8d152b1"
 # Its bucket holds no metadata.
 SECOND = "f5bf4e7"
+# Its feature level is 4.
+THIRD = "c304a02"
 every_release = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
 later_releases = pytest.mark.parametrize(
     "release", [release for release in RELEASES if release.name != FIRST], ids=lambda release: release.name
@@ -193,6 +196,7 @@ def test_data_directories_open(release, expected, remote, snapshots):
         first = cluster.nodes[0]
         unpack(release / "data.tar.gz", cluster)
         cluster.start()
+        wait_for_level(first, FLOOR)
         assert admin(first, "status")["cluster_id"] == expected["cluster_id"]
         assert_same_rules(clusterctl(first, "placement", "rules"))
         if "level7" in expected.get("governed", {}):
@@ -201,6 +205,27 @@ def test_data_directories_open(release, expected, remote, snapshots):
         expect(client(first, expected).finish(expected["upload"], sha256(content.UPLOAD + b"end"), b"end"), 201)
         if release.name != FIRST:
             assert_governed(cluster.nodes, expected["governed"], remote, snapshots)
+
+
+@pytest.mark.parametrize("release", [one for one in RELEASES if one.name == THIRD], ids=[THIRD])
+@pytest.mark.parametrize("dead", [["3"], ["2", "3"]], ids=["removed", "recovered"])
+def test_a_dead_member_below_the_floor_stops_only_pushes_until_it_is_removed(release, dead, expected):
+    with content.stopped_cluster() as cluster:
+        first, *_ = alive = cluster.nodes[: -len(dead)]
+        unpack(release / "data.tar.gz", cluster)
+        if len(alive) == 1:
+            run(binary(), "recover", "--config", first.directory / "config.toml", "--without", ",".join(dead))
+        for node in alive:
+            node.start()
+        registry, problem = client(first, expected), f"or remove them: {', '.join(dead)}"
+        wait_for(lambda: problem in attempt(first, "health").stdout, "health names the dead members", 60)
+        image = expect(registry.manifest("team/app", "latest"), 200)
+        expect(registry.put_manifest("team/app", "again", image.body), 503)
+        for node in dead:
+            clusterctl(first, "member", "remove", node, "--force", "--allow-few")
+        wait_for_level(first, FLOOR)
+        assert problem not in attempt(first, "health").stdout
+        whole(registry, "team/new", registry.image("team/new", "v1"), "v1")
 
 
 @every_release

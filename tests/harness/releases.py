@@ -7,6 +7,8 @@ from .cluster import build_directory
 COMMIT = "a8581cf2"
 VERSION = "0.6.0"
 FEATURE_LEVEL = 7
+# The lowest feature level at which this version accepts pushes.
+FLOOR = 6
 
 
 def binaries() -> Path:

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::LogIndex;
 use metadata::log;
 use metadata::resource::{self, Invalid};
@@ -68,11 +67,6 @@ impl Access {
                 resource::get::<SsoIdentities>(view, name.as_str())
             })
         };
-        if !log::read(&*self.log, |view| {
-            feature_level::is_active(view, GUARDS_LEVEL)
-        })? {
-            return Ok(resource::ABSENT);
-        }
         if owner()?.is_none() {
             self.count_own_change(&format!("sso:{}", identity.subject))?;
             if let Some(reason) = self.reservation(name).await? {

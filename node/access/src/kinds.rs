@@ -1,7 +1,7 @@
 //! The resource kinds that store accounts and permissions in the replicated state.
 
 use bytes::Bytes;
-use metadata::feature_level::{AUDITORS_LEVEL, CLOSED_LEVEL, GUARDS_LEVEL, guards_if};
+use metadata::feature_level::{AUDITORS_LEVEL, CLOSED_LEVEL};
 use metadata::resource::{self, Invalid, Kind, Stored};
 use metadata::view::{MetadataView, ViewError};
 use proto::resource as pb;
@@ -30,18 +30,16 @@ pub struct Logouts;
 metadata::plain_kind! {
     /// Records of removed users, keyed by name. A record revokes the logins that the user made through an external
     /// source, such as LDAP, before the removal.
-    pub Removals(pb::UserRemoval) = "user-removal",
-    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
+    pub Removals(pb::UserRemoval) = "user-removal"
 }
 metadata::plain_kind! {
     /// The removed users who are locked out, keyed by name. These users may not log in with htpasswd, LDAP or a client
     /// certificate.
-    pub Locks(pb::UserLock) = "user-lock", const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
+    pub Locks(pb::UserLock) = "user-lock"
 }
 metadata::plain_kind! {
     /// Maps each single sign-on user name to the account at the identity provider that owns the name.
     pub SsoIdentities(pb::SsoIdentity) = "sso-identity",
-    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
     fn summary(body: &pb::SsoIdentity) -> String {
         format!("{} at {}", body.subject, body.issuer)
     }
@@ -53,12 +51,11 @@ metadata::plain_kind! {
 }
 metadata::plain_kind! {
     /// Disabled accounts, keyed by subject, such as `user:alice`.
-    pub Disabled(pb::DisabledAccount) = "disabled", const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
+    pub Disabled(pb::DisabledAccount) = "disabled"
 }
 metadata::plain_kind! {
     /// The requirements for new passwords.
     pub PasswordPolicy(pb::PasswordPolicy) = "password-policy",
-    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
     fn summary(body: &pb::PasswordPolicy) -> String {
         format!("at least {} characters", body.min_length)
     }
@@ -143,15 +140,6 @@ impl Kind for Tokens {
         check_description(&body.description)
     }
 
-    fn feature_level(body: &pb::AccessToken) -> u32 {
-        if body.is_login {
-            metadata::feature_level::PLANS_LEVEL
-        } else {
-            guards_if(!body.role.is_empty() || !body.repositories.is_empty())
-                .max(Subject::feature_level(&body.owner))
-        }
-    }
-
     fn team(body: &pb::AccessToken) -> &str {
         &body.team
     }
@@ -231,11 +219,10 @@ impl Kind for Grants {
 
     fn feature_level(body: &pb::Grant) -> u32 {
         if body.role == AUDITOR {
-            return AUDITORS_LEVEL;
+            AUDITORS_LEVEL
+        } else {
+            Self::FEATURE_LEVEL
         }
-        Subject::feature_level(&body.subject).max(guards_if(
-            body.by_owner || body.role.parse() == Ok(Role::Owner),
-        ))
     }
 
     fn redact(body: pb::Grant) -> pb::Grant {
@@ -258,11 +245,6 @@ impl Kind for Memberships {
     fn validate(name: &str, body: &pb::Membership) -> Result<(), Invalid> {
         let (member, group) = (Subject::account(&body.member)?, Name::group(&body.group)?);
         is_named(name, &Memberships::name(&member, &group))
-    }
-
-    fn feature_level(body: &pb::Membership) -> u32 {
-        Subject::feature_level(&format!("group:{}", body.group))
-            .max(Subject::feature_level(&body.member))
     }
 
     fn redact(body: pb::Membership) -> pb::Membership {

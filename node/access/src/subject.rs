@@ -2,14 +2,12 @@
 
 use std::fmt;
 
-use metadata::feature_level::{GUARDS_LEVEL, NAMES_LEVEL, RESOURCES_LEVEL};
 use metadata::resource::Invalid;
 
 use crate::personal;
 
 const NAME_MAX_BYTES: usize = 128;
 const ACCOUNT: &str = "._-@+$";
-const OLD_GROUP: &str = "._-@+$/&(): ";
 /// The punctuation allowed in user names. These are the characters that Entra ID and Active Directory allow, except for
 /// braces and the backtick. The backslash permits `DOMAIN\user`.
 const USER: &str = "._-@+$'!#^~&%()\\ ";
@@ -136,24 +134,6 @@ impl Subject {
         }
     }
 
-    /// Returns the cluster feature level required to store this subject. Nodes below level 4 misparse a group name that
-    /// contains a colon, and would apply that group's grants to another group. Nodes below level 5 accept fewer
-    /// punctuation characters in names.
-    pub(crate) fn feature_level(text: &str) -> u32 {
-        let (kind, name) = text.split_once(':').unwrap_or_default();
-        let known = if kind == "group" { OLD_GROUP } else { ACCOUNT };
-        if name
-            .chars()
-            .any(|c| !c.is_alphanumeric() && !known.contains(c))
-        {
-            NAMES_LEVEL
-        } else if text.matches(':').count() > 1 {
-            GUARDS_LEVEL
-        } else {
-            RESOURCES_LEVEL
-        }
-    }
-
     /// Returns the key prefix of this subject's grants and memberships. Note that the prefix of `group:a` also matches
     /// the keys of `group:a:b`.
     pub fn prefix(&self) -> String {
@@ -178,19 +158,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directorys_names_are_subjects_once_every_node_knows_them() {
-        for (text, level) in [
-            ("user:a.o'test@example.com", NAMES_LEVEL),
-            ("user:ann_example.com#ext#@t.onmicrosoft.com", NAMES_LEVEL),
-            ("user:corp\\ann smith", NAMES_LEVEL),
-            ("group:cn=r&d\\, #2,ou=groups", NAMES_LEVEL),
-            ("group:a:b", GUARDS_LEVEL),
-            ("group:r&d (eu)", RESOURCES_LEVEL),
-            ("user:jörg$", RESOURCES_LEVEL),
-            ("anonymous", RESOURCES_LEVEL),
+    fn a_directorys_names_are_subjects() {
+        for text in [
+            "user:a.o'test@example.com",
+            "user:ann_example.com#ext#@t.onmicrosoft.com",
+            "user:corp\\ann smith",
+            "group:cn=r&d\\, #2,ou=groups",
+            "group:a:b",
+            "group:r&d (eu)",
+            "user:jörg$",
+            "anonymous",
         ] {
             assert_eq!(Subject::parse(text).unwrap().to_string(), text);
-            assert_eq!(Subject::feature_level(text), level, "{text}");
         }
         for text in [
             "user:{dn}",

@@ -6,7 +6,7 @@ use std::time::Duration;
 use access::kinds::{Grants, Locks};
 use access::vault::VaultError;
 use access::{LoginSource, Mode, Name, Permissions, Role, Subject};
-use metadata::feature_level::RESOURCES_LEVEL;
+use metadata::feature_level::FLOOR;
 use metadata::ids::NodeId;
 use metadata::resource::{self, Invalid, LoginRequired, SINGLETON};
 use metadata::view::MetadataView;
@@ -89,11 +89,11 @@ impl Admin {
         }
     }
 
-    /// Enables authentication on every node. Fails if any node runs a version that does not support authentication.
+    /// Enables authentication on every node.
     #[crate::boxed]
     pub async fn enable_auth(&self, principal: &Principal) -> Result<Change> {
         self.read(principal, |_| Ok(())).await?;
-        self.log.require_level(RESOURCES_LEVEL, deadline()).await?;
+        self.log.require_level(FLOOR, deadline()).await?;
         self.ensure_token_keys().await?;
         self.change(principal, |view| {
             let mut plan = Proposal::default();

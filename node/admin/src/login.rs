@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use access::SESSION_PREFIX;
 use access::kinds::Tokens;
-use metadata::feature_level::{self, PLANS_LEVEL};
 use metadata::resource;
 use proto::admin::{CreateTokenRequest, LoginReply, LogoutReply, WhoAmIReply};
 
@@ -50,11 +49,7 @@ impl Admin {
             && session
                 .person()
                 .is_some_and(|person| person.oidc_groups.is_none());
-        if is_local
-            && self
-                .read_unchecked(|view| Ok(feature_level::is_active(view, PLANS_LEVEL)?))
-                .await?
-        {
+        if is_local {
             let request = CreateTokenRequest {
                 owner: reply.principal.clone(),
                 lifetime_ms: LIFETIME_MS,

@@ -5,7 +5,6 @@ use access::kinds::{
 };
 use access::{LoginSource, Name, Subject};
 use metadata::command::{ChangeResources, Command, DeleteResource};
-use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::resource::{self, ABSENT, Kind as _};
 use metadata::view::MetadataView;
 use policy::scan::Scans;
@@ -137,13 +136,6 @@ impl Admin {
         plan.last = is_local.then(|| resource::delete::<Users>(name.as_str(), None));
         let has_sso = sources.nodes.contains_key(&LoginSource::Oidc);
         if by_name.is_empty() && !has_sso && !is_bound {
-            return Ok(());
-        } else if !feature_level::is_active(view, GUARDS_LEVEL)? {
-            plan.hint([format!(
-                "until all nodes are upgraded, {user} can still log in by {}; remove the name there, and end its sessions \
-                 with `clusterctl auth rotate-key --revoke`",
-                Vec::from_iter(by_name.into_iter().chain(has_sso.then(|| "oidc".to_owned()))).join(" or ")
-            )]);
             return Ok(());
         }
         plan.commands.push(resource::put::<Removals>(

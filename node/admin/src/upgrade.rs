@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metadata::feature_level::{FIRST_LEVEL, GUARDS_LEVEL, Hold};
+use metadata::feature_level::{FIRST_LEVEL, FLOOR, Hold};
 use metadata::query;
 use metadata::resource::{self, SINGLETON};
 use metadata::view::MetadataView;
@@ -30,6 +30,20 @@ pub(crate) fn status(view: &dyn MetadataView) -> Result<UpgradeStatus> {
     })
 }
 
+/// Returns a health problem if nodes of an older version keep the cluster below the floor, where it refuses pushes.
+pub(crate) fn floor_problem(view: &dyn MetadataView) -> Result<Option<String>> {
+    let mut nodes = query::nodes(view)?;
+    nodes.retain(|node| !node.profile.knows(FLOOR));
+    let ids = Vec::from_iter(nodes.iter().map(|node| node.node.to_string()));
+    Ok((!ids.is_empty()).then(|| {
+        format!(
+            "pushes are refused until every node supports feature level {FLOOR}; start these nodes with this version, or \
+             remove them: {}",
+            ids.join(", ")
+        )
+    }))
+}
+
 impl Admin {
     /// Returns the active feature level, and whether a hold or older nodes prevent it from being raised.
     #[crate::boxed]
@@ -40,13 +54,11 @@ impl Admin {
     /// Prevents the feature level from being raised until [`Admin::finalize_upgrade`] is called.
     #[crate::boxed]
     pub async fn hold_upgrade(&self, principal: &Principal) -> Result<UpgradeStatus> {
-        let level = self.upgrade_status(principal).await?.feature_level;
-        if level < GUARDS_LEVEL {
-            return Err(AdminError::Precondition(format!(
-                "`upgrade hold` needs feature level {GUARDS_LEVEL}, and the cluster uses {level}; \
-                 upgrade all nodes to 0.3.0 first"
-            )));
-        }
+        let level = self
+            .upgrade_status(principal)
+            .await?
+            .feature_level
+            .max(FLOOR);
         let put = resource::put::<Hold>(SINGLETON, UpgradeHold { level }, None)?;
         self.change(principal, |_| Ok(vec![put].into())).await?;
         let held = self.upgrade_status(principal).await?;

@@ -1,7 +1,6 @@
 //! Autopilot's settings and per-node records, which are stored in the replicated state.
 
 use metadata::entry::OPERATOR;
-use metadata::feature_level::GUARDS_LEVEL;
 use metadata::ids::{LogIndex, NodeId};
 use metadata::log::{self, MetadataLog as _};
 use metadata::managed::{Managed, managed};
@@ -17,7 +16,6 @@ const MAX_VOTERS: u32 = 5;
 
 metadata::plain_kind! {
     Settings(AutopilotSettings) = "autopilot",
-    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
     fn validate(_: &str, body: &AutopilotSettings) -> std::result::Result<(), Invalid> {
         if body.replace_after_ms < 1000 {
             Err(Invalid("--replace-after must be at least 1s".to_owned()))

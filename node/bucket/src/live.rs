@@ -30,7 +30,6 @@ const REPEAT_BEATS: u64 = 4;
 metadata::plain_kind! {
     Proof(BucketProof) = "bucket-proof",
     const IS_BOOKKEEPING: bool = true;
-    const FEATURE_LEVEL: u32 = BUCKET_PROOFS_LEVEL;
 }
 
 impl Bucket {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use metadata::feature_level::BUCKET_PROOFS_LEVEL;
 use metadata::log;
 use metadata::resource::{self, SINGLETON};
 use object_store::ObjectStoreExt as _;
@@ -27,7 +26,6 @@ const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs
 metadata::plain_kind! {
     Reserve(BucketReserve) = "bucket-reserve",
     const IS_BOOKKEEPING: bool = true;
-    const FEATURE_LEVEL: u32 = BUCKET_PROOFS_LEVEL;
 }
 
 #[derive(Default)]

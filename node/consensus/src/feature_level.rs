@@ -3,9 +3,11 @@
 use std::time::Instant;
 
 use metadata::command::{Command, RaiseFeatureLevel};
-use metadata::feature_level::{FIRST_LEVEL, is_held_below, knows};
+use metadata::feature_level::{FIRST_LEVEL, FLOOR, Hold, is_held_below, knows};
 use metadata::log::{self, LogError};
+use metadata::resource::{self, SINGLETON};
 use metadata::view::ViewError;
+use proto::resource::UpgradeHold;
 
 use crate::error::{MembershipError, StartError};
 use crate::facts;
@@ -41,7 +43,7 @@ impl RaftNode {
             }
             let nodes = facts::nodes(&*self.state).map_err(unreadable)?;
             let is_held_back = nodes.iter().any(|known| !known.profile.knows(needed))
-                || self.is_held_below(needed).map_err(unreadable)?;
+                || (needed > FLOOR && self.is_held_below(needed).map_err(unreadable)?);
             // Else the cluster is new, or its last old node was just upgraded: the leader is about to raise the level.
             let changed = tokio::time::timeout_at(deadline.into(), applied.changed());
             if is_held_back || !matches!(changed.await, Ok(Ok(()))) {
@@ -56,11 +58,8 @@ impl RaftNode {
         &self,
         deadline: Instant,
     ) -> Result<bool, MembershipError> {
-        let Some(level) = self.common_level()? else {
-            return Ok(false);
-        };
-        if level <= self.level_in_force()? || self.is_held_below(level)? {
-            return Ok(true);
+        if self.next_level()?.is_none() {
+            return Ok(self.common_level()?.is_some());
         }
         let _turn = self.take_turn().await?;
         self.raise_in_turn(deadline).await
@@ -69,17 +68,52 @@ impl RaftNode {
     /// The same for who has the turn to change members: nobody joins meanwhile.
     pub(crate) async fn raise_in_turn(&self, deadline: Instant) -> Result<bool, MembershipError> {
         self.check_leads()?;
-        let Some(level) = self.common_level()? else {
-            return Ok(false);
-        };
-        if level > self.level_in_force()? && !self.is_held_below(level)? {
+        if let Some(level) = self.next_level()? {
+            self.lift_hold_to_floor(deadline).await?;
             let raise = Command::RaiseFeatureLevel(RaiseFeatureLevel { level });
             self.decided(raise, deadline).await?;
             if self.level_in_force()? >= level {
                 tracing::info!(level, "activated a feature level that all nodes support");
             }
         }
-        Ok(true)
+        Ok(self.common_level()?.is_some())
+    }
+
+    /// Returns the level that the leader may activate now, if it is above the active one. The floor needs only the
+    /// registered nodes, so that a founder which never starts does not block the pushes of a new cluster.
+    fn next_level(&self) -> Result<Option<u32>, ViewError> {
+        let nodes = facts::nodes(&*self.state)?;
+        let all_know_floor =
+            !nodes.is_empty() && nodes.iter().all(|known| known.profile.knows(FLOOR));
+        let common = match self.common_level()? {
+            Some(level) if !self.is_held_below(level)? => Some(level),
+            _ => None,
+        };
+        let (level, active) = (
+            common.max(all_know_floor.then_some(FLOOR)),
+            self.level_in_force()?,
+        );
+        Ok(level.filter(|level| *level > active))
+    }
+
+    /// Rewrites a hold below the floor, which `apply` would otherwise obey.
+    async fn lift_hold_to_floor(&self, deadline: Instant) -> Result<(), MembershipError> {
+        let hold = log::read(self, |view| resource::get::<Hold>(view, SINGLETON))?;
+        if let Some(hold) = hold.filter(|hold| hold.body.level < FLOOR) {
+            let put =
+                resource::put::<Hold>(SINGLETON, UpgradeHold { level: FLOOR }, Some(hold.revision));
+            self.decided(
+                put.map_err(|error| MembershipError::Invalid(error.to_string()))?,
+                deadline,
+            )
+            .await?;
+            tracing::warn!(
+                held = hold.body.level,
+                level = FLOOR,
+                "moved the upgrade hold to the lowest level that this version supports"
+            );
+        }
+        Ok(())
     }
 
     fn is_held_below(&self, level: u32) -> Result<bool, ViewError> {

@@ -13,6 +13,7 @@ macro_rules! kind {
         crate::plain_kind! {
             $(#[$doc])* pub $kind($body) = $name,
             const IS_BOOKKEEPING: bool = true;
+            // The lease on the bucket must go on while an old cluster is below the floor.
             const FEATURE_LEVEL: u32 = crate::feature_level::GUARDS_LEVEL;
         }
     };

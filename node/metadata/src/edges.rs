@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use proto::resource::{EdgeAbsence, EdgeAbsences, EdgePolicy};
 
-use crate::feature_level::EDGES_LEVEL;
 use crate::ids::NodeId;
 use crate::profile::{BlobDuty, NodeProfile};
 use crate::resource::{self, SINGLETON};
@@ -13,14 +12,12 @@ use crate::view::{MetadataView, ViewError};
 crate::plain_kind! {
     /// The list of absent edge nodes, which the leader maintains.
     pub Absences(EdgeAbsences) = "edge-absences",
-    const FEATURE_LEVEL: u32 = EDGES_LEVEL;
     const IS_BOOKKEEPING: bool = true;
 }
 
 crate::plain_kind! {
     /// The operator's setting for how long an edge node may be absent.
     pub EdgePolicies(EdgePolicy) = "edge-policy",
-    const FEATURE_LEVEL: u32 = EDGES_LEVEL;
     fn summary(policy: &EdgePolicy) -> String {
         format!("an edge may be absent for {} s", policy.max_absence_ms / 1000)
     }

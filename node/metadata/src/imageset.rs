@@ -10,7 +10,6 @@ use proto::resource::{ImageSet, SetKeep, SetMember, SetOrigin, SetProgress, SetR
 
 pub use self::keeps::{Keepers, any_keeper, named};
 use crate::command::ChangeResources;
-use crate::feature_level::SITES_LEVEL;
 use crate::query::{self, Attachments};
 use crate::resource::{self, ABSENT, Invalid, Stored};
 use crate::view::{MetadataView, ViewError};
@@ -23,7 +22,6 @@ pub const MEMBERS_PER_ENTRY: usize = 256;
 crate::plain_kind! {
     /// Image sets, by name.
     pub ImageSets(ImageSet) = "imageset",
-    const FEATURE_LEVEL: u32 = SITES_LEVEL;
     const MAX_BYTES: usize = 4 << 20;
     fn team(set: &ImageSet) -> &str {
         &set.team
@@ -53,7 +51,6 @@ macro_rules! bookkeeping {
         crate::plain_kind! {
             $(#[$doc])*
             $visibility $kind($body) = $name,
-            const FEATURE_LEVEL: u32 = SITES_LEVEL;
             const IS_BOOKKEEPING: bool = true;
         }
     };
@@ -76,7 +73,6 @@ bookkeeping! {
 crate::plain_kind! {
     /// Each edge node's report on an image set. [`member_name`] builds the key from the set's name and the node ID.
     pub Reports(SetReport) = "imageset-report",
-    const FEATURE_LEVEL: u32 = SITES_LEVEL;
     const IS_BOOKKEEPING: bool = true;
     const IN_BACKUPS: bool = false;
 }

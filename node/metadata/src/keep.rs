@@ -9,7 +9,6 @@ use oci::{Digest, Reference, RepositoryName, Tag};
 use proto::resource::{ImmutableRule, SetKeep};
 
 use crate::command::Command;
-use crate::feature_level::{self, CAUSES_LEVEL};
 use crate::imageset::Keepers;
 use crate::policy::{self, Immutables};
 use crate::query::{self, browse};
@@ -363,14 +362,10 @@ pub fn find_tag_above<T>(
 }
 
 impl Command {
-    /// Wraps the command to record which deleter caused it. Returns it unchanged if the active feature level does not
-    /// support that yet.
-    pub fn caused_by(self, deleter: Deleter, view: &dyn MetadataView) -> Read<Command> {
-        Ok(if feature_level::is_active(view, CAUSES_LEVEL)? {
-            Command::Caused(deleter, Box::new(self))
-        } else {
-            self
-        })
+    /// Wraps the command to record which deleter caused it.
+    #[must_use]
+    pub fn caused_by(self, deleter: Deleter) -> Command {
+        Command::Caused(deleter, Box::new(self))
     }
 
     pub(crate) fn cause(&self) -> Option<Deleter> {

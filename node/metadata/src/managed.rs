@@ -2,7 +2,6 @@
 
 use proto::resource::ManagedNode;
 
-use crate::feature_level::GUARDS_LEVEL;
 use crate::ids::{LogIndex, NodeId};
 use crate::resource::{self, ABSENT};
 use crate::view::{MetadataView, ViewError};
@@ -10,7 +9,6 @@ use crate::view::{MetadataView, ViewError};
 crate::plain_kind! {
     /// Autopilot's record of each node, keyed by node ID.
     pub Managed(ManagedNode) = "autopilot-node",
-    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
     const IS_BOOKKEEPING: bool = true;
 }
 

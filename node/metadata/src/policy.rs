@@ -39,9 +39,6 @@ macro_rules! plain_kind {
 plain_kind! {
     /// Immutable tags, named by their repository pattern and their tag pattern.
     pub Immutables(ImmutableRule) = "immutable",
-    fn feature_level(rule: &ImmutableRule) -> u32 {
-        crate::feature_level::guards_if(rule.by_owner)
-    }
     fn spares_scan_database(rule: &ImmutableRule) -> bool {
         rule.by_owner
     }
@@ -86,7 +83,6 @@ plain_kind! {
     /// Repository descriptions, keyed by repository name. Garbage collection removes a description together with its
     /// repository.
     pub Descriptions(Description) = "description",
-    const FEATURE_LEVEL: u32 = crate::feature_level::GUARDS_LEVEL;
     fn validate(name: &str, body: &Description) -> Result<(), Invalid> {
         RepositoryName::parse(name).map_err(|error| Invalid(error.to_string()))?;
         if body.text.chars().count() > DESCRIPTION_MAX_CHARS || body.text.contains(char::is_control) {
@@ -101,9 +97,6 @@ plain_kind! {
     pub Releases(Release) = "release",
     fn team(release: &Release) -> &str {
         &release.team
-    }
-    fn feature_level(release: &Release) -> u32 {
-        crate::feature_level::guards_if(release.rewind.is_some())
     }
     fn summary(release: &Release) -> String {
         let tags = release.rewind.as_ref().map_or(release.tags.len() as u64, |rewind| rewind.moved_tags);

@@ -7,7 +7,7 @@ use proto::record as pb;
 
 use crate::codec::CodecError;
 use crate::command::{Command, DeleteResource, PutResource};
-use crate::feature_level::{RESOURCES_LEVEL, guards_if};
+use crate::feature_level::FLOOR;
 use crate::ids::LogIndex;
 use crate::key::{self, Reader, Table};
 use crate::kinds;
@@ -40,7 +40,7 @@ pub trait Kind {
     /// The name of the kind. It is part of stored keys and events, so it must never change.
     const NAME: &'static str;
     /// The feature level from which all nodes support this kind.
-    const FEATURE_LEVEL: u32 = RESOURCES_LEVEL;
+    const FEATURE_LEVEL: u32 = FLOOR;
     /// True if backups include this kind. The value comes from [`kinds::KINDS`], and is true for a kind that is not
     /// listed there.
     const IN_BACKUPS: bool = match kinds::find(Self::NAME) {
@@ -61,7 +61,6 @@ pub trait Kind {
     }
 
     /// Returns the repository pattern of the team that owns the resource, for kinds whose names do not show the team.
-    /// Needs feature level 4.
     fn team(_body: &Self::Body) -> &str {
         ""
     }
@@ -146,7 +145,7 @@ pub fn put_command<K: Kind>(
         name: name.to_owned(),
         expected,
         body: body.encode_to_vec().into(),
-        feature_level: K::feature_level(&body).max(guards_if(!K::team(&body).is_empty())),
+        feature_level: K::feature_level(&body),
         team: K::team(&body).to_owned(),
         summary: K::summary(&K::redact(body)),
         in_backups: K::IN_BACKUPS,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::command::{Command, Publish, TagUpdate, TagUpdates};
-use metadata::feature_level::GUARDS_LEVEL;
+use metadata::feature_level::FLOOR;
 use metadata::ids::Timestamp;
 use metadata::log::MetadataLog;
 use metadata::{query, resource};
@@ -162,19 +162,20 @@ impl Import {
         self.storage.unreadable.clear();
         self.storage.check_kind().await?;
         self.require_room().await?;
-        let keeps_times = self
+        let level = self
             .local
             .log
-            .require_level(GUARDS_LEVEL, runtime::now() + LEVEL_TIMEOUT)
+            .require_level(FLOOR, runtime::now() + LEVEL_TIMEOUT);
+        level
             .await
-            .is_ok();
+            .map_err(|error| MirrorError::Unavailable(error.to_string()))?;
         let (names, copier) = (
             self.storage.repository_names().await?,
             Copier::new(&self.storage, &self.local),
         );
         let (count, mut done, mut total) = (names.len(), 0, StorageImport::default());
         let mut imports = stream::iter(names)
-            .map(|name| self.repository(&copier, name, keeps_times))
+            .map(|name| self.repository(&copier, name))
             .buffer_unordered(REPOSITORIES_AT_ONCE);
         let mut untagged = Vec::new();
         while let Some(imported) = imports.try_next().await? {
@@ -273,12 +274,7 @@ impl Import {
     }
 
     /// Imports one repository.
-    async fn repository(
-        &self,
-        copier: &Copier<'_>,
-        name: String,
-        keeps_times: bool,
-    ) -> Result<Imported> {
+    async fn repository(&self, copier: &Copier<'_>, name: String) -> Result<Imported> {
         let mut roots = self.storage.roots(&name).await?;
         let Ok(valid) = RepositoryName::parse(&name) else {
             let skipped = roots
@@ -307,8 +303,7 @@ impl Import {
                 Ok((None, digest)) if tagged.contains(&digest) => continue,
                 Ok((tag, digest)) => {
                     tagged.insert(digest);
-                    let time =
-                        Some(Timestamp(root.unix_ms)).filter(|time| keeps_times && time.0 > 0);
+                    let time = Some(Timestamp(root.unix_ms)).filter(|time| time.0 > 0);
                     self.copy(copier, &pair, digest)
                         .await
                         .map(|()| tag.map(|tag| (tag, digest, time)))

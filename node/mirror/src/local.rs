@@ -6,7 +6,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::{StreamExt as _, TryStreamExt as _};
 use metadata::command::{Command, ManifestReference, MountBlob};
-use metadata::feature_level::{self, SITES_LEVEL};
 use metadata::ids::LogIndex;
 use metadata::keep::Deleter;
 use metadata::log::{self, MetadataLog};
@@ -118,7 +117,7 @@ impl Local {
         deleter: Deleter,
         command: Command,
     ) -> Result<std::result::Result<LogIndex, Rejection>> {
-        let command = self.look(|view| command.caused_by(deleter, view))?;
+        let command = command.caused_by(deleter);
         self.propose(command).await
     }
 
@@ -348,9 +347,7 @@ impl Local {
         // Allow an index whose manifests are incomplete. A cache holds only the platforms that were pulled, and other
         // sources may lack platforms too.
         prepared.put.allows_missing_manifests = prepared.put.facts.is_index;
-        if !left_out.is_empty() && self.look(|view| feature_level::is_active(view, SITES_LEVEL))? {
-            prepared.put.left_out = left_out;
-        }
+        prepared.put.left_out = left_out;
         let put = [prepared.put];
         let propose = || self.propose(Command::PutManifest(put[0].clone()));
         let mut outcome = propose().await?;

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use metadata::command::{ChangeResources, Command, DeleteTag, ExpireTags, Precondition};
 use metadata::event::SNAPSHOT_SUBJECT_PREFIX;
-use metadata::feature_level::{self, SELECTIONS_LEVEL};
 use metadata::ids::LogIndex;
 use metadata::imageset::SetVersions;
 use metadata::keep::{Deleter, Reasons};
@@ -37,7 +36,6 @@ const RECORDS_PER_ENTRY: usize = 256;
 metadata::plain_kind! {
     /// Records of which sync rules and imports want an image, keyed by `REPOSITORY REFERENCE`.
     Records(Selected) = "selected-image",
-    const FEATURE_LEVEL: u32 = SELECTIONS_LEVEL;
     const IS_BOOKKEEPING: bool = true;
 }
 
@@ -277,11 +275,6 @@ impl History {
     pub const RECORDS_MAX: usize = 1000;
 }
 
-/// Returns true if the cluster's feature level allows selection records to be written.
-pub fn is_active(view: &dyn MetadataView) -> Read<bool> {
-    feature_level::is_active(view, SELECTIONS_LEVEL)
-}
-
 /// The cleanup action that a selection record needs.
 #[allow(clippy::large_enum_variant, reason = "only one value exists at a time")]
 enum Due {
@@ -343,11 +336,8 @@ fn due(view: &dyn MetadataView, stored: &Stored<Selected>) -> Read<Option<Due>> 
 }
 
 impl Local {
-    /// Writes selection records. Does nothing until the cluster's feature level supports them.
+    /// Writes selection records.
     pub async fn note_selections(&self, notes: &[Note]) -> Result<()> {
-        if notes.is_empty() || !self.look(is_active)? {
-            return Ok(());
-        }
         for notes in notes.chunks(RECORDS_PER_ENTRY) {
             let mut change = ChangeResources::default();
             for (name, record) in notes {

@@ -78,8 +78,6 @@ impl<'de> Deserialize<'de> for Descriptor {
 /// A descriptor as read from a manifest.
 pub(crate) struct Parsed {
     pub(crate) descriptor: Descriptor,
-    /// See [`crate::Manifest::is_irregular`].
-    pub(crate) is_irregular: bool,
     pub(crate) has_data: bool,
 }
 
@@ -140,10 +138,6 @@ impl<'de> Visitor<'de> for DescriptorVisitor {
             media_type.unwrap_or_default(),
             annotations.unwrap_or_default(),
         );
-        let is_malformed = |text: &String| MediaType::parse(text).is_err();
-        let is_irregular = annotations.has_null
-            || is_malformed(&media_type)
-            || artifact_type.as_ref().is_some_and(is_malformed);
         let verbatim = |text: &str| MediaType::verbatim(text).map_err(A::Error::custom);
         let artifact_type = artifact_type.filter(|text| !text.is_empty());
         let descriptor = Descriptor {
@@ -157,7 +151,6 @@ impl<'de> Visitor<'de> for DescriptorVisitor {
         };
         Ok(Parsed {
             descriptor,
-            is_irregular,
             has_data,
         })
     }

@@ -33,7 +33,6 @@ pub struct Manifest {
     subject: Option<Descriptor>,
     artifact_type: Option<MediaType>,
     annotations: BTreeMap<String, String>,
-    is_irregular: bool,
     embedded: BTreeSet<Digest>,
 }
 
@@ -152,12 +151,6 @@ impl Manifest {
         self.artifact_type.as_ref().or(of_config)
     }
 
-    /// Whether it departs from the image spec in a way that Docker's registry accepts and version 0.1.0 refuses:
-    /// a malformed media type, or an absent or null field.
-    pub fn is_irregular(&self) -> bool {
-        self.is_irregular
-    }
-
     /// Whether a descriptor carries this content as `data`, so that a client need not request it.
     pub fn embeds(&self, digest: &Digest) -> bool {
         self.embedded.contains(digest)
@@ -230,7 +223,6 @@ struct Body {
     manifests: List,
     subject: Option<Descriptor>,
     annotations: BTreeMap<String, String>,
-    is_irregular: bool,
     embedded: BTreeSet<Digest>,
 }
 
@@ -275,12 +267,6 @@ impl Body {
             }
             _ => {}
         }
-        // Judged as sent: parsing may drop the parameters.
-        let is_odd = |text: &String| !text.is_empty() && MediaType::parse_bare(text).is_err();
-        let is_irregular = self.is_irregular
-            || own == List::Absent
-            || other == List::Null
-            || self.artifact_type.as_ref().is_some_and(is_odd);
         Ok(Manifest {
             media_type,
             kind,
@@ -292,13 +278,11 @@ impl Body {
             subject: self.subject,
             artifact_type: artifact_type(self.artifact_type)?,
             annotations: self.annotations,
-            is_irregular,
             embedded: self.embedded,
         })
     }
 
     fn descriptor(&mut self, parsed: Parsed) -> Descriptor {
-        self.is_irregular |= parsed.is_irregular;
         self.embedded
             .extend(parsed.has_data.then_some(parsed.descriptor.digest));
         parsed.descriptor
@@ -359,7 +343,6 @@ impl<'de> Visitor<'de> for BodyVisitor {
                 "mediaType" => {
                     let text = map.next_value::<Option<String>>()?;
                     body.media_type = text.filter(|text| !text.is_empty());
-                    body.is_irregular |= body.media_type.is_none();
                 }
                 "artifactType" => body.artifact_type = map.next_value()?,
                 "config" => body.config = body.optional(map.next_value()?),
@@ -368,7 +351,6 @@ impl<'de> Visitor<'de> for BodyVisitor {
                 "subject" => body.subject = body.optional(map.next_value()?),
                 _ => {
                     let annotations = map.next_value::<Option<StringMap>>()?.unwrap_or_default();
-                    body.is_irregular |= annotations.has_null;
                     body.annotations = annotations.strings;
                 }
             }

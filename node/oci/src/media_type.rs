@@ -93,11 +93,6 @@ impl MediaType {
         &self.0
     }
 
-    /// Whether it is `type/subtype` and nothing else.
-    pub fn is_bare(&self) -> bool {
-        check(&self.0).is_ok()
-    }
-
     /// Whether an `artifactType` filter selects it. Clients encode a space in a query as `+`, and some leave a `+` as
     /// it is, so a `+` in the filter matches both.
     pub fn is_selected_by(&self, filter: &MediaType) -> bool {

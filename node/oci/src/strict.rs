@@ -146,8 +146,6 @@ impl<'de> Visitor<'de> for SkipVisitor {
 #[derive(Default)]
 pub(crate) struct StringMap {
     pub(crate) strings: BTreeMap<String, String>,
-    /// A value was `null`, which Go reads as the empty string.
-    pub(crate) has_null: bool,
 }
 
 impl<'de> Deserialize<'de> for StringMap {
@@ -161,15 +159,15 @@ impl<'de> Deserialize<'de> for StringMap {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<StringMap, A::Error> {
-                let (mut strings, mut has_null) = (BTreeMap::new(), false);
+                let mut strings = BTreeMap::new();
                 while let Some((key, value)) = map.next_entry::<String, Option<String>>()? {
                     if strings.contains_key(&key) {
                         return Err(A::Error::custom(format_args!("field {key:?} is repeated")));
                     }
-                    has_null |= value.is_none();
+                    // Go reads `null` as the empty string.
                     strings.insert(key, value.unwrap_or_default());
                 }
-                Ok(StringMap { strings, has_null })
+                Ok(StringMap { strings })
             }
         }
         deserializer.deserialize_map(StringMapVisitor)

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use metadata::feature_level::guards_if;
 use metadata::ids::LogIndex;
 use metadata::resource::{self, Stored};
 use metadata::view::{MetadataView, ViewError};
@@ -70,11 +69,6 @@ impl<'a> Requester<'a> {
             .tag()
             .is_none_or(|tag| policy::attachment(tag).is_some())
     }
-}
-
-/// Returns the feature level that a rule requires. Exemptions need a newer level, because older nodes would ignore them.
-pub(crate) fn feature_level(exempt: &[String], by_owner: bool) -> u32 {
-    guards_if(by_owner || !exempt.is_empty())
 }
 
 /// Formats a rule's exemptions for the audit log.

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use metadata::age::Stamp;
 use metadata::command::{ChangeResources, Command};
-use metadata::feature_level::{self, RESOURCES_LEVEL};
 use metadata::log::LogError;
 use metadata::policy::{Pulls, image_name};
 use metadata::pulls::{parts, stamp};
@@ -255,12 +254,6 @@ impl Policies {
 
     /// Writes the buffered pulls of the images in `only`, or of all images.
     async fn record_pending(&self, only: Option<Vec<Image>>) -> Result<()> {
-        if !self
-            .local
-            .look(|view| feature_level::is_active(view, RESOURCES_LEVEL))?
-        {
-            return Ok(());
-        }
         if !self.local.log.has_quorum() {
             return Err(MirrorError::Unavailable(LogError::QuorumLost.to_string()));
         }

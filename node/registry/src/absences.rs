@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metadata::edges::{self, Absences};
-use metadata::feature_level::{EDGES_LEVEL, is_active};
 use metadata::ids::NodeId;
 use metadata::profile::BlobDuty;
 use metadata::query;
@@ -109,8 +108,7 @@ impl Registry {
     async fn record_absences(self: &Arc<Self>, led_for: Duration) -> Result<()> {
         let seen = self.look(|view| {
             let mut nodes = query::nodes(view)?;
-            let is_recorded = is_active(view, EDGES_LEVEL)?;
-            nodes.retain(|known| is_recorded && known.profile.blobs == BlobDuty::Cache);
+            nodes.retain(|known| known.profile.blobs == BlobDuty::Cache);
             Ok((nodes, edges::absences(view)?, query::time(view)?.0.0))
         });
         let (nodes, before, now_ms) = seen?.value;

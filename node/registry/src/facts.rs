@@ -4,18 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::command::{ManifestFacts, ManifestReference};
-use metadata::feature_level::{self, GUARDS_LEVEL, IRREGULAR_MANIFESTS_LEVEL};
 use metadata::query;
 use metadata::view::{MetadataView, ViewError};
 use oci::{
     Algorithm, Descriptor, Digest, Manifest, ManifestKind, MediaType, ParseError, RepositoryName,
 };
 
-use crate::error::{RegistryError, no_answer, unreadable};
+use crate::error::{RegistryError, unreadable};
 use crate::{Caller, Registry, Result};
 
-/// A DNS name and a port.
-const HOST_MAX_BYTES: usize = 260;
 /// The maximum number of a pushed manifest's own annotations. Every list of referrers repeats them.
 const ANNOTATIONS_MAX: usize = 1024;
 /// The maximum number of annotations, URLs and OS features in all descriptors of a pushed manifest. A build cache has
@@ -30,7 +27,6 @@ pub(crate) struct Parsed {
     pub(crate) facts: ManifestFacts,
     /// Layers that clients may fetch from elsewhere, so that they need not be here.
     pub(crate) foreign: BTreeSet<Digest>,
-    is_irregular: bool,
     annotations: usize,
     descriptor_items: usize,
 }
@@ -66,51 +62,6 @@ fn items_of(descriptor: &Descriptor) -> usize {
 }
 
 impl Registry {
-    /// Keeps from older nodes what they cannot read: their GC verifier parses every manifest, and they store artifact
-    /// types without parameters.
-    pub(crate) async fn fit_feature_level(
-        &self,
-        caller: &Caller,
-        parsed: &mut Parsed,
-    ) -> Result<()> {
-        let artifact_type = &mut parsed.facts.artifact_type;
-        if !parsed.is_irregular && artifact_type.iter().all(MediaType::is_bare) {
-            return Ok(());
-        }
-        let active = self
-            .log
-            .require_level(IRREGULAR_MANIFESTS_LEVEL, caller.deadline);
-        match active.await {
-            // A config type with parameters: older nodes accept it, so it must not fail during an upgrade.
-            Err(_) if !parsed.is_irregular => {
-                let typed = artifact_type.take();
-                *artifact_type = typed.and_then(|kind| MediaType::parse(kind.as_str()).ok());
-                Ok(())
-            }
-            active => active.map_err(no_answer),
-        }
-    }
-
-    /// An older node would leave them out, and the states would differ.
-    pub(crate) fn recordable_origin(
-        &self,
-        caller: &Caller,
-    ) -> Result<(String, Option<metadata::ids::Timestamp>)> {
-        if !metadata::log::read(&*self.log, |view| {
-            feature_level::is_active(view, GUARDS_LEVEL)
-        })
-        .map_err(unreadable)?
-        {
-            return Ok(Default::default());
-        }
-        Ok((
-            Some(caller.host.clone())
-                .filter(|host| host.len() <= HOST_MAX_BYTES)
-                .unwrap_or_default(),
-            caller.source_time,
-        ))
-    }
-
     /// Adds the foreign layers that were pushed all the same to what the manifest needs. Some clients reach nothing but this
     /// registry, and what no manifest needs is collected.
     pub(crate) async fn need_foreign_layers(
@@ -169,7 +120,6 @@ pub(crate) fn parse(
         digest,
         media_type: manifest.media_type().clone(),
         foreign: foreign_of(&manifest, &facts),
-        is_irregular: manifest.is_irregular(),
         annotations: manifest.annotations().len(),
         descriptor_items: manifest.descriptors().map(items_of).sum(),
         facts,

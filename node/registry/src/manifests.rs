@@ -19,6 +19,9 @@ use crate::facts::{self, Parsed};
 use crate::failpoints::hit;
 use crate::{Caller, Freshness, Registry, Result, SMALL_BODY_BYTES, Seen};
 
+/// A DNS name and a port.
+const HOST_MAX_BYTES: usize = 260;
+
 /// Bodies from this length on are parsed and hashed off the async threads: a few milliseconds per megabyte.
 const LARGE_BODY_BYTES: usize = 128 * 1024;
 
@@ -192,7 +195,6 @@ impl Registry {
             registry.catch_up(&caller).await?;
             let mut parsed = parse(reference.digest().copied(), content_type, body.clone()).await?;
             parsed.check_limits()?;
-            registry.fit_feature_level(&caller, &mut parsed).await?;
             registry
                 .need_foreign_layers(&caller, &repository, &mut parsed)
                 .await?;
@@ -201,7 +203,8 @@ impl Registry {
                 subject: parsed.facts.subject,
                 tags: tags.clone(),
             };
-            let (host, source_time) = registry.recordable_origin(&caller)?;
+            let host = Some(caller.host.clone()).filter(|host| host.len() <= HOST_MAX_BYTES);
+            let (host, source_time) = (host.unwrap_or_default(), caller.source_time);
             let mut command = PutManifest {
                 repository,
                 digest: parsed.digest,

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use metadata::command::Command;
-use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::log::LogError;
 use metadata::resource;
 use metadata::response::{Outcome, Rejection, Response};
@@ -45,11 +44,7 @@ impl Registry {
                 LogError::OutcomeUnknown,
             )
         };
-        if let Some(Permit(check)) = &caller.permit
-            && self
-                .look(|view| feature_level::is_active(view, GUARDS_LEVEL))?
-                .value
-        {
+        if let Some(Permit(check)) = &caller.permit {
             for _ in 0..ATTEMPTS {
                 // Read the revision before checking permissions, so that the entry is rejected if they change during
                 // the check.
@@ -64,8 +59,6 @@ impl Registry {
                     return Ok(outcome);
                 }
             }
-        }
-        if let Some(Permit(check)) = &caller.permit {
             self.barrier(caller.deadline).await?;
             check()?;
         }

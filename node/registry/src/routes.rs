@@ -9,7 +9,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use metadata::feature_level::SITES_LEVEL;
 use metadata::ids::{LogIndex, NodeId};
 use metadata::placement::Topology;
 use metadata::profile::{BlobDuty, MAX_PLACE_BYTES};
@@ -23,7 +22,7 @@ use proto::resource::Route;
 
 pub(crate) use self::report::Proxied;
 use self::targets::{Obstacle, Routed, Verdict};
-use crate::download::{Client, Connection, count};
+use crate::download::{Client, count};
 use crate::{Caller, Registry, Result};
 
 /// Blobs up to this size are never redirected, because the extra request would take more time than it saves.
@@ -32,7 +31,6 @@ const SMALL_BYTES: u64 = 64 << 10;
 metadata::plain_kind! {
     /// The stored download routes, keyed by client network.
     pub Routes(Route) = "route",
-    const FEATURE_LEVEL: u32 = SITES_LEVEL;
     fn validate(_name: &str, route: &Route) -> std::result::Result<(), Invalid> {
         if !(1..=MAX_PLACE_BYTES).contains(&route.region.len()) || route.region.contains(char::is_control) {
             return Err(Invalid(format!(

@@ -5,7 +5,6 @@ use std::time::Duration;
 use autopilot::Admission;
 use consensus::Member;
 use metadata::entry::OPERATOR;
-use metadata::feature_level::HISTORY_LEVEL;
 use metadata::ids::NodeId;
 use metadata::log::{self, MetadataLog as _};
 use proto::admin as wire;
@@ -151,20 +150,15 @@ impl EnrollmentService {
         overlap_ms: u64,
         now_ms: u64,
     ) -> Result<(), Status> {
-        let nodes =
-            log::read(&*self.0.raft, metadata::query::nodes).map_err(|error| of_view(&error))?;
-        let obstacle = if overlap_ms > OVERLAP_MAX_MS {
-            return Err(Status::invalid_argument("--overlap must be at most a year"));
+        if overlap_ms > OVERLAP_MAX_MS {
+            Err(Status::invalid_argument("--overlap must be at most a year"))
         } else if authority.overlap_end_ms(now_ms).map_err(failed)?.is_some() {
-            "the previous CA rotation is still in its overlap period, in which both CAs are valid"
-        } else if nodes.iter().any(|node| !node.profile.knows(HISTORY_LEVEL)) {
-            "some nodes are older than 0.4.0, and cannot use the old and the new CA at the same \
-             time"
+            Err(Status::failed_precondition(
+                "the previous CA rotation is still in its overlap period, in which both CAs are valid; --overlap 0 \
+                 replaces the CA at once",
+            ))
         } else {
-            return Ok(());
-        };
-        Err(Status::failed_precondition(format!(
-            "{obstacle}; --overlap 0 replaces the CA at once"
-        )))
+            Ok(())
+        }
     }
 }

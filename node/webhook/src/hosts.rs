@@ -1,6 +1,5 @@
 //! The allowlist of hosts that teams' webhooks may send requests to.
 
-use metadata::feature_level::GUARDS_LEVEL;
 use metadata::resource::{self, Invalid};
 use metadata::view::{MetadataView, ViewError};
 use proto::resource::{AllowedHost, Webhook};
@@ -10,7 +9,6 @@ metadata::plain_kind! {
     /// The resource kind for an allowed host. Its name is `HOST` or `HOST:PORT`, and a leading `*.` matches any
     /// subdomain.
     pub AllowedHosts(AllowedHost) = "allowed-host",
-    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
     fn validate(name: &str, _: &AllowedHost) -> Result<(), Invalid> {
         let example = name.strip_prefix("*.").map_or(name.to_owned(), |domain| format!("a.{domain}"));
         if example.contains('*') || !allows(name, &format!("https://{example}")) {

@@ -2,7 +2,7 @@
 
 use access::Name;
 use metadata::event::{self, Event, QUOTA_WARNING, SCAN_REFUSAL, TAG_UPDATE};
-use metadata::feature_level::{RESOURCES_LEVEL, WEBHOOK_FORMATS_LEVEL};
+use metadata::feature_level::WEBHOOK_FORMATS_LEVEL;
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, Invalid, Kind};
 use metadata::view::{MetadataView, ViewError};
@@ -66,7 +66,7 @@ impl Kind for Webhooks {
         if has_new_action || body.format == Format::Slack.name() {
             WEBHOOK_FORMATS_LEVEL
         } else {
-            RESOURCES_LEVEL
+            Self::FEATURE_LEVEL
         }
     }
 

@@ -7,7 +7,6 @@ mod worker;
 use access::vault::Vault;
 use input::counted;
 use metadata::command::{ChangeResources, Command};
-use metadata::feature_level::GUARDS_LEVEL;
 use metadata::resource::{self, Invalid, SINGLETON};
 use metadata::view::{MetadataView, ViewError};
 use proto::admin::{BackupScheduleStatus, Findings, SetScheduleRequest};
@@ -25,7 +24,6 @@ const LATE_MIN_MS: u64 = 600_000;
 
 metadata::plain_kind! {
     Schedule(BackupSchedule) = "backup-schedule",
-    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
     fn summary(schedule: &BackupSchedule) -> String {
         format!("to {} every {} ms, keep {}", schedule.store, schedule.interval_ms, schedule.keep)
     }
@@ -35,7 +33,6 @@ metadata::plain_kind! {
     /// The progress of scheduled backups. It is excluded from backups, so that a cluster restored as a test does not
     /// write to the production backup store.
     Progress(BackupProgress) = "backup-progress",
-    const FEATURE_LEVEL: u32 = GUARDS_LEVEL;
     const IS_BOOKKEEPING: bool = true;
 }
 

@@ -7,7 +7,6 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::command::{
     Command, DeleteManifest, DeleteTag, Precondition, Publish, TagUpdate, TagUpdates,
 };
-use metadata::feature_level::{self, GUARDS_LEVEL, PLANS_LEVEL};
 use metadata::ids::LogIndex;
 use metadata::imageset;
 use metadata::policy::{self, Immutables};
@@ -108,17 +107,6 @@ impl Catalog {
     ) -> Result<DeleteManifestReply> {
         let (name, digest) = (RepositoryName::parse(name)?, Digest::parse(digest)?);
         self.may_delete(principal, &name)?;
-        let listed = self
-            .admin
-            .read_unchecked(|view| Ok(query::references(view, &name, &digest)?))
-            .await?;
-        if listed.is_some_and(|listed| !listed.manifests.is_empty()) {
-            // At a lower feature level, the cluster would delete the index but leave its platform manifests behind.
-            self.admin
-                .log
-                .require_level(GUARDS_LEVEL, deadline())
-                .await?;
-        }
         self.change(principal, &name, move |trial| delete_image(trial, digest))
             .await
     }
@@ -320,15 +308,12 @@ fn delete_image(trial: &mut Trial<'_>, root: Digest) -> Result<DeleteManifestRep
         }
         next += 1;
     }
-    if feature_level::is_active(&trial.state, PLANS_LEVEL)? {
-        let removed = removed.iter().copied().map(delete).collect();
-        trial.commands = vec![Command::Publish(Publish {
-            removed,
-            planned_at,
-            removes_tags: true,
-            ..Publish::default()
-        })];
-    }
+    trial.commands = vec![Command::Publish(Publish {
+        removed: removed.iter().copied().map(delete).collect(),
+        planned_at,
+        removes_tags: true,
+        ..Publish::default()
+    })];
     Ok(DeleteManifestReply {
         tags: tags.iter().take(TAGS_NAMED).map(Tag::to_string).collect(),
         platforms: removed.len() as u64 - 1,

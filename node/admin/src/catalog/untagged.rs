@@ -6,7 +6,7 @@ use futures::{StreamExt as _, stream};
 use input::counted;
 use metadata::age::Now;
 use metadata::command::{Command, DeleteManifest, Publish};
-use metadata::feature_level::PLANS_LEVEL;
+use metadata::feature_level::FLOOR;
 use metadata::ids::LogIndex;
 use metadata::pattern::RepositoryPattern;
 use metadata::pulls::{self, IN_USE_MS};
@@ -188,7 +188,7 @@ impl Catalog {
             self.may_delete(principal, &RepositoryName::parse(repositories)?)?;
         }
         let (admin, pattern) = (self.admin.clone(), repositories.parse()?);
-        admin.log.require_level(PLANS_LEVEL, deadline()).await?;
+        admin.log.require_level(FLOOR, deadline()).await?;
         admin.read_unchecked(|_| Ok(())).await?;
         let policies = self.states.as_ref().map(|states| states.policies.clone());
         let caller = principal.clone();

@@ -57,6 +57,9 @@ impl Admin {
             admin.look(|view| crate::imagesets::note_findings(view, &mut findings))?;
 
             findings.cluster_warnings.extend(admin.hold_warning()?);
+            findings
+                .cluster_problems
+                .extend(admin.look(crate::upgrade::floor_problem)?);
             backups::note_overdue(&mut findings, &admin.look(backups::status)?, admin.now_ms());
             findings
                 .cluster_warnings

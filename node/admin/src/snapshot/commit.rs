@@ -143,10 +143,7 @@ impl Snapshots {
 
     pub(super) async fn publish(&self, command: Publish, verdict: &Verdict) -> Result<LogIndex> {
         let manifests = command.manifests.clone();
-        let command = Command::Publish(command);
-        let command = self
-            .admin
-            .look(|view| Ok(command.caused_by(verdict.deleter(), view)?))?;
+        let command = Command::Publish(command).caused_by(verdict.deleter());
         let subject = verdict.subject();
         let proposed = self
             .admin

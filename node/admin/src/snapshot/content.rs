@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use airgap::{Inventory, ManifestEntry, Selection};
 use metadata::command::{ManifestReference, PutManifest};
-use metadata::feature_level::{self, SITES_LEVEL};
 use metadata::ids::RuleId;
 use metadata::placement::Topology;
 use metadata::query;
@@ -100,7 +99,7 @@ impl<'a> Content<'a> {
         }
         let mut put = prepared.put;
         put.allows_missing_manifests = entry.sparse;
-        if entry.sparse && feature_level::is_active(view, SITES_LEVEL)? {
+        if entry.sparse {
             // If an index is exported with only some of its platforms, the snapshot always includes all the selected
             // children. A child that has not been seen so far was therefore left out on purpose.
             let children = put.facts.manifests.iter().map(|child| child.digest);

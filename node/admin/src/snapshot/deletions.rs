@@ -1,9 +1,7 @@
 //! Adds to an import's verdict what `--prune` deletes, and what it spares.
 
-use airgap::FORMAT;
 use metadata::keep::{Reason, Reasons};
 use metadata::view::MetadataView;
-use mirror::selection;
 use oci::{Reference, RepositoryName};
 
 use super::prune::{PrunePlan, Pruning};
@@ -72,7 +70,7 @@ impl Job {
         }
         let incomplete = self.inventory.incomplete.iter().filter(|_| self.prune);
         verdict.warnings.extend(incomplete.take(WARNINGS_MAX).map(|name| format!("nothing is pruned in {name}, because the source left out blocked images of that repository")));
-        if verdict.signer.is_some() && selection::is_active(view)? {
+        if verdict.signer.is_some() {
             verdict.selections = selector.confirm(&self.inventory, &self.map, &verdict.tags)?;
             for (name, reference, _) in &spared {
                 verdict
@@ -86,15 +84,7 @@ impl Job {
                 || airgap::attached_to(&change.tag)
                     .is_none_or(|subject| !kept.contains(&(change.repository.clone(), subject)))
         });
-        if verdict.reads_format > FORMAT {
-            verdict.pruned = doomed;
-        } else if !doomed.is_empty() {
-            verdict.warnings.push(
-                "--prune deletes only tags and no manifests, because the cluster is below feature \
-                 level 4; upgrade every node and repeat the import"
-                    .to_owned(),
-            );
-        }
+        verdict.pruned = doomed;
         Ok(())
     }
 

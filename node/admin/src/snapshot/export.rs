@@ -7,7 +7,7 @@ use std::sync::Arc;
 use airgap::{Inventory, NEWEST_FORMAT, Selection, Source};
 use bytes::Bytes;
 use metadata::command::Command;
-use metadata::feature_level::RESOURCES_LEVEL;
+use metadata::feature_level::FLOOR;
 use metadata::query;
 use metadata::resource::{self, ABSENT};
 use metadata::view::MetadataView;
@@ -74,10 +74,7 @@ impl Snapshots {
     ) -> Result<mpsc::Receiver<Result<ExportPart>>> {
         principal.authorize()?;
         options.selection.validate()?;
-        self.admin
-            .log
-            .require_level(RESOURCES_LEVEL, deadline())
-            .await?;
+        self.admin.log.require_level(FLOOR, deadline()).await?;
         let turn = self.take_turn().await?;
         let (sender, receiver) = runtime::blocking_channel(2);
         let (service, name) = (self.clone(), principal.name().to_owned());

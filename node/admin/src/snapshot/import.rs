@@ -12,7 +12,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use input::plural;
 use metadata::command::{Publish, PutManifest};
-use metadata::feature_level::RESOURCES_LEVEL;
+use metadata::feature_level::FLOOR;
 use metadata::placement::Topology;
 use metadata::query;
 use metadata::resource::Invalid;
@@ -96,10 +96,7 @@ impl Snapshots {
         + 'static,
     ) -> Result<ImportReport> {
         self.admin.read(principal, |_| Ok(())).await?;
-        self.admin
-            .log
-            .require_level(RESOURCES_LEVEL, deadline())
-            .await?;
+        self.admin.log.require_level(FLOOR, deadline()).await?;
         self.registry.require_changes(options.prune)?;
         let (turn, service) = (self.take_turn().await?, self.clone());
         let task = async move {

@@ -64,7 +64,7 @@ impl ImportReport {
             needed: Vec::new(),
             missing: Vec::new(),
             warnings: verdict.warnings,
-            reads_format: verdict.reads_format,
+            reads_format: airgap::NEWEST_FORMAT,
             pruned: verdict.pruned,
         }
     }

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use airgap::{Deletion, Inventory, PrefixMap, Repository, Selection, SetImage, TagEntry};
 use metadata::event::SNAPSHOT_SUBJECT_PREFIX;
-use metadata::feature_level::{self, SITES_LEVEL};
 use metadata::imageset::{self, ImageSets, Members, SetVersions};
 use metadata::query::{self, Attachments};
 use metadata::resource::{self, Invalid};
@@ -68,11 +67,7 @@ impl Importer<'_> {
             local_name(self.signer, &inventory.selection.imageset),
         );
         let stored = resource::get::<ImageSets>(view, &name)?.map(|stored| stored.body);
-        if !feature_level::is_active(view, SITES_LEVEL)? {
-            return Err(AdminError::Precondition(
-                "an image set needs feature level 5; upgrade every node".to_owned(),
-            ));
-        } else if stored
+        if stored
             .as_ref()
             .is_some_and(|stored| stored.signer != self.signer)
         {

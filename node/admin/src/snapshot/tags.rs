@@ -3,7 +3,6 @@
 use airgap::{Inventory, PrefixMap, Repository};
 use metadata::command::{TagUpdate, TagUpdates};
 use metadata::event::CACHE_SUBJECT_PREFIX;
-use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::Timestamp;
 use metadata::policy::{self, Immutables};
 use metadata::query;
@@ -67,7 +66,6 @@ impl TagPlan<'_> {
         map: &PrefixMap,
         covered: &Covered,
     ) -> Result<Vec<TagChange>> {
-        let keeps_times = feature_level::is_active(self.view, GUARDS_LEVEL)?;
         let count = inventory
             .repositories
             .iter()
@@ -77,10 +75,7 @@ impl TagPlan<'_> {
         for repository in &inventory.repositories {
             let name = map.apply(&repository.name)?;
             for tag in &repository.tags {
-                let source_time = times
-                    .next()
-                    .filter(|ms| **ms > 0 && keeps_times)
-                    .map(|ms| Timestamp(*ms));
+                let source_time = times.next().filter(|ms| **ms > 0).map(|ms| Timestamp(*ms));
                 let change =
                     self.change(&name, &tag.name, tag.from.as_deref(), Some(tag.digest))?;
                 changes.extend(change.map(|change| TagChange {

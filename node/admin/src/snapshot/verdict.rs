@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use airgap::{FORMAT, Inventory, NEWEST_FORMAT, PrefixMap, Selection};
+use airgap::{Inventory, PrefixMap, Selection};
 
 use metadata::command::DeleteManifest;
 use metadata::entry::OPERATOR;
 use metadata::event::SNAPSHOT_SUBJECT_PREFIX;
-use metadata::feature_level::{self, GUARDS_LEVEL};
 use metadata::ids::LogIndex;
 use metadata::imageset::Keepers;
 use metadata::keep::Deleter;
@@ -60,8 +59,6 @@ pub(super) struct Verdict {
     pub(super) previous: Option<String>,
     pub(super) tags: Vec<TagChange>,
     pub(super) warnings: Vec<String>,
-    /// The newest snapshot format that all nodes of this cluster can import.
-    pub(super) reads_format: u32,
     pub(super) pruned: Vec<DeleteManifest>,
     /// The records of which images this import selects. They are written after the tags are committed.
     pub(super) selections: Vec<Note>,
@@ -121,11 +118,6 @@ impl Job {
                 .iter()
                 .flat_map(|set| set.warnings.iter().take(WARNINGS_MAX).cloned())
                 .collect(),
-            reads_format: if feature_level::is_active(view, GUARDS_LEVEL)? {
-                NEWEST_FORMAT
-            } else {
-                FORMAT
-            },
             pruned: Vec::new(),
             selections: Vec::new(),
             covered: Covered::new(),

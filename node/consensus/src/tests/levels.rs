@@ -1,16 +1,19 @@
 //! Programs of several versions in one cluster.
 
+use metadata::feature_level::{FLOOR, Hold};
 use metadata::ids::NodeId;
 use metadata::log::{LogError, MetadataLog as _};
 use metadata::profile::FEATURE_LEVEL;
+use metadata::resource::{self, SINGLETON};
+use proto::resource::UpgradeHold;
 
 use super::{PATIENCE, TestCluster, eventually, put, soon};
 use crate::{Formation, Member, MembershipError, RaftOptions, StartError};
 
-/// Makes one node pass for one with the first program.
+/// Makes one node pass for one with the oldest program that can be mixed with this one.
 fn old<const NODE: u64>(options: &mut RaftOptions) {
     if options.node == NodeId(NODE) {
-        options.profile.feature_level = 1;
+        options.profile.feature_level = FLOOR;
     }
 }
 
@@ -37,8 +40,8 @@ async fn what_is_new_waits_until_every_node_is_upgraded() {
         let waiting = node.wait_in_force(FEATURE_LEVEL, runtime::now() + PATIENCE);
         let refused = futures::FutureExt::now_or_never(waiting).expect("it is refused at once");
         assert!(matches!(refused, Err(LogError::NotInForce { .. })));
-        assert_eq!(node.level_in_force().unwrap(), 1);
         put(node, &format!("v{}", node.node_id())).await.unwrap();
+        assert_eq!(node.level_in_force().unwrap(), FLOOR);
     }
     cluster.stop(3).await;
     cluster.adjust = |_| {};
@@ -54,7 +57,7 @@ async fn what_is_new_waits_until_every_node_is_upgraded() {
     let is_named = matches!(
         refused,
         StartError::TooOld {
-            known: 1,
+            known: FLOOR,
             in_force: FEATURE_LEVEL
         }
     );
@@ -102,7 +105,7 @@ async fn an_old_program_does_not_join_a_newer_cluster() {
         grpc_address: cluster.seat(2).options().grpc_address,
     };
     let refused = cluster.node(1).add_learner(&member, soon()).await;
-    let is_named = matches!(refused, Err(MembershipError::TooOld { known: 1, .. }));
+    let is_named = matches!(refused, Err(MembershipError::TooOld { known: FLOOR, .. }));
     assert!(is_named, "{refused:?}");
     assert_eq!(cluster.node(1).status().members.len(), 1);
 
@@ -111,7 +114,7 @@ async fn an_old_program_does_not_join_a_newer_cluster() {
     cluster.adjust = old::<2>;
     let refused = cluster.start(2).await.unwrap_err();
     assert!(
-        matches!(refused, StartError::TooOld { known: 1, .. }),
+        matches!(refused, StartError::TooOld { known: FLOOR, .. }),
         "{refused}"
     );
 }
@@ -135,4 +138,43 @@ async fn the_level_rises_while_a_new_node_is_waited_for() {
     cluster.level_raised().await;
     assert!(!adding.is_finished());
     adding.abort();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_cluster_accepts_pushes_although_a_founder_never_registers() {
+    let mut cluster = TestCluster::seats(3).await;
+    cluster.start_without_third().await;
+    let first = cluster.node(1);
+    put(first, "v1").await.unwrap();
+    let nodes = metadata::log::read(&**first, metadata::query::nodes).unwrap();
+    assert_eq!((nodes.len(), first.level_in_force().unwrap()), (2, FLOOR));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hold_below_the_floor_moves_up_to_it() {
+    let mut cluster = TestCluster::seats(1).await;
+    cluster.adjust = |options| options.profile.feature_level = FLOOR - 1;
+    cluster.start(1).await.unwrap();
+    let hold = resource::put::<Hold>(SINGLETON, UpgradeHold { level: FLOOR - 1 }, None);
+    cluster
+        .node(1)
+        .decided(hold.unwrap(), soon())
+        .await
+        .unwrap();
+    let refused = cluster.node(1).wait_in_force(FLOOR, soon()).await;
+    assert!(matches!(refused, Err(LogError::NotInForce { .. })));
+
+    cluster.stop(1).await;
+    cluster.adjust = |_| {};
+    cluster.start(1).await.unwrap();
+    let node = cluster.node(1);
+    eventually("the floor is active", || {
+        node.level_in_force().unwrap() == FLOOR
+    })
+    .await;
+    put(node, "v1").await.unwrap();
+    let hold = metadata::log::read(&**node, |view| resource::get::<Hold>(view, SINGLETON));
+    assert_eq!(hold.unwrap().unwrap().body.level, FLOOR);
+    let refused = node.wait_in_force(FLOOR + 1, soon()).await;
+    assert!(matches!(refused, Err(LogError::NotInForce { .. })));
 }

@@ -3,7 +3,6 @@
 use oci::{Digest, RepositoryName, Tag};
 
 use super::{DeleteManifest, PutManifest, PutResource, RestoreManifest};
-use crate::feature_level::GUARDS_LEVEL;
 use crate::ids::{LogIndex, Timestamp};
 
 /// Atomically stores manifests, links the manifests' blobs into their repositories, and changes tags. The blobs must
@@ -21,27 +20,14 @@ pub struct Publish {
     /// command is an import, it is rejected when any resource has changed since `planned_at`.
     pub record: Option<PutResource>,
     /// The manifests to delete, in this order, after all other changes. They must not be listed by any index. They must
-    /// also have no tags, unless `removes_tags` is set. Needs feature level 4.
+    /// also have no tags, unless `removes_tags` is set.
     pub removed: Vec<DeleteManifest>,
     /// The deleted manifests to restore, in this order, before the tags are changed. Their former tags are not
-    /// restored. Needs feature level 4.
+    /// restored.
     pub restored: Vec<RestoreManifest>,
     /// True if the tags of the manifests in `removed` are deleted too. The command is rejected if one of those tags was
-    /// set after `planned_at`. Needs feature level 5.
+    /// set after `planned_at`.
     pub removes_tags: bool,
-}
-
-impl Publish {
-    pub(crate) fn needs_guards(&self) -> bool {
-        let mut tags = self.repositories.iter().flat_map(|one| &one.tags);
-        !self.removed.is_empty()
-            || !self.restored.is_empty()
-            || self
-                .record
-                .as_ref()
-                .is_some_and(|record| record.feature_level >= GUARDS_LEVEL)
-            || tags.any(|tag| tag.source_time.is_some())
-    }
 }
 
 /// Changes to the tags of one repository.
@@ -62,6 +48,6 @@ pub struct TagUpdate {
     pub digest: Option<Digest>,
     /// True if the tag existed at the log index `planned_at`.
     pub exists: bool,
-    /// The time at which an imported tag was set in the source registry. Needs feature level 4.
+    /// The time at which an imported tag was set in the source registry.
     pub source_time: Option<Timestamp>,
 }

@@ -4,27 +4,25 @@
 use proto::resource::{LostRegions, SurvivalGoal};
 
 use crate::command::Command;
-use crate::feature_level::{SURVIVAL_LEVEL, ZONES_LEVEL};
+use crate::feature_level::ZONES_LEVEL;
 use crate::resource::{self, Invalid, SINGLETON};
 use crate::view::{MetadataView, ViewError};
 
 crate::plain_kind! {
     pub(crate) Goals(SurvivalGoal) = "survival-goal",
-    const FEATURE_LEVEL: u32 = SURVIVAL_LEVEL;
     fn summary(body: &SurvivalGoal) -> String {
         Goal::of(*body).name().to_owned()
     }
 }
 crate::plain_kind! {
     Lost(LostRegions) = "lost-regions",
-    const FEATURE_LEVEL: u32 = SURVIVAL_LEVEL;
     fn summary(body: &LostRegions) -> String {
         let zones = body.zones.iter().map(|zone| format!("zone {zone}"));
         let lost = Vec::from_iter(body.regions.iter().cloned().chain(zones));
         if lost.is_empty() { "none".to_owned() } else { lost.join(", ") }
     }
     fn feature_level(body: &LostRegions) -> u32 {
-        if body.zones.is_empty() { SURVIVAL_LEVEL } else { ZONES_LEVEL }
+        if body.zones.is_empty() { Self::FEATURE_LEVEL } else { ZONES_LEVEL }
     }
 }
 

@@ -243,8 +243,7 @@ impl Cache {
             drop(self.local.propose(forget).await?);
         }
         let (kept, others) = items.into_iter().partition(Item::is_in_set);
-        // Use a separate principal for manifests that an image set protects. Below feature level 6, the cache's usual
-        // principal may not delete them.
+        // Eviction may not delete what an image set protects, so the operator who removes the upstream deletes it.
         let operator = self.local.acting_as(format!("upstream-removal:{upstream}"));
         self.evict_all(&operator, Deleter::Person, kept).await?;
         self.evict_all(&self.writer(upstream), Deleter::Eviction, others)

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use metadata::feature_level::{self, SELECTIONS_LEVEL};
 use metadata::imageset::{self, Origins};
 use metadata::view::MetadataView;
 use metadata::{query, resource};
@@ -195,9 +194,8 @@ impl Cache {
             };
             (host, mirror)
         }));
-        // Give each host a single prefix if the cluster supports it. If a host had two prefixes, a client that is
-        // refused under the first prefix would retry under the second.
-        let has_one_prefix = feature_level::is_active(view, SELECTIONS_LEVEL)?;
+        // Give each host a single prefix. If a host had two prefixes, a client that is refused under the first prefix
+        // would retry under the second.
         let table = self.table()?;
         let mut omitted_upstreams = Vec::new();
         for entry in &table.entries {
@@ -211,7 +209,7 @@ impl Cache {
                 ..Mirror::default()
             });
             // Prefer the prefix derived from the host name, because it also resolves images that are imported later.
-            let first = if has_one_prefix && entry.revision.is_some() {
+            let first = if entry.revision.is_some() {
                 host_prefix(host)
             } else {
                 entry.name.clone()

@@ -16,7 +16,7 @@ mod worker;
 use std::sync::Arc;
 
 use access::Name;
-use metadata::feature_level::{GUARDS_LEVEL, OPT_OUTS_LEVEL};
+use metadata::feature_level::OPT_OUTS_LEVEL;
 use metadata::log::MetadataLog;
 use metadata::pattern::RepositoryPattern;
 use metadata::resource::{self, Invalid, Kind};
@@ -53,12 +53,6 @@ impl Kind for Rules {
     fn feature_level(rule: &SyncRule) -> u32 {
         if rule.overwrites || rule.ignores_residency {
             OPT_OUTS_LEVEL
-        } else if follows_source(rule)
-            || rule.prune
-            || rule.max_bytes_per_second > 0
-            || !rule.platforms.is_empty()
-        {
-            GUARDS_LEVEL
         } else {
             Self::FEATURE_LEVEL
         }

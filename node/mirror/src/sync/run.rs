@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use metadata::feature_level::{self, GUARDS_LEVEL};
 use oci::{Reference, RepositoryName, Tag, glob_matches};
 use proto::resource::{SyncProgress, SyncRun};
 use runtime::Age as _;
@@ -190,12 +189,7 @@ impl Worker {
         name: &RepositoryName,
         tags: Vec<String>,
     ) -> Result<Vec<(u64, String)>> {
-        // Sort by time only if all nodes support it. A leader on an older version would resume the run in name order
-        // and skip tags.
-        let is_dated = self.rule.is_push
-            && self
-                .local
-                .look(|view| feature_level::is_active(view, GUARDS_LEVEL))?;
+        let is_dated = self.rule.is_push;
         let name = name.clone();
         let time = move |view: &dyn metadata::view::MetadataView, tag: &str| match Tag::parse(tag)
             .ok()

@@ -26,10 +26,7 @@ metadata::plain_kind! {
     /// Retention rules, named by their repository pattern and their tag pattern.
     pub Retentions(RetentionRule) = "retention",
     fn feature_level(rule: &RetentionRule) -> u32 {
-        if rule.ignores_pulls {
-            return metadata::feature_level::OPT_OUTS_LEVEL;
-        }
-        metadata::feature_level::guards_if(rule.by_owner || rule.untagged_ms > 0)
+        if rule.ignores_pulls { metadata::feature_level::OPT_OUTS_LEVEL } else { Self::FEATURE_LEVEL }
     }
     fn spares_scan_database(rule: &RetentionRule) -> bool {
         rule.by_owner

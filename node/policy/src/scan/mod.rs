@@ -62,7 +62,7 @@ metadata::plain_kind! {
         if rule.scans_once {
             return metadata::feature_level::OPT_OUTS_LEVEL;
         }
-        if rule.ignores_unfixed { UNFIXED_LEVEL } else { gate::feature_level(&rule.exempt, rule.by_owner) }
+        if rule.ignores_unfixed { UNFIXED_LEVEL } else { Self::FEATURE_LEVEL }
     }
 }
 metadata::plain_kind! {

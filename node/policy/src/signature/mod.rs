@@ -33,9 +33,6 @@ metadata::plain_kind! {
         let keys = Digest::of(oci::Algorithm::Sha256, rule.keys_pem.as_bytes());
         format!("keys {keys}{}{}", if rule.is_required { ", required" } else { "" }, gate::exempt_summary(&rule.exempt))
     }
-    fn feature_level(rule: &SignatureRule) -> u32 {
-        gate::feature_level(&rule.exempt, rule.by_owner)
-    }
 }
 
 pub(crate) fn refusal(rule: &str) -> String {

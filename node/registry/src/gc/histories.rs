@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use metadata::age::Now;
 use metadata::apply::MAX_FORGOTTEN_PER_COMMAND;
 use metadata::command::{Command, ForgetTags};
-use metadata::feature_level::{self, HISTORY_LEVEL};
 use metadata::query;
 use runtime::Age as _;
 
@@ -36,16 +35,12 @@ impl Registry {
             .gc
             .deleted_tag_ms
             .max(self.options.gc.undelete_ms);
-        let (now, record, is_active) = self.gc_look(|view| {
+        let (now, record) = self.gc_look(|view| {
             let now = Now::read(view, self.shutdown.clock().unix_ms())?;
-            Ok((
-                now,
-                now.record(view)?,
-                feature_level::is_active(view, HISTORY_LEVEL)?,
-            ))
+            Ok((now, now.record(view)?))
         })?;
         let rests = pass.ended_at.is_some_and(|at| at.age() < PASS_INTERVAL);
-        if !is_active || now.log_time.0 < min_age_ms || (rests && !is_wanted) {
+        if now.log_time.0 < min_age_ms || (rests && !is_wanted) {
             return Ok(());
         }
         if let Some(record) = record {

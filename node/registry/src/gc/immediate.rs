@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use metadata::apply::{MAX_BLOBS_PER_COMMAND, MAX_TICKETS_PER_COMMAND};
 use metadata::command::{CloseTickets, Command, RemoveLinks, Tick, UnreferencedLink};
-use metadata::feature_level::GUARDS_LEVEL;
+use metadata::feature_level::FLOOR;
 use metadata::ids::LogTime;
 use metadata::query;
 use metadata::response::Response;
@@ -60,7 +60,7 @@ impl Registry {
         abandons_pushes: bool,
     ) -> Result<ImmediateRound, GcError> {
         self.log
-            .require_level(GUARDS_LEVEL, runtime::now() + PROPOSAL_TIMEOUT)
+            .require_level(FLOOR, runtime::now() + PROPOSAL_TIMEOUT)
             .await
             .map_err(GcError::Unavailable)?;
         // Check that every node is reachable before purging anything.

@@ -1,7 +1,7 @@
 //! How long garbage collection keeps the history of a deleted tag.
 
 use metadata::command::{Command, ForgetTags, RaiseFeatureLevel};
-use metadata::feature_level::HISTORY_LEVEL;
+use metadata::feature_level::FLOOR;
 use metadata::ids::NodeId;
 use metadata::profile::NodeProfile;
 use metadata::{invariants, query};
@@ -36,6 +36,17 @@ async fn a_deleted_tag_is_forgotten_by_log_time_unless_it_has_come_back() {
                 .len()
         })
     };
+    let profile = NodeProfile {
+        feature_level: FLOOR,
+        ..NodeProfile::default()
+    };
+    cluster.log.register(NodeId(1), profile).unwrap();
+    cluster
+        .log
+        .apply(Command::RaiseFeatureLevel(RaiseFeatureLevel {
+            level: FLOOR,
+        }))
+        .unwrap();
     for text in names {
         push_image(registry, &name, text, 1).await;
     }
@@ -51,29 +62,13 @@ async fn a_deleted_tag_is_forgotten_by_log_time_unless_it_has_come_back() {
     assert_eq!(tags.len(), 1);
     push_image(registry, &name, "back", 1).await;
     delete("old").await;
-    assert_eq!(
-        changes_after(3).await,
-        [1, 2, 1, 3],
-        "older nodes would keep it"
-    );
-
-    let profile = NodeProfile {
-        feature_level: HISTORY_LEVEL,
-        ..NodeProfile::default()
-    };
-    cluster.log.register(NodeId(1), profile).unwrap();
-    cluster
-        .log
-        .apply(Command::RaiseFeatureLevel(RaiseFeatureLevel {
-            level: HISTORY_LEVEL,
-        }))
-        .unwrap();
     cluster
         .log
         .apply(Command::ForgetTags(ForgetTags { epoch: 0, tags }))
         .unwrap();
-    delete("young").await;
     // By the wall clock, all changes were made in 1970.
+    assert_eq!(changes_after(1).await, [1, 2, 1, 3]);
+    delete("young").await;
     assert_eq!(changes_after(1).await, [1, 0, 2, 3]);
     assert_eq!(changes_after(1).await, [1, 0, 0, 3]);
 }

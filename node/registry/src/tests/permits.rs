@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use metadata::command::{Command, RaiseFeatureLevel};
 use metadata::event::{self, DEFAULT_RETENTION, EventRetention};
-use metadata::feature_level::GUARDS_LEVEL;
+use metadata::feature_level::FLOOR;
 use metadata::ids::NodeId;
 use metadata::profile::NodeProfile;
 use metadata::resource::{self, SINGLETON};
@@ -18,14 +18,14 @@ use crate::{Caller, Permit, RegistryError};
 async fn upload(changes: usize, allowed: usize) -> (bool, usize) {
     let (cluster, checks) = (Cluster::single(), Arc::new(AtomicUsize::new(0)));
     let profile = NodeProfile {
-        feature_level: GUARDS_LEVEL,
+        feature_level: FLOOR,
         ..NodeProfile::default()
     };
     cluster.log.register(NodeId(1), profile).unwrap();
     cluster
         .log
         .apply(Command::RaiseFeatureLevel(RaiseFeatureLevel {
-            level: GUARDS_LEVEL,
+            level: FLOOR,
         }))
         .unwrap();
     let (log, counted) = (cluster.log.clone(), checks.clone());

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use metadata::feature_level::{EDGES_LEVEL, is_active};
 use metadata::ids::NodeId;
 use metadata::{log, query};
 use proto::blob as wire;
@@ -47,14 +46,10 @@ impl GrpcPeers {
         });
     }
 
-    /// Returns how often to ping each peer. All peers are pinged at the full rate if some may run an older version, or
-    /// if their roles are unknown.
+    /// Returns how often to ping each peer. All peers are pinged at the full rate if their roles are unknown.
     fn paces(&self) -> BTreeMap<NodeId, Pace> {
         let by_role = self.log.as_ref().and_then(|log| {
-            let state = log::read(&**log, |view| {
-                Ok((is_active(view, EDGES_LEVEL)?, query::nodes(view)?))
-            });
-            let (_, nodes) = state.ok().filter(|(is_active, _)| *is_active)?;
+            let nodes = log::read(&**log, query::nodes).ok()?;
             let nodes = nodes.into_iter().map(|known| (known.node, known.profile));
             let voters = log.known_voters();
             Some(self.demand().paces(self.this, &nodes.collect(), &voters))

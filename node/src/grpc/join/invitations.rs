@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use metadata::command::{Command, RecordEvent};
-use metadata::feature_level::GUARDS_LEVEL;
+use metadata::feature_level::FLOOR;
 use metadata::log::{self, LogError, MetadataLog as _};
 use metadata::query;
 use metadata::response::Rejection;
@@ -36,7 +36,7 @@ impl Tokens {
     pub(crate) async fn invite(&self, valid: Duration, settings: String) -> Result<String, Status> {
         let (valid_ms, now_ms) = (lifetime_ms(valid)?, self.log_time_ms().await?);
         self.raft
-            .require_level(GUARDS_LEVEL, runtime::now() + ANSWER_TIME)
+            .require_level(FLOOR, runtime::now() + ANSWER_TIME)
             .await
             .map_err(failed)?;
         let mut members = self.raft.status().members;

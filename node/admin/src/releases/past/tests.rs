@@ -230,23 +230,6 @@ fn a_deletion_that_the_audit_log_has_lost_is_named() {
 }
 
 #[test]
-fn a_rewind_that_only_deletes_tags_needs_its_feature_level() {
-    let release = proto::resource::Release {
-        rewind: Some(Default::default()),
-        ..Default::default()
-    };
-    let record = resource::put_command::<policy::Releases>("r", release, None).ok();
-    assert_eq!(
-        Command::Publish(Publish {
-            record,
-            ..Publish::default()
-        })
-        .feature_level(),
-        4
-    );
-}
-
-#[test]
 fn a_description_is_collected_with_its_repository() {
     let images = Images::new("app");
     push(&images, "old", &[]);

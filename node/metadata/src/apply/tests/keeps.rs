@@ -171,12 +171,6 @@ fn a_digest_outlasts_its_tag_and_garbage_collection_until_it_leaves_the_set() {
 
 #[test]
 fn from_level_6_the_cause_decides_and_agrees_with_the_reasons() {
-    let cause =
-        |world: &World, deleter, body| delete(body).caused_by(deleter, &world.view).unwrap();
-    assert_eq!(
-        cause(&world("v1", false), Deleter::Pruning, "index"),
-        delete("index")
-    );
     for deleter in [Deleter::Person, Deleter::Pruning, Deleter::Eviction] {
         for body in ["index", "child", "signature"] {
             // Each subject would mean the opposite without a cause.
@@ -194,7 +188,7 @@ fn from_level_6_the_cause_decides_and_agrees_with_the_reasons() {
             let is_stopped = reasons.iter().any(|reason| reason.stops(deleter));
             let stays = deleter == Deleter::Eviction
                 || (deleter == Deleter::Pruning && body != "signature");
-            let command = cause(&world, deleter, body);
+            let command = delete(body).caused_by(deleter);
             assert_eq!(command.feature_level(), 6);
             assert_eq!(
                 [is_kept(&mut world, subject, command), is_stopped],

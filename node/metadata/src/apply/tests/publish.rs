@@ -99,7 +99,7 @@ fn a_manifest_that_was_tagged_since_the_plan_is_not_removed() {
             ..Publish::default()
         })
     };
-    assert_eq!(removal("m").feature_level(), 4);
+    assert_eq!(removal("m").feature_level(), crate::feature_level::FLOOR);
     for node in query::nodes(&world.view).unwrap() {
         world.done(upgraded(node.node.0, 4));
     }
@@ -137,7 +137,7 @@ fn an_image_takes_along_only_the_tags_that_its_plan_knew() {
         })
     };
     let outdated = removal(&world);
-    assert_eq!(outdated.feature_level(), 5);
+    assert_eq!(outdated.feature_level(), crate::feature_level::FLOOR);
     world.push(manifest("a", "m", &[], &["new"]));
     assert_eq!(
         world.rejected(outdated),

@@ -94,7 +94,7 @@ fn an_image_and_an_index_exclude_each_other() {
 }
 
 #[test]
-fn what_dockers_registry_takes_is_accepted_and_marked_irregular() {
+fn what_dockers_registry_takes_is_accepted() {
     let config = descriptor(OCI_CONFIG, "{}");
     let changed = |from, to| image("").replacen(from, to, 1);
     for (content_type, body) in [
@@ -115,13 +115,10 @@ fn what_dockers_registry_takes_is_accepted_and_marked_irregular() {
         (OCI_INDEX, index(r#","layers":null"#)),
         (OCI_INDEX, r#"{"schemaVersion":2}"#.to_owned()),
     ] {
-        assert!(parse(content_type, &body).unwrap().is_irregular(), "{body}");
+        parse(content_type, &body).expect(&body);
     }
-    assert!(!parse(OCI_MANIFEST, &image("")).unwrap().is_irregular());
-    // Version 0.1.0 takes parameters in a descriptor.
     let manifest = parse(OCI_MANIFEST, &changed(OCI_CONFIG, "a/b;v=1")).unwrap();
     assert_eq!(manifest.artifact_type().unwrap().as_str(), "a/b;v=1");
-    assert!(!manifest.is_irregular());
 }
 
 #[test]
