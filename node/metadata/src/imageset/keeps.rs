@@ -5,18 +5,31 @@ use std::collections::BTreeSet;
 use oci::{Digest, Reference, RepositoryName, Tag};
 use proto::resource::SetKeep;
 
-use super::Keeps;
+use super::{Keeps, SetVersions};
 use crate::query::{self, browse};
-use crate::resource;
+use crate::resource::{self, Stored};
 use crate::view::{MetadataView, ViewError};
 
 type Found = Result<Option<String>, ViewError>;
 
+/// Returns the records under `prefix`, except those of removed sets, which the leader deletes only in the background.
+fn of_existing_sets(
+    view: &dyn MetadataView,
+    prefix: &str,
+) -> Result<Vec<Stored<SetKeep>>, ViewError> {
+    let mut keeps = resource::list::<Keeps>(view, prefix, None, usize::MAX)?;
+    for set in BTreeSet::from_iter(keeps.iter().map(|keep| keep.body.set.clone())) {
+        if resource::get::<SetVersions>(view, &set)?.is_none() {
+            keeps.retain(|keep| keep.body.set != set);
+        }
+    }
+    Ok(keeps)
+}
+
 /// Returns the name of any set that protects an image in a repository whose name starts with `prefix`.
 pub fn any_keeper(view: &dyn MetadataView, prefix: &str) -> Found {
-    Ok(resource::list::<Keeps>(view, prefix, None, 1)?
-        .pop()
-        .map(|keep| keep.body.set))
+    let first = of_existing_sets(view, prefix)?.into_iter().next();
+    Ok(first.map(|keep| keep.body.set))
 }
 
 /// Returns the tags and digests that image sets protect in a repository. A reference appears once for each set member
@@ -25,7 +38,7 @@ pub fn named(
     view: &dyn MetadataView,
     name: &RepositoryName,
 ) -> Result<Vec<(Reference, SetKeep)>, ViewError> {
-    let keeps = resource::list::<Keeps>(view, &format!("{name} "), None, usize::MAX)?;
+    let keeps = of_existing_sets(view, &format!("{name} "))?;
     let named = keeps.into_iter().filter_map(|keep| {
         let reference = Reference::parse(keep.name.split(' ').nth(1)?).ok()?;
         Some((reference, keep.body))
@@ -55,7 +68,7 @@ impl<'a> Keepers<'a> {
         Ok(Keepers {
             view,
             name,
-            is_empty: any_keeper(view, &format!("{name} "))?.is_none(),
+            is_empty: resource::list::<Keeps>(view, &format!("{name} "), None, 1)?.is_empty(),
             with_owners: true,
             with_attachments: false,
             except: "",

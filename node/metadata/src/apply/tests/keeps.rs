@@ -198,3 +198,22 @@ fn from_level_6_the_cause_decides_and_agrees_with_the_reasons() {
         }
     }
 }
+
+#[test]
+fn plans_ignore_a_removed_set_whose_members_are_still_stored() {
+    let (mut world, name) = (world_at(6, "v1", false), repository("a"));
+    let set = proto::resource::ImageSet {
+        images: vec!["a:v1".to_owned()],
+        ..Default::default()
+    };
+    world.done(resource::put::<imageset::ImageSets>("plant", set, None).unwrap());
+    assert_eq!(imageset::named(&world.view, &name).unwrap().len(), 2);
+    assert_eq!(
+        imageset::any_keeper(&world.view, "a ").unwrap().unwrap(),
+        "plant"
+    );
+
+    world.done(resource::delete::<imageset::ImageSets>("plant", None));
+    assert_eq!(imageset::named(&world.view, &name).unwrap(), []);
+    assert_eq!(imageset::any_keeper(&world.view, "a ").unwrap(), None);
+}
