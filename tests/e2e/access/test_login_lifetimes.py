@@ -105,9 +105,13 @@ def test_tokens_work_while_the_provider_confirms_their_user(timed):
             renew(node)
             wait_for(lambda issued=issued: idp.refresh_tokens - issued, "a refresh", 10)
             token_gives(200)
-        stored = b"".join(path.read_bytes() for path in (node.directory / "data").rglob("*.log"))
-        assert b"sso-login" in stored
-        assert b"refresh-" not in stored
+
+        def stored():
+            return b"".join(path.read_bytes() for path in (node.directory / "data").rglob("*.log"))
+
+        # The provider issues the refresh token a moment before the node stores it.
+        wait_for(lambda: b"sso-login" in stored(), "the refresh is stored", 10)
+        assert b"refresh-" not in stored()
 
         idp.is_down = True
         renew(node)
