@@ -327,7 +327,7 @@ class Tour:
                 "release rollback": "shop-1",
                 "tag delete": "air/app:moved",
                 "usage": "small/*",
-                "manifest delete": "air/* --untagged",
+                "manifest delete": "air/* --untagged --yes",
                 "repo delete": "air/app",
                 "immutable remove": "fixed/* v*",
                 "quota remove": "small/*",
