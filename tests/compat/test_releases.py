@@ -211,17 +211,22 @@ def test_data_directories_open(release, expected, remote, snapshots):
 @pytest.mark.parametrize("dead", [["3"], ["2", "3"]], ids=["removed", "recovered"])
 def test_a_dead_member_below_the_floor_stops_only_pushes_until_it_is_removed(release, dead, expected):
     with content.stopped_cluster() as cluster:
-        first, *_ = alive = cluster.nodes[: -len(dead)]
+        first = cluster.nodes[0]
         unpack(release / "data.tar.gz", cluster)
-        if len(alive) == 1:
+        if len(dead) == 2:
             run(binary(), "recover", "--config", first.directory / "config.toml", "--without", ",".join(dead))
-        for node in alive:
-            node.start()
+            first.start()
+        else:
+            # Copies of data directories form a quorum only after every voter has responded once.
+            cluster.nodes[2].environment["FAILPOINTS_FEATURE_LEVEL"] = "4"
+            cluster.start()
+            cluster.nodes[2].stop()
         registry, problem = client(first, expected), f"or remove them: {', '.join(dead)}"
         wait_for(lambda: problem in attempt(first, "health").stdout, "health names the dead members", 60)
         image = expect(registry.manifest("team/app", "latest"), 200)
         expect(registry.put_manifest("team/app", "again", image.body), 503)
         for node in dead:
+            clusterctl(first, "member", "drain", node, "--no-wait")
             clusterctl(first, "member", "remove", node, "--force", "--allow-few")
         wait_for_level(first, FLOOR)
         assert problem not in attempt(first, "health").stdout

@@ -51,7 +51,7 @@ def test_an_image_that_killed_its_node_waits_for_its_back_off():
         wait_for(lambda: node.process.poll() is not None, "the scan kills the node", 20)
         node.kill()
         cluster.start()
-        wait_for(lambda: "the leader failed" in result(node, "app:v1")["error"], "the attempt counts", 20)
+        wait_for(lambda: "a node failed" in result(node, "app:v1")["error"], "the attempt counts", 20)
         artifacts.image(node.registry(), "app", "v2")
         admin(node, "scan", "wait", "app:v2")
         assert Path("runs").read_text() == "run\n"

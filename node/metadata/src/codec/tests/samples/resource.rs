@@ -6,7 +6,7 @@ use proto::record::Resource;
 use super::stored;
 use crate::command::{
     ChangeResources, Command, DeleteResource, ExpireTags, Precondition, Publish, PutManifest,
-    RecordEvent, RemoveLinks, TagUpdate, TagUpdates, UnreferencedLink,
+    PutResource, RecordEvent, RemoveLinks, TagUpdate, TagUpdates, UnreferencedLink,
 };
 use crate::event::{self, Event, EventChain, EventRetention};
 use crate::ids::{LogIndex, TicketId};
@@ -32,9 +32,17 @@ fn forget_tags() -> Command {
     Command::ForgetTags(crate::command::ForgetTags { epoch: 2, tags })
 }
 
+/// Returns a command as 0.2.0 proposed it.
+fn put_at_level_3(expected: Option<LogIndex>) -> PutResource {
+    PutResource {
+        feature_level: 3,
+        ..resource::put_command::<EventRetention>("n", event::DEFAULT_RETENTION, expected).unwrap()
+    }
+}
+
 pub(super) fn commands() -> Vec<(&'static str, Command)> {
     let expected = Some(LogIndex(7));
-    let put = resource::put::<EventRetention>("n", event::DEFAULT_RETENTION, expected);
+    let put = Command::PutResource(put_at_level_3(expected));
     let record = RecordEvent {
         action: "a".to_owned(),
         target: "t".to_owned(),
@@ -46,7 +54,7 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
         ..manifest("a", "m", &[], &["v1"])
     };
     vec![
-        ("put_resource", put.unwrap()),
+        ("put_resource", put),
         (
             "delete_resource",
             resource::delete::<EventRetention>("n", expected),
@@ -149,7 +157,7 @@ fn publish() -> Publish {
             ],
         }],
         planned_at: LogIndex(7),
-        record: resource::put_command::<EventRetention>("n", event::DEFAULT_RETENTION, None).ok(),
+        record: Some(put_at_level_3(None)),
     }
 }
 
