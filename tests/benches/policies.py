@@ -104,7 +104,7 @@ def compare(title: str, rounds: list[tuple[dict[str, float], dict[str, float]]])
 
 
 def plans(bench: Any) -> None:
-    """The same plans and retention runs over 100,000 tags, in turn with the last release."""
+    """Times plans and retention runs over 100,000 tags, alternating between this build and the last release."""
     tags, count = bench.options.images or 100_000, bench.options.rounds
     with argosy(bench, 1, program=bench.options.previous) as old, argosy(bench, 1) as new:
         layout = Path(new.home, "layout")

@@ -25,7 +25,7 @@ use crate::review::Review;
 const CONNECT_TIME: Duration = Duration::from_secs(5);
 /// How long to wait for a direct connection to a member before also trying a relayed one.
 const RELAY_DELAY: Duration = Duration::from_secs(1);
-/// The major and minor version of the last release.
+/// The oldest major and minor version of a node that clusterctl accepts. It is that of the last release.
 const OLDEST_VERSION: [u32; 2] = [0, 6];
 /// The timeout for asking a node for its version and whether it is stalled. A node that does not respond in time is used
 /// anyway.
@@ -333,7 +333,7 @@ impl Endpoints {
     async fn relayed(&self, id: u64) -> Result<Channel, CommandError> {
         let channel = self.connect(Some(id)).await?;
         let request = request_until(StatusRequest {}, Instant::now() + STATUS_TIME);
-        // Only a request shows whether the relay reaches the member.
+        // Send a request to check that the relay can reach the member.
         AdminClient::new(channel.clone()).status(request).await?;
         Ok(channel)
     }

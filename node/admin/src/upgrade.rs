@@ -30,7 +30,7 @@ pub(crate) fn status(view: &dyn MetadataView) -> Result<UpgradeStatus> {
     })
 }
 
-/// Returns a health problem if nodes of an older version keep the cluster below the floor, where it refuses pushes.
+/// Returns a health problem if nodes of an older version keep the cluster below level [`FLOOR`], where it refuses pushes.
 pub(crate) fn floor_problem(view: &dyn MetadataView) -> Result<Option<String>> {
     let mut nodes = query::nodes(view)?;
     nodes.retain(|node| !node.profile.knows(FLOOR));

@@ -37,7 +37,7 @@ impl Default for RetentionSection {
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ScanSection {
-    /// The path or name of the Trivy executable. If it is empty, no scans run while this node is the leader.
+    /// The path or name of the Trivy executable. If it is empty, this node cannot run scans.
     pub trivy: PathBuf,
     /// Extra command-line arguments for `trivy image`.
     #[serde(deserialize_with = "values::list")]

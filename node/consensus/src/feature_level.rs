@@ -25,7 +25,7 @@ impl RaftNode {
     /// Returns when `needed` is in force.
     ///
     /// # Errors
-    /// [`LogError::NotInForce`]: at once when a node is too old or the upgrade is held, else at `deadline`.
+    /// [`LogError::NotInForce`]: at once when a node is too old or a hold blocks a level above [`FLOOR`], else at `deadline`.
     pub(crate) async fn wait_in_force(
         &self,
         needed: u32,
@@ -79,8 +79,8 @@ impl RaftNode {
         Ok(self.common_level()?.is_some())
     }
 
-    /// Returns the level that the leader may activate now, if it is above the active one. The floor needs only the
-    /// registered nodes, so that a founder which never starts does not block the pushes of a new cluster.
+    /// Returns the level that the leader may activate now, if it is above the active one. [`FLOOR`] needs the support
+    /// of only the registered nodes, so that an initial member that never starts does not block pushes in a new cluster.
     fn next_level(&self) -> Result<Option<u32>, ViewError> {
         let nodes = facts::nodes(&*self.state)?;
         let all_know_floor =
@@ -96,7 +96,7 @@ impl RaftNode {
         Ok(level.filter(|level| *level > active))
     }
 
-    /// Rewrites a hold below the floor, which `apply` would otherwise obey.
+    /// Raises a hold that is below [`FLOOR`] to that level. Otherwise `apply` would refuse to activate it.
     async fn lift_hold_to_floor(&self, deadline: Instant) -> Result<(), MembershipError> {
         let hold = log::read(self, |view| resource::get::<Hold>(view, SINGLETON))?;
         if let Some(hold) = hold.filter(|hold| hold.body.level < FLOOR) {

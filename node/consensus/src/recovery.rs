@@ -156,8 +156,8 @@ async fn end_of_log(log: &mut LogAdapter, applied: &[u8]) -> std::io::Result<Opt
 }
 
 impl RaftNode {
-    /// Gives what [`take_over`] left a new cluster ID, and returns it. The node had applied the old cluster's log through
-    /// `fork`.
+    /// Assigns a new cluster ID to the state that [`take_over`] left, and returns the ID. `fork` is the last index that this
+    /// node applied in the old cluster.
     ///
     /// # Errors
     /// The entry was not accepted by `deadline`.

@@ -58,7 +58,10 @@ impl Refusals {
             return;
         };
         let refusals = self.clone();
-        #[expect(clippy::disallowed_methods, reason = "it changes nothing")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the task writes no cluster state"
+        )]
         tokio::spawn(RequestScope::fresh().run(async move {
             let answer = refusals.answer(stream, client, is_proxy);
             if let Ok(Err(error)) = tokio::time::timeout(PATIENCE, answer).await {

@@ -196,7 +196,10 @@ const DRAIN_TIME: Duration = Duration::from_secs(5);
 /// Reads and forgets what is left of a refused body, within bounds. The answer does not wait for it: a proxy whose node
 /// answers and ends the connection at once may never pass the answer on.
 pub(super) fn drain(mut body: Body) {
-    #[expect(clippy::disallowed_methods, reason = "it changes nothing")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the task writes no cluster state"
+    )]
     tokio::spawn(async move {
         let all = async {
             let mut seen = 0;

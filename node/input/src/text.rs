@@ -1,5 +1,5 @@
-//! Decodes the text files that users give us. A byte order mark selects UTF-16, which Windows PowerShell writes, and is
-//! removed. Any other file is UTF-8.
+//! Decodes the text files that users give us. A file with a UTF-16 byte order mark, as Windows PowerShell writes it, is
+//! decoded as UTF-16, and any other as UTF-8. The mark is removed.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead as _, BufReader, Read};

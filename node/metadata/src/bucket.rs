@@ -13,7 +13,7 @@ macro_rules! kind {
         crate::plain_kind! {
             $(#[$doc])* pub $kind($body) = $name,
             const IS_BOOKKEEPING: bool = true;
-            // The lease on the bucket must go on while an old cluster is below the floor.
+            // The bucket's lease must still be renewed while the feature level is below `FLOOR`.
             const FEATURE_LEVEL: u32 = crate::feature_level::GUARDS_LEVEL;
         }
     };

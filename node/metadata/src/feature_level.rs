@@ -66,11 +66,11 @@ pub const CLOSED_LEVEL: u32 = 8;
 /// safe defaults.
 pub const OPT_OUTS_LEVEL: u32 = 8;
 
-/// From this level on, nodes scan the repositories that are confined to their region if the leader is elsewhere.
+/// From this level on, a repository that is confined to regions is scanned there, even if the leader is elsewhere.
 pub const REGIONAL_SCANS_LEVEL: u32 = 8;
 
 crate::plain_kind! {
-    /// Keeps the level from rising. The leader rewrites a hold below the floor, so this kind must work there.
+    /// Keeps the level from rising. The leader raises a hold that is below [`FLOOR`], so this kind must be writable there.
     pub Hold(UpgradeHold) = "upgrade-hold",
     const FEATURE_LEVEL: u32 = RESOURCES_LEVEL;
     fn summary(hold: &UpgradeHold) -> String {

@@ -15,7 +15,7 @@ const WATCHED_MS: u64 = 30 * 24 * 3600 * 1000;
 crate::plain_kind! {
     /// The members, other than edge nodes, that the cluster had before its last recovery.
     pub Former(FormerMembers) = "former-members", const IS_BOOKKEEPING: bool = true;
-    // A recovery must work below the floor.
+    // A recovery must work below the feature level `FLOOR`.
     const FEATURE_LEVEL: u32 = crate::feature_level::RESOURCES_LEVEL;
 }
 

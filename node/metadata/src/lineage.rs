@@ -18,7 +18,7 @@ const ANCESTORS_MAX: usize = 1000;
 crate::plain_kind! {
     /// The cluster's lineage. It is stored as a resource, so that it needs no feature level of its own.
     pub Lineages(Lineage) = "lineage", const IS_BOOKKEEPING: bool = true;
-    // A recovery must work below the floor.
+    // A recovery must work below the feature level `FLOOR`.
     const FEATURE_LEVEL: u32 = crate::feature_level::RESOURCES_LEVEL;
 }
 

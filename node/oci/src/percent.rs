@@ -14,7 +14,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 /// forms. A `+` stays a plus: no value of the registry API holds a space, many hold a plus.
 pub(crate) fn decode(text: &str) -> Option<Cow<'_, str>> {
     let decoded = percent_decode_str(text).decode_utf8().ok()?;
-    // The library passes a broken escape through, whereas a whole one becomes two bytes shorter.
+    // The library leaves an invalid escape unchanged. Each valid escape shrinks by two bytes, so the length reveals it.
     (decoded.len() + 2 * text.matches('%').count() == text.len()).then_some(decoded)
 }
 

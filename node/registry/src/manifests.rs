@@ -19,7 +19,7 @@ use crate::facts::{self, Parsed};
 use crate::failpoints::hit;
 use crate::{Caller, Freshness, Registry, Result, SMALL_BODY_BYTES, Seen};
 
-/// A DNS name and a port.
+/// The maximum length of a DNS name with a port.
 const HOST_MAX_BYTES: usize = 260;
 
 /// Bodies from this length on are parsed and hashed off the async threads: a few milliseconds per megabyte.

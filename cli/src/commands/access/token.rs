@@ -152,7 +152,7 @@ pub(super) async fn create(
     };
     let mut access = client::access(endpoints).await?;
     let created = access.create_token(request(wanted)).await?.into_inner();
-    // The check of the version lets a slow node pass, and an unlimited token must never be handed out.
+    // An old node that responds slowly escapes the version check and ignores the limits. Revoke the token that it created.
     if is_limited && !created.is_limited {
         access
             .revoke_token(request(RevokeTokenRequest { id: created.id }))

@@ -77,7 +77,7 @@ async fn target(
     arguments: &RestoreArguments,
 ) -> Result<Target, CommandError> {
     let secret = arguments.old_secret.load()?;
-    // An empty ID only describes the node.
+    // With an empty backup ID, the call only returns information about the node.
     let request = client::request(PrepareRestoreRequest::default());
     let mut client = client::backup(endpoints).await?;
     let node = client.prepare_restore(request).await?.into_inner();

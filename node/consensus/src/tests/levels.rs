@@ -10,7 +10,7 @@ use proto::resource::UpgradeHold;
 use super::{PATIENCE, TestCluster, eventually, put, soon};
 use crate::{Formation, Member, MembershipError, RaftOptions, StartError};
 
-/// Makes one node pass for one with the oldest program that can be mixed with this one.
+/// Makes node `NODE` report the lowest feature level that this version supports.
 fn old<const NODE: u64>(options: &mut RaftOptions) {
     if options.node == NodeId(NODE) {
         options.profile.feature_level = FLOOR;

@@ -243,7 +243,7 @@ impl Cache {
             drop(self.local.propose(forget).await?);
         }
         let (kept, others) = items.into_iter().partition(Item::is_in_set);
-        // Eviction may not delete what an image set protects, so the operator who removes the upstream deletes it.
+        // Eviction may not delete images that an image set protects, so delete those on behalf of the operator.
         let operator = self.local.acting_as(format!("upstream-removal:{upstream}"));
         self.evict_all(&operator, Deleter::Person, kept).await?;
         self.evict_all(&self.writer(upstream), Deleter::Eviction, others)

@@ -1,4 +1,4 @@
-//! Records each scan before it starts. If the scan takes its node down, its successor finds the record and counts a
+//! Records each scan before it starts. If the scan kills the node, the node that takes over finds the record and counts a
 //! failure, instead of scanning the same image at once.
 
 use std::time::Duration;
@@ -64,7 +64,7 @@ impl Drop for Attempt {
     }
 }
 
-/// Returns the images in `share` whose scans ended with their node. Call this only while this node runs no scan.
+/// Returns the images in `share` whose scans a node's crash interrupted. Call this only while this node runs no scan.
 pub(super) async fn interrupted(local: &Local, share: &Share) -> Result<Vec<Image>> {
     let started = runtime::now();
     loop {

@@ -34,7 +34,7 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Starts again if the node's share has changed, because the pass has skipped the repositories of other nodes.
+    /// Resets the queue if the node's share has changed, because the pass over all images skipped other nodes' repositories.
     pub(super) fn assign(&mut self, share: &Share) {
         if self.share != *share {
             *self = Queue {

@@ -1,5 +1,5 @@
-//! Decides which node scans each repository. A scan writes the image to the scanning node's disk, so the leader leaves
-//! a repository that is confined to other regions to a node there.
+//! Decides which node scans each repository. A scan writes the image to the scanning node's disk, so if a repository
+//! is confined to regions that exclude the leader, a node in those regions scans it.
 
 use metadata::feature_level::{self, REGIONAL_SCANS_LEVEL};
 use metadata::ids::{NodeId, RuleId};
@@ -33,7 +33,7 @@ impl Share {
     }
 
     fn read(view: &dyn MetadataView, node: NodeId, leader: NodeId) -> Read<Option<Share>> {
-        // Every node asks after each change of the state, so a cluster without rules must not pay for the topology.
+        // Every node calls this on each state change, so skip loading the topology if there are no placement rules.
         if PlacementRules::load(view)?.rules.is_empty()
             || !feature_level::is_active(view, REGIONAL_SCANS_LEVEL)?
         {

@@ -31,7 +31,7 @@ const DATABASE_MAX_BYTES: u64 = 16 << 30;
 pub(super) enum ScanError {
     #[error("the scan took longer than scan.timeout_ms")]
     Timeout,
-    #[error("the leader's disk has no room for a copy of the image")]
+    #[error("the scanning node's disk has no room for a copy of the image")]
     NoRoom,
     #[error("{0}")]
     Failed(String),
