@@ -207,6 +207,8 @@ async fn write(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// A server that sends back what it gets, a network before it, and a connection through that. The network is on an
@@ -267,6 +269,6 @@ mod tests {
         network.set(1, 2, lossy);
         stream.write_all(b"x").await.unwrap();
         let mut byte = [0];
-        assert!(matches!(stream.read(&mut byte).await, Ok(0) | Err(_)));
+        assert_matches!(stream.read(&mut byte).await, Ok(0) | Err(_));
     }
 }

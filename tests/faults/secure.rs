@@ -8,6 +8,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use rustls::crypto::aws_lc_rs;
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::cluster::Cluster;
@@ -28,7 +29,8 @@ pub(crate) fn prepare(directory: &Path) -> Result<String> {
     key.write_all(identity.signing_key.serialize_pem().as_bytes())?;
     let mut roots = RootCertStore::empty();
     roots.add(identity.cert.der().clone())?;
-    let tls = ClientConfig::builder()
+    let tls = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();
     let login = STANDARD.encode(format!("{USER}:{PASSWORD}"));

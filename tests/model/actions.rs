@@ -189,8 +189,8 @@ impl Model {
                 }
             }
         }
-        for repository in 0..self.scenario.repositories {
-            for digest in state.links[repository].iter() {
+        for (repository, links) in state.links[..self.scenario.repositories].iter().enumerate() {
+            for digest in links.iter() {
                 if self.scenario.repositories == REPOSITORIES {
                     propose(Command::MountBlob {
                         from: repository,

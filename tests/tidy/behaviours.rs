@@ -63,7 +63,7 @@ pub(crate) fn violations(table: &str, known: &Known) -> Vec<String> {
 fn exists(id: &str, test: &str, known: &Known) -> bool {
     let quoted = |kind: &str| {
         let rest = test.strip_prefix(kind)?.trim();
-        Some(rest.strip_prefix('`')?.strip_suffix('`')?.to_owned())
+        Some(rest.strip_circumfix('`', '`')?.to_owned())
     };
     match test {
         "row" => known.rows.contains(id),

@@ -63,8 +63,8 @@ pub(crate) fn violations(table: &str, tests: &Tests) -> Vec<String> {
 
 fn exists(test: &str, tests: &Tests) -> bool {
     let quoted = |kind: &str| {
-        let rest = test.strip_prefix(kind)?.strip_prefix('`')?;
-        Some(rest.strip_suffix('`')?.to_owned())
+        let name = test.strip_prefix(kind)?.strip_circumfix('`', '`')?;
+        Some(name.to_owned())
     };
     let is_in = |kind: &str, names: &BTreeSet<String>| {
         quoted(kind).is_some_and(|name| names.contains(&name))

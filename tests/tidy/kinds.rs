@@ -30,7 +30,7 @@ fn by_impl<'s>(tokens: &[Token<'s>], at: usize) -> Option<&'s str> {
     body.find(|pair| pair[0].is("const") && pair[1].is("NAME"))?;
     let value = body.find(|pair| pair[0].is("="))?[1];
     // The calls of a macro have the names.
-    Some(value.text).filter(|_| !value.is("$"))
+    (!value.is("$")).then_some(value.text)
 }
 
 /// `Users(User) = "user"`, as `plain_kind!` and its wrappers take it.
@@ -42,7 +42,7 @@ fn by_macro<'s>(tokens: &[Token<'s>], at: usize) -> Option<&'s str> {
         return None;
     };
     let is_last = [",", "}", ")"].iter().any(|mark| next.is(mark));
-    Some(name.text).filter(|_| equals.is("=") && name.kind == Kind::Literal && is_last)
+    (equals.is("=") && name.kind == Kind::Literal && is_last).then_some(name.text)
 }
 
 /// The items in the second cell of the table row `title`, in lower case and without the targets of links.

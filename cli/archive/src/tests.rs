@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -84,10 +85,10 @@ fn a_directory_has_no_links_and_no_extra_blobs() {
         &[1; 30],
     )));
     fs::copy(&blob, blob.with_file_name("extra")).unwrap();
-    assert!(matches!(
+    assert_matches!(
         verify(&to.path, &Identities::default()),
         Err(ArchiveError::Damaged(_))
-    ));
+    );
     fs::rename(
         blob.with_file_name("extra"),
         directory.path().join("outside"),
@@ -95,10 +96,10 @@ fn a_directory_has_no_links_and_no_extra_blobs() {
     .unwrap();
     fs::remove_file(&blob).unwrap();
     std::os::unix::fs::symlink("../../../outside", &blob).unwrap();
-    assert!(matches!(
+    assert_matches!(
         verify(&to.path, &Identities::default()),
         Err(ArchiveError::UnsafePath(_))
-    ));
+    );
 }
 
 #[test]
@@ -109,10 +110,10 @@ fn an_inventory_past_the_limit_is_not_read() {
     let inventory = fs::File::create(to.path.join(crate::layout::INVENTORY)).unwrap();
     inventory.set_len(Inventory::MAX_BYTES + 1).unwrap();
     let refused = verify(&to.path, &Identities::default());
-    assert!(matches!(
+    assert_matches!(
         refused,
         Err(ArchiveError::Format(airgap::FormatError::TooLarge { .. }))
-    ));
+    );
 }
 
 proptest! {

@@ -300,6 +300,8 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn head(session: &str, beat: u64) -> Head {
@@ -336,10 +338,10 @@ mod tests {
                 is_fenced: true,
                 ..history.clone()
             };
-            assert!(matches!(
+            assert_matches!(
                 owner.relation("new", Some("old"), &fenced),
                 Relation::Diverged | Relation::Foreign
-            ));
+            );
         }
     }
 

@@ -84,6 +84,6 @@ impl Cors {
             .allow_headers(AllowHeaders::mirror_request())
             .expose_headers(EXPOSED)
             .max_age(PREFLIGHT_MAX_AGE);
-        Some(layer).filter(|_| !self.named.is_empty())
+        (!self.named.is_empty()).then_some(layer)
     }
 }

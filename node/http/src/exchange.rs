@@ -203,15 +203,15 @@ impl Exchange {
         let is_poll = path == "/api/v1/events";
         let kind = match outcome.status.map(|status| status.as_u16()) {
             _ if outcome.refusal.is_some() => Some(Kind::Refused),
-            None => Some(Kind::Failed).filter(|_| !is_poll),
+            None => (!is_poll).then_some(Kind::Failed),
             Some(500..) => Some(Kind::Failed),
             // A 401 for a request without credentials is routine: most pulls begin with one.
             Some(401) if !parts.headers.contains_key(AUTHORIZATION) => None,
             // A 404 for a blob HEAD is routine: clients check whether each blob exists before they push it.
             Some(404) if parts.method == Method::HEAD && path.contains("/blobs/") => None,
-            Some(404) => Some(Kind::NotFound).filter(|_| path.starts_with("/v2/")),
+            Some(404) => path.starts_with("/v2/").then_some(Kind::NotFound),
             Some(400..) => Some(Kind::Refused),
-            _ => Some(Kind::Failed).filter(|_| self.sent_bytes < outcome.length_bytes),
+            _ => (self.sent_bytes < outcome.length_bytes).then_some(Kind::Failed),
         };
         let is_slow = duration > SLOW + Duration::from_millis(bytes / SLOW_BYTES_PER_MS);
         kind.or((is_slow && !is_poll).then_some(Kind::Slow))

@@ -116,7 +116,7 @@ impl Front {
             revision: found.revision,
             value: info,
         };
-        let body = Some(body).filter(|_| head.parts.method != Method::HEAD);
+        let body = (head.parts.method != Method::HEAD).then_some(body);
         self.send_manifest(head, (&target.local, reference), Some(target), info, body)
             .await
     }

@@ -165,7 +165,7 @@ impl Front {
             revision: found.revision,
             value: info,
         };
-        let body = Some(body).filter(|_| !is_head);
+        let body = (!is_head).then_some(body);
         let mut response = self
             .send_manifest(head, (&target.local, reference), Some(target), found, body)
             .await?;

@@ -71,6 +71,8 @@ impl Limits {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -86,7 +88,7 @@ mod tests {
             format!("x={}", "[".repeat(40)),
         ] {
             let checked = Limits::SMALL.check_toml(&text);
-            assert!(matches!(checked, Err(InputError::TooDeep(_))), "{text}");
+            assert_matches!(checked, Err(InputError::TooDeep(_)), "{text}");
         }
     }
 

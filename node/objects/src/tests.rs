@@ -1,5 +1,6 @@
 //! The client against an S3 server on loopback, whose responses each test chooses.
 
+use std::assert_matches;
 use std::sync::Mutex;
 
 use futures::TryStreamExt as _;
@@ -200,8 +201,9 @@ async fn an_outage_of_any_length_never_looks_like_damage() {
             refusal(500, "InternalError").filter(|_| failing.contains(&count.next().unwrap()))
         };
         let found = read(&client(&[], fault).await, "p/a").await;
-        assert!(
-            matches!(found.as_deref(), Ok(CONTENT) | Err(Failure::Down)),
+        assert_matches!(
+            found.as_deref(),
+            Ok(CONTENT) | Err(Failure::Down),
             "{outage:?}: {found:?}"
         );
     });

@@ -87,8 +87,8 @@ impl Digest {
             return Err(invalid("wrong length"));
         }
         let mut raw = [0; 64];
-        for (byte, pair) in raw.iter_mut().zip(hex.as_bytes().chunks_exact(2)) {
-            let (Some(high), Some(low)) = (nibble(pair[0]), nibble(pair[1])) else {
+        for (byte, &[high, low]) in raw.iter_mut().zip(hex.as_bytes().as_chunks().0) {
+            let (Some(high), Some(low)) = (nibble(high), nibble(low)) else {
                 return Err(invalid("not lower-case hexadecimal"));
             };
             *byte = high << 4 | low;
@@ -255,6 +255,8 @@ impl fmt::Debug for Hasher {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -298,10 +300,7 @@ mod tests {
         for text in bad {
             assert!(Digest::parse(&text).is_err(), "{text:?}");
         }
-        assert!(matches!(
-            Digest::parse("md5:00"),
-            Err(ParseError::Algorithm { .. })
-        ));
+        assert_matches!(Digest::parse("md5:00"), Err(ParseError::Algorithm { .. }));
     }
 
     #[test]

@@ -54,6 +54,8 @@ pub fn link_next(path: &str, parameters: &[(&str, &str)]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -93,8 +95,9 @@ mod tests {
         for n in [
             "-1", "-0", "+1", "foo", "1.0", "1e3", " 1", "1 ", "0x1", "١",
         ] {
-            assert!(
-                matches!(Page::parse(Some(n), None), Err(ParseError::Page { .. })),
+            assert_matches!(
+                Page::parse(Some(n), None),
+                Err(ParseError::Page { .. }),
                 "{n}"
             );
         }

@@ -58,6 +58,8 @@ impl<'a> Query<'a> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -75,10 +77,10 @@ mod tests {
     #[test]
     fn a_repeated_single_parameter_is_refused_and_a_list_keeps_its_order() {
         let query = Query::new(Some("tag=a&n=1&tag=%62&n=1"));
-        assert!(matches!(
+        assert_matches!(
             query.one("n"),
             Err(RouteError::QueryInvalid { parameter: "n", .. })
-        ));
+        );
         let tags: Result<Vec<_>, _> = query.all("tag").collect();
         assert_eq!(tags, Ok(vec![Cow::Borrowed("a"), Cow::Borrowed("b")]));
         assert_eq!(query.count("tag"), 2);
@@ -88,12 +90,12 @@ mod tests {
     fn only_what_is_asked_for_must_be_readable() {
         let query = Query::new(Some("ns=%zz&&=&digest=%zz"));
         assert_eq!(query.one("n"), Ok(None));
-        assert!(matches!(
+        assert_matches!(
             query.one("digest"),
             Err(RouteError::QueryInvalid {
                 parameter: "digest",
                 ..
             })
-        ));
+        );
     }
 }

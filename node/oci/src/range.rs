@@ -198,6 +198,8 @@ impl FromStr for ContentRange {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -316,7 +318,7 @@ mod tests {
         ];
         for header in bad {
             let error = header.parse::<ContentRange>().unwrap_err();
-            assert!(matches!(error, ParseError::ContentRange { .. }), "{header}");
+            assert_matches!(error, ParseError::ContentRange { .. }, "{header}");
         }
     }
 

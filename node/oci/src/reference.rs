@@ -66,6 +66,8 @@ impl FromStr for Reference {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::digest::Algorithm;
 
@@ -81,15 +83,15 @@ mod tests {
             (tag.tag().map(Tag::as_str), tag.digest()),
             (Some("latest"), None)
         );
-        assert!(matches!(
+        assert_matches!(
             Reference::parse("sha256:baddigeststring"),
             Err(ParseError::Digest { .. })
-        ));
-        assert!(matches!(
+        );
+        assert_matches!(
             Reference::parse("md5:00"),
             Err(ParseError::Algorithm { .. })
-        ));
-        assert!(matches!(Reference::parse(""), Err(ParseError::Tag { .. })));
+        );
+        assert_matches!(Reference::parse(""), Err(ParseError::Tag { .. }));
         // Without its colon a digest is a tag like any other; the referrers tag schema relies on it.
         assert!(Reference::parse(&digest.to_string().replace(':', "-")).is_ok());
     }

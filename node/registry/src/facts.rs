@@ -180,6 +180,8 @@ fn distinct<'a>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use oci::media_type;
 
@@ -222,7 +224,7 @@ mod tests {
         let digest = Digest::of(Algorithm::Sha256, b"1");
         let body = manifest(&[(&digest, 1), (&digest, 2)], "");
         let error = parse(None, None, body.as_bytes()).err().unwrap();
-        assert!(matches!(error, RegistryError::ManifestInvalid(_)));
+        assert_matches!(error, RegistryError::ManifestInvalid(_));
         assert_eq!(error.to_string().matches("is invalid").count(), 1);
     }
 
@@ -253,9 +255,9 @@ mod tests {
             digest
         );
         let other = Digest::of(Algorithm::Sha512, b"other");
-        assert!(matches!(
+        assert_matches!(
             parse(Some(other), None, body.as_bytes()),
             Err(RegistryError::DigestInvalid)
-        ));
+        );
     }
 }

@@ -280,7 +280,7 @@ impl Registry {
                 *writer = Writer::Stored(Stored {
                     digest: stat.digest,
                     size_bytes,
-                    spread: Some(spread).filter(|_| copies.is_ok() || !is_in_memory),
+                    spread: (copies.is_ok() || !is_in_memory).then_some(spread),
                 });
                 copies
             }

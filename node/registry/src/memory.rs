@@ -377,6 +377,8 @@ impl Allowance {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use futures::FutureExt as _;
     use oci::Algorithm;
 
@@ -394,7 +396,7 @@ mod tests {
         let large = budget.hold(zeros(4 * MIB)).unwrap();
         let mut waiting = Reservation::default();
         let refused = budget.grow(&mut waiting, MIB, MIB, runtime::now()).await;
-        assert!(matches!(refused, Err(RegistryError::Overloaded)));
+        assert_matches!(refused, Err(RegistryError::Overloaded));
         let small = budget.hold(zeros(1024)).unwrap();
         assert_eq!(budget.used_bytes(), 4 * MIB + 1024);
         drop((large, small));

@@ -307,6 +307,7 @@ impl Sessions {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     fn id(ticket: u64) -> UploadId {

@@ -94,6 +94,8 @@ impl Replication {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use futures::future::join_all;
     use metadata::view::MetadataView as _;
 
@@ -127,6 +129,6 @@ mod tests {
         assert_eq!(cluster.log.snapshot().applied().0, before.0 + 2);
         stop(cluster).await;
         let late = replication.add_placement(placements[0]).await;
-        assert!(matches!(late, Err(LogError::ShuttingDown)), "{late:?}");
+        assert_matches!(late, Err(LogError::ShuttingDown));
     }
 }

@@ -20,10 +20,6 @@ enum Source {
 }
 
 impl Default for Clock {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "only `Clock` may read the system time"
-    )]
     fn default() -> Clock {
         Clock::system()
     }

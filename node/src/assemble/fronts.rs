@@ -58,7 +58,11 @@ pub(crate) struct Parts<'a> {
 }
 
 pub(crate) fn proxies(config: &Config) -> http::Proxies {
-    let trusted = Some(&config.trusted_proxies).filter(|_| config.raw.http.proxy_protocol);
+    let trusted = config
+        .raw
+        .http
+        .proxy_protocol
+        .then_some(&config.trusted_proxies);
     http::Proxies::new(trusted.cloned().unwrap_or_default())
 }
 

@@ -117,7 +117,7 @@ async fn output_of(command: &mut Command, report: Report<'_>) -> io::Result<Outp
             let left_bytes = text.strip_prefix(BYTES_LEFT).and_then(|n| n.parse().ok());
             match report.zip(left_bytes) {
                 Some((report, left_bytes)) => report(left_bytes),
-                None => kept.extend(line.into_iter().chain([b'\n'])),
+                None => kept.extend(line.into_iter().chain(*b"\n")),
             }
         }
         Ok(kept)

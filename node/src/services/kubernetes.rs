@@ -330,6 +330,8 @@ pub async fn ensure_secret(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// Makes one request every ten seconds, and returns which of them end the wait. Status 0 is no response.
@@ -366,9 +368,9 @@ mod tests {
     fn a_scale_down_outlasts_the_token() {
         let expired = || Err(ApiError::Refused(StatusCode::UNAUTHORIZED, String::new()));
         let mut answers = Answers::default();
-        assert!(matches!(answers.judge(expired(), true), Scale::Unknown(_)));
+        assert_matches!(answers.judge(expired(), true), Scale::Unknown(_));
         answers.judge(Ok(3), false);
-        assert!(matches!(answers.judge(expired(), true), Scale::Replicas(3)));
+        assert_matches!(answers.judge(expired(), true), Scale::Replicas(3));
     }
 
     #[test]

@@ -117,6 +117,8 @@ fn parent(path: &Path) -> &Path {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -162,16 +164,16 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("file");
         write_file(&path, b"x").expect("written");
-        assert!(matches!(
+        assert_matches!(
             create_dir(&path),
             Err(StorageError::Io {
                 action: "create",
                 ..
             })
-        ));
-        assert!(matches!(
+        );
+        assert_matches!(
             create_dir(&path.join("below")),
             Err(StorageError::Io { .. })
-        ));
+        );
     }
 }

@@ -309,6 +309,8 @@ fn write_failed(source: std::io::Error) -> StorageError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn applied() -> Applied {
@@ -388,12 +390,12 @@ mod tests {
     fn a_stream_that_ends_early_is_noticed() {
         let stream = written();
         for kept in (0..100).chain(stream.len() - 50..stream.len()) {
-            assert!(matches!(
+            assert_matches!(
                 read(&stream[..kept]),
                 Err(StorageError::DamagedStream {
                     what: "unexpected end of stream"
                 })
-            ));
+            );
         }
     }
 
@@ -406,12 +408,12 @@ mod tests {
             writer.record(b"k", b"1").expect("written");
             writer.record(second, b"2").expect("written");
             writer.finish().expect("written");
-            assert!(matches!(
+            assert_matches!(
                 read(&stream),
                 Err(StorageError::DamagedStream {
                     what: "keys are out of order"
                 })
-            ));
+            );
         }
     }
 }

@@ -95,7 +95,7 @@ impl Bearer {
         if name == OPERATOR {
             return Some(Bearer::Operator);
         }
-        let number = name.strip_prefix("node-")?.strip_suffix(".argosy")?;
+        let number = name.strip_circumfix("node-", ".argosy")?;
         let node: u64 = number.parse().ok()?;
         // One spelling for each node.
         (node > 0 && node.to_string() == number).then_some(Bearer::Node(node))

@@ -101,10 +101,7 @@ pub fn relay_origin(node: u64) -> String {
 
 /// The member that the host of a [`relay_origin`] names.
 pub fn relay_target(host: &str) -> Option<u64> {
-    host.strip_prefix("relay-")?
-        .strip_suffix(".argosy")?
-        .parse()
-        .ok()
+    host.strip_circumfix("relay-", ".argosy")?.parse().ok()
 }
 
 /// Why whoever answered is not the one that was meant, if that is what an error of a connection comes from.

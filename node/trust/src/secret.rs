@@ -235,6 +235,8 @@ pub fn write_private(path: &Path, text: &str) -> Result<(), TrustError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn file(text: &str, mode: u32) -> (tempfile::TempDir, std::path::PathBuf) {
@@ -278,10 +280,7 @@ mod tests {
         let inode = || std::os::unix::fs::MetadataExt::ino(&std::fs::metadata(&path).unwrap());
         let before = inode();
         let stranger = new.replace(&path, &new).unwrap_err();
-        assert!(
-            matches!(stranger, TrustError::UnknownSecret(_)),
-            "{stranger}"
-        );
+        assert_matches!(stranger, TrustError::UnknownSecret(_), "{stranger}");
         let known = old.before(&new);
         for wanted in [&known, &known, &new.before(&old), &new, &new] {
             wanted.replace(&path, &known).unwrap();

@@ -157,6 +157,8 @@ fn mac(secret: &[u8; 32], said: &[u8]) -> Hmac<Sha256> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::Bearer;
 
@@ -185,10 +187,7 @@ mod tests {
         let secret = ClusterSecret::generate();
         let token = issued(&secret, 1);
         let other = ClusterSecret::generate();
-        assert!(matches!(
-            JoinToken::verify(&token, &other),
-            Err(TokenError::Foreign)
-        ));
+        assert_matches!(JoinToken::verify(&token, &other), Err(TokenError::Foreign));
         let bytes = URL_SAFE_NO_PAD.decode(&token[PREFIX.len()..]).unwrap();
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();

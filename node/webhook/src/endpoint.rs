@@ -90,8 +90,8 @@ fn parse_headers(lines: &[String]) -> Result<HeaderMap, Invalid> {
         let name = HeaderName::try_from(name.trim()).ok()?;
         let is_ours =
             RESERVED_HEADERS.contains(&name.as_str()) || name.as_str().starts_with("webhook-");
-        Some((name, HeaderValue::try_from(value.trim()).ok()?))
-            .filter(|_| !is_ours && lines.len() <= HEADERS_MAX)
+        let value = HeaderValue::try_from(value.trim()).ok()?;
+        (!is_ours && lines.len() <= HEADERS_MAX).then_some((name, value))
     };
     // The error does not quote the invalid header, because the header may contain a token.
     let message = || {

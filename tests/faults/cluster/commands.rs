@@ -32,7 +32,7 @@ impl Cluster {
         {
             Ok(output) => (
                 output.status.success(),
-                String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+                String::from_utf8_lossy_owned([output.stdout, output.stderr].concat()),
             ),
             Err(error) => (false, error.to_string()),
         }

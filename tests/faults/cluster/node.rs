@@ -157,7 +157,7 @@ impl Node {
         file.seek(SeekFrom::Start(from_bytes))?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
+        Ok(String::from_utf8_lossy_owned(bytes))
     }
 
     /// How it ended by itself, if it did; then it does not count as running.

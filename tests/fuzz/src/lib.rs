@@ -1,5 +1,6 @@
 //! Fuzz targets for the parsers that we wrote. Each panics if an invariant of its parser is broken.
 
+use std::assert_matches;
 use std::sync::LazyLock;
 
 use access::Scope;
@@ -117,10 +118,10 @@ fn archive(data: &[u8]) {
         .flatten()
     {
         let verified = opened.verify(&opened.inventory.files, |_| {});
-        assert!(matches!(
+        assert_matches!(
             verified,
             Ok(()) | Err(archive::ArchiveError::DigestMismatch(_))
-        ));
+        );
     }
 }
 

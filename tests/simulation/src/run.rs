@@ -52,7 +52,7 @@ pub fn on_virtual_time<T: Send>(
             .start_paused(true)
             .build()?;
         runtime.spawn(async {
-            for seconds in START_UNIX_SECONDS + 1.. {
+            for seconds in START_UNIX_SECONDS + 1..u32::MAX {
                 sleep(Duration::from_secs(1)).await;
                 entropy::set_clock(seconds);
                 SECONDS.fetch_add(1, Ordering::Relaxed);

@@ -1,5 +1,7 @@
 //! Histories made by hand, and made-up ones that are good until they are corrupted.
 
+use std::assert_matches;
+
 use super::*;
 
 const STEPS: u64 = 5_000_000;
@@ -146,10 +148,7 @@ fn bad_histories_are_refused() {
     ];
     for history in histories {
         let found = search(&history, STEPS);
-        assert!(
-            matches!(found, Err(Violation::NotLinearizable { .. })),
-            "{history:?}"
-        );
+        assert_matches!(found, Err(Violation::NotLinearizable { .. }), "{history:?}");
     }
 }
 
@@ -404,11 +403,9 @@ fn a_corrupted_history_is_caught() {
         }
         for history in corrupted {
             assert!(check_revisions(&history).is_err(), "seed {seed}");
-            assert!(
-                matches!(
-                    search(&history, STEPS),
-                    Err(Violation::NotLinearizable { .. })
-                ),
+            assert_matches!(
+                search(&history, STEPS),
+                Err(Violation::NotLinearizable { .. }),
                 "seed {seed}"
             );
         }

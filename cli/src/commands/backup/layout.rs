@@ -247,6 +247,8 @@ impl Entry {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use std::assert_matches;
+
     use oci::Algorithm;
 
     use super::*;
@@ -265,10 +267,7 @@ pub(super) mod tests {
         assert_eq!(id, "20251125T143000Z-00000bad");
         assert!(check_id(&id).is_ok());
         for bad in ["", "..", "a/b", "a b", &"x".repeat(65)] {
-            assert!(
-                matches!(check_id(bad), Err(CommandError::Usage(_))),
-                "{bad}"
-            );
+            assert_matches!(check_id(bad), Err(CommandError::Usage(_)), "{bad}");
         }
     }
 

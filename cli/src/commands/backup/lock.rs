@@ -168,6 +168,8 @@ async fn wait(place: &Place, patience: Duration) -> Result<(), CommandError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -218,6 +220,6 @@ mod tests {
         let lock = Lock::take(&place).await.unwrap();
         place.remove(&[PATH.to_owned()]).await.unwrap();
         let held = lock.hold(tokio::time::sleep(2 * RENEWAL)).await;
-        assert!(matches!(held, Err(CommandError::Refused(_))));
+        assert_matches!(held, Err(CommandError::Refused(_)));
     }
 }

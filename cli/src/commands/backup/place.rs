@@ -398,6 +398,8 @@ fn options(url: &str) -> Result<objects::Options, CommandError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -465,7 +467,7 @@ mod tests {
         assert_eq!(prefix_of("s3://bucket").unwrap(), Path::default());
         for url in ["http://KEY:SECRET@a/b", "s3:/KEY:SECRET@a/b"] {
             let refused = prefix_of(url);
-            assert!(matches!(refused, Err(CommandError::Usage(text)) if !text.contains("SECRET")));
+            assert_matches!(refused, Err(CommandError::Usage(text)) if !text.contains("SECRET"));
         }
     }
 }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use metadata::command::Command;
 use metadata::testing::images::Images;
 use proptest::test_runner::{Config, RngSeed};
@@ -79,11 +81,9 @@ fn an_owner_changes_nothing_of_the_administrators() {
         "robot = [{name='shop.ci', issuer='https://a.test', audience='a', claims='sub=b'}]",
     ] {
         let refusal = apply(&state, &ann, text, true);
-        assert!(
-            matches!(
-                refusal,
-                Err(AdminError::Forbidden(_) | AdminError::Denied(_))
-            ),
+        assert_matches!(
+            refusal,
+            Err(AdminError::Forbidden(_) | AdminError::Denied(_)),
             "{text}: {refusal:?}"
         );
     }
@@ -195,10 +195,10 @@ fn owning_more_of_the_same_gives_no_more_room() {
         Vec::from_iter((0..count).map(|n| format!("[[robot]]\nname='shop.r{n}'\n"))).concat()
     };
     apply(&state, &ann, &robots(100), false).unwrap();
-    assert!(matches!(
+    assert_matches!(
         apply(&state, &ann, &robots(101), false),
         Err(AdminError::Precondition(_))
-    ));
+    );
 }
 
 #[test]

@@ -242,7 +242,7 @@ fn unmatched(
     let (repositories, tags) = policy::patterns(rule);
     let kept = resource::get::<Retentions>(view, rule)?.filter(|_| kind == Retentions::NAME);
     let kept = kept.map(|stored| stored.body.keep_tags).unwrap_or_default();
-    let own = Some(("covers", tags)).filter(|_| tags != "*" && tags != UNTAGGED);
+    let own = (tags != "*" && tags != UNTAGGED).then_some(("covers", tags));
     let mut phrases = Vec::from_iter(
         names
             .is_empty()

@@ -84,7 +84,7 @@ impl Listing {
             repository,
             tag: Tag::parse(&member.tag).ok(),
             digest,
-            original: Some(member.original).filter(|_| has_host && rival.is_none()),
+            original: (has_host && rival.is_none()).then_some(member.original),
         });
         Ok(())
     }

@@ -1,5 +1,7 @@
 //! The log refuses a request's proposals until its review has admitted a plan.
 
+use std::assert_matches;
+
 use proto::admin::ApplyRequest;
 
 use super::*;
@@ -25,10 +27,7 @@ async fn a_service_without_its_review_changes_nothing() {
     ] {
         let delete = catalog.delete_tag(OPERATOR, "app", "v1");
         let outcome = review.guard(delete).await;
-        assert!(
-            matches!(outcome, Err(AdminError::Internal(_))),
-            "{outcome:?}"
-        );
+        assert_matches!(outcome, Err(AdminError::Internal(_)));
         assert!(review.require_plan().is_err());
         assert_eq!(fixture.log().committed(), before);
     }

@@ -1,5 +1,6 @@
 //! A sample of every kind of resource goes through backup, restore, `get` and `apply`, and must fare as [`KINDS`] says.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::ops::ControlFlow;
@@ -368,7 +369,7 @@ impl Samples {
             if shown.iter().any(|one| one.is_applicable) {
                 assert_eq!(actions.unwrap(), vec!["keep"; shown.len()], "{text}");
             } else {
-                assert!(matches!(actions, Err(AdminError::Invalid(_))), "{text}");
+                assert_matches!(actions, Err(AdminError::Invalid(_)), "{text}");
             }
             assert!(cluster.apply(&self.plain, &text).await.is_err(), "{text}");
             if kind.readers != Readers::Owners {

@@ -1,5 +1,7 @@
 //! Where the space is. A blob's size is the length of its name.
 
+use std::assert_matches;
+
 use metadata::command::{Command, DeleteManifest};
 use metadata::testing::images::Images;
 use proto::admin::{GcRound, LocalUsage, NodeUsage, StatusReply, UsageReport};
@@ -165,7 +167,7 @@ async fn deleting_untagged_images_empties_that_part_and_takes_what_its_plan_list
         .reviewed(&review)
         .delete_untagged(OPERATOR, "*")
         .await;
-    assert!(matches!(dry, Err(AdminError::Held(Held::DryRun))));
+    assert_matches!(dry, Err(AdminError::Held(Held::DryRun)));
     let mut planned = Vec::from_iter(
         review
             .plan()

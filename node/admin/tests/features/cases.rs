@@ -374,9 +374,10 @@ async fn a_release_passes_no_image_on_a_result_that_a_scan_will_replace() {
         .unwrap_err();
     assert!(refusal.to_string().contains("is pending"), "{refusal}");
     let retag = Step::Release("shop/web:v1".to_owned(), "shop/web:live".to_owned());
-    assert!(
-        matches!(world.take(&retag).await, Outcome::Changed(plan) if plan.warnings.concat().contains("is pending"))
-    );
+    assert!(matches!(
+        world.take(&retag).await,
+        Outcome::Changed(plan) if plan.warnings.concat().contains("is pending")
+    ));
     world.take(&scan("shop/web")).await;
     world
         .governance

@@ -131,7 +131,9 @@ async fn deleting_the_scanners_database_is_warned_of() {
             .take(&Step::DeleteTag("prod/api", tag.to_owned()))
             .await;
         assert!(
-            matches!(deleted, Outcome::Changed(plan) if plan.warnings.len() == warnings),
+            matches!(
+            deleted,
+            Outcome::Changed(plan) if plan.warnings.len() == warnings),
             "{tag}"
         );
     }

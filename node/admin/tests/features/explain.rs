@@ -1,5 +1,7 @@
 //! What `explain` tells whom.
 
+use std::assert_matches;
+
 use admin::catalog::{Query, TagOrder};
 use admin::{AdminError, Principal};
 use proto::admin::{ExplainImageRequest, ImageExplanation};
@@ -79,7 +81,7 @@ async fn a_caller_learns_only_what_their_role_shows_elsewhere() {
     let refusal = ask(&world, "ann", ["prod/api", "v1"], "")
         .await
         .unwrap_err();
-    assert!(matches!(refusal, AdminError::Forbidden(_)), "{refusal}");
+    assert_matches!(refusal, AdminError::Forbidden(_), "{refusal}");
 }
 
 #[tokio::test(start_paused = true)]

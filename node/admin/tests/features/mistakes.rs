@@ -1,5 +1,7 @@
 //! The warnings about new entries that cannot work, or that open more than they seem to.
 
+use std::assert_matches;
+
 use serde_json::{Value, json};
 
 use crate::cases::{apply, grant};
@@ -64,10 +66,7 @@ async fn a_token_for_repositories_without_a_role_is_warned_of() {
         .await
         .unwrap()
         .warnings;
-    assert!(
-        matches!(&warnings[..], [one] if one.contains("no role on shpo/*")),
-        "{warnings:?}"
-    );
+    assert_matches!(&warnings[..], [one] if one.contains("no role on shpo/*"), "{warnings:?}");
 }
 
 #[tokio::test(start_paused = true)]

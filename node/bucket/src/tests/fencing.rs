@@ -1,5 +1,7 @@
 //! Of all nodes that have a cluster's state, only one history writes to its bucket.
 
+use std::assert_matches;
+
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -18,11 +20,8 @@ async fn a_copy_is_fenced_and_cannot_claim_from_a_running_original() {
     // Started at once, it knows the latest heartbeat too.
     let copy = Node::start(&fixture, Arc::new(fixture.copy_of_log())).await;
     assert_eq!(copy.ownership(), Ownership::Fenced);
-    assert!(matches!(copy.0.claim().await, Err(BucketError::Fenced)));
-    assert!(matches!(
-        copy.0.take_over().await,
-        Err(BucketError::Live(_))
-    ));
+    assert_matches!(copy.0.claim().await, Err(BucketError::Fenced));
+    assert_matches!(copy.0.take_over().await, Err(BucketError::Live(_)));
     assert_eq!(original.ownership(), Ownership::Own);
     assert!(original.holds_lease().await);
 }
@@ -113,7 +112,7 @@ async fn a_restore_that_only_holds_the_lease_changes_nothing_else_and_can_give_i
         .await
         .unwrap();
     let second = load(&fixture, Load::Complete).await;
-    assert!(matches!(second, Err(BucketError::Live(_))), "{second:?}");
+    assert_matches!(second, Err(BucketError::Live(_)));
     work.close_and_wait(Duration::from_secs(1)).await.unwrap();
     restoring
         .take_hold()

@@ -1,5 +1,7 @@
 //! The metadata in the bucket survives damage, or a load says that it has not.
 
+use std::assert_matches;
+
 use super::*;
 
 /// A node with two checkpoints, and two segments after the newer one.
@@ -57,10 +59,7 @@ async fn a_load_passes_a_damaged_segment_only_on_request() {
             .await;
         let owner = read(&fixture, "argosy/owner").await;
         let refused = load(&fixture, Load::Complete).await;
-        assert!(
-            matches!(refused, Err(BucketError::Damaged(_))),
-            "{refused:?}"
-        );
+        assert_matches!(refused, Err(BucketError::Damaged(_)));
         assert_eq!(
             read(&fixture, "argosy/owner").await,
             owner,
@@ -137,8 +136,9 @@ async fn no_outage_at_any_call_cuts_a_load_short() {
             fixture.objects.fail(outage, first..first + length);
             match load(&fixture, Load::Partial).await {
                 Ok(loaded) => assert_eq!(loaded, (true, index), "{outage:?} at {call}"),
-                Err(error) => assert!(
-                    matches!(error, BucketError::Store(_)),
+                Err(error) => assert_matches!(
+                    error,
+                    BucketError::Store(_),
                     "{outage:?} at {call}: {error}"
                 ),
             }
@@ -187,10 +187,7 @@ async fn a_load_notices_an_owner_object_that_is_older_than_the_metadata() {
     let index = restarted.stop().await;
     write(&fixture, "argosy/owner", owner).await;
     let refused = load(&fixture, Load::Automatic).await;
-    assert!(
-        matches!(refused, Err(BucketError::RolledBack)),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(BucketError::RolledBack));
     assert!(load(&fixture, Load::Partial).await.unwrap().1 >= index);
 }
 
@@ -216,7 +213,7 @@ async fn a_load_takes_the_prefix_from_a_cluster_that_saved_nothing() {
     let discarded = format!("discarded\n{}", text.lines().last().unwrap());
     write(&fixture, "argosy/owner", discarded.into()).await;
     let next = bucket(&fixture, fixture.log(), Upkeep::default());
-    assert!(matches!(next.claim().await, Err(BucketError::Foreign(_))));
+    assert_matches!(next.claim().await, Err(BucketError::Foreign(_)));
     Box::pin(next.load(Load::Complete, &mut Loaded(0)))
         .await
         .unwrap();

@@ -1,5 +1,7 @@
 //! A node whose store is a copy of the cluster's writes no blob there.
 
+use std::assert_matches;
+
 use metadata::profile::{FEATURE_LEVEL, NodeProfile};
 
 use super::*;
@@ -53,10 +55,7 @@ async fn a_replica_is_refused_whether_it_follows_or_not_and_also_after_an_electi
         let _leader = Node::start(&fixture, fixture.log()).await;
         replicate(&fixture, &replica).await;
         let node = follower(&fixture, &replica);
-        assert!(matches!(
-            node.0.require_writable().await,
-            Err(BucketError::Stale)
-        ));
+        assert_matches!(node.0.require_writable().await, Err(BucketError::Stale));
         for _ in 0..SETTLE_SECONDS {
             if follows {
                 replicate(&fixture, &replica).await;
@@ -82,7 +81,7 @@ async fn a_bucket_that_goes_back_in_time_for_all_stops_nobody() {
     replicate(&fixture, &earlier).await;
     fixture.pass(SETTLE_SECONDS).await;
     replicate(&earlier, &fixture).await;
-    assert!(matches!(node.0.claim().await, Err(BucketError::Stale)));
+    assert_matches!(node.0.claim().await, Err(BucketError::Stale));
     fixture.pass(SETTLE_SECONDS).await;
     node.0.require_writable().await.unwrap();
 }

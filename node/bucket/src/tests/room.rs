@@ -1,5 +1,7 @@
 //! A full bucket can be freed, and a sweep says what it leaves.
 
+use std::assert_matches;
+
 use fixture::{Fault, Operation};
 
 use super::*;
@@ -28,10 +30,7 @@ async fn a_full_bucket_refuses_blobs_keeps_its_lease_and_is_freed() {
     let (node, _) = with_garbage(&fixture, 9 << 20).await;
     fixture.objects.leave_room(0).await;
     fixture.pass(2 * SETTLE_SECONDS).await;
-    assert!(matches!(
-        node.0.require_writable().await,
-        Err(BucketError::Full)
-    ));
+    assert_matches!(node.0.require_writable().await, Err(BucketError::Full));
     assert_eq!(failing(&node), [BucketError::Full.to_string()]);
 
     let sweep = node.0.sweep_now().await.unwrap();

@@ -1,5 +1,6 @@
 //! Three nodes that agree.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -144,7 +145,7 @@ async fn an_entry_too_large_for_a_message_is_refused_before_it_is_proposed() {
     let cluster = TestCluster::formed(1).await;
     let command = put_manifest("huge", Bytes::from(vec![0; crate::MAX_ENTRY_BYTES]));
     let outcome = cluster.node(1).propose(command, "", soon()).await.unwrap();
-    assert!(matches!(outcome.response, Response::Rejected(_)));
+    assert_matches!(outcome.response, Response::Rejected(_));
     assert!(!has_tag(cluster.node(1), "huge"));
 }
 
@@ -172,10 +173,7 @@ async fn a_single_node_forms_its_own_cluster_and_reads_without_waiting() {
     let cluster = TestCluster::formed(1).await;
     let node = cluster.node(1);
     let outcome = node.propose(open_ticket(1), "", soon()).await.unwrap();
-    assert!(matches!(
-        outcome.response,
-        Response::TicketsOpened { count: 1, .. }
-    ));
+    assert_matches!(outcome.response, Response::TicketsOpened { count: 1, .. });
     // Not each one: an entry may be under way, or the task may have used up its turn.
     let mut immediate = 0;
     for _ in 0..100 {
@@ -204,7 +202,7 @@ async fn a_dry_run_cannot_propose_until_it_ends() {
     let node = cluster.node(1);
     let dry_run = runtime::DryRun::default();
     let refused = dry_run.run(put(node, "refused")).await;
-    assert!(matches!(refused, Err(LogError::DryRun)), "{refused:?}");
+    assert_matches!(refused, Err(LogError::DryRun));
     dry_run.end();
     dry_run.run(put(node, "admitted")).await.unwrap();
     assert!(has_tag(node, "admitted") && !has_tag(node, "refused"));

@@ -1,5 +1,6 @@
 //! Members that do something else with blobs than to hold them.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use metadata::ids::NodeId;
@@ -58,7 +59,7 @@ async fn an_edge_never_votes_and_a_voter_is_no_edge() {
     cluster.settled().await;
     let refused = cluster.node(1).promote(NodeId(3), soon()).await;
     let error = refused.unwrap_err();
-    assert!(matches!(error, MembershipError::Edge { .. }), "{error}");
+    assert_matches!(error, MembershipError::Edge { .. }, "{error}");
     let before = cluster.node(3).applied();
     put(cluster.node(3), "through-the-edge").await.unwrap();
     let tags = cluster.node(3).tags_set_since(before).unwrap();
@@ -98,10 +99,7 @@ async fn an_edge_that_did_not_introduce_itself_gets_no_vote() {
     let leader = cluster.node(1);
     leader.add_learner(&member, soon()).await.unwrap();
     let unknown = leader.is_edge(NodeId(3), runtime::now()).await;
-    assert!(
-        matches!(unknown, Err(MembershipError::NotIntroduced { .. })),
-        "{unknown:?}"
-    );
+    assert_matches!(unknown, Err(MembershipError::NotIntroduced { .. }));
     cluster.node(3).join().await.unwrap();
     let votes = leader.add_voter(&member, soon()).await.unwrap();
     assert!(!votes && !leader.is_voter(NodeId(3)));

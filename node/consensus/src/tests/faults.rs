@@ -1,5 +1,6 @@
 //! Leaders that leave, links that are cut, answers that are lost.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -76,7 +77,7 @@ async fn a_request_replayed_after_a_leader_change_is_applied_once() {
     });
     let first = cluster.node(asking).propose_entry(entry.clone(), soon());
     let first = first.await.unwrap();
-    assert!(matches!(first.response, Response::TicketsOpened { .. }));
+    assert_matches!(first.response, Response::TicketsOpened { .. });
     cluster.stop(old).await;
     assert_ne!(cluster.leader().await, old);
     put(cluster.node(asking), "in-between").await.unwrap();
@@ -172,7 +173,7 @@ async fn an_overtaken_request_gets_a_new_id_because_it_was_never_applied() {
     // Through the front door the same happens with the node's own numbers, and is repaired there.
     node.overtake_next_request(entry).await;
     let outcome: Outcome = node.propose(open_ticket(1), "", soon()).await.unwrap();
-    assert!(matches!(outcome.response, Response::TicketsOpened { .. }));
+    assert_matches!(outcome.response, Response::TicketsOpened { .. });
 }
 
 /// What waits until `deadline`, and not for much longer. When this machine halts both times are over together, and then an
@@ -193,8 +194,9 @@ async fn an_isolated_leader_answers_no_barrier_and_the_others_go_on() {
     let deadline = runtime::now() + Duration::from_secs(2);
     let refused = at_deadline(deadline, cluster.node(old).barrier(deadline)).await;
     let refused = refused.unwrap_err();
-    assert!(
-        matches!(refused, LogError::QuorumLost | LogError::NoLeader),
+    assert_matches!(
+        refused,
+        LogError::QuorumLost | LogError::NoLeader,
         "{refused}"
     );
     eventually("not ready", || !cluster.node(old).is_ready()).await;
@@ -353,16 +355,10 @@ async fn a_proposal_that_raft_took_before_it_stopped_has_an_unknown_outcome() {
     .await;
     leader.cluster.raft.shutdown().await.unwrap();
     let outcome = proposed.await.unwrap();
-    assert!(
-        matches!(outcome, Err(LogError::OutcomeUnknown)),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, Err(LogError::OutcomeUnknown));
     // Nothing was proposed of what comes later.
     let refused = put(&leader, "late").await;
-    assert!(
-        matches!(refused, Err(LogError::ShuttingDown)),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(LogError::ShuttingDown));
 }
 
 fn open_tickets(node: &RaftNode) -> usize {
@@ -387,14 +383,14 @@ async fn an_entry_that_cannot_be_applied_stops_the_node() {
     let failed = tokio::time::timeout(super::PATIENCE, node.failed())
         .await
         .unwrap();
-    assert!(matches!(failed, LogError::Fatal(_)), "{failed}");
+    assert_matches!(failed, LogError::Fatal(_), "{failed}");
     assert!(!node.is_ready());
     // The cluster may have applied entries of its own meanwhile, but neither this one nor any after it.
     let applied = node.state.applied().unwrap().index;
     let last = node.status().last_log_index.unwrap();
     assert!(applied < last, "{applied} of {last}");
     let refused = node.propose(open_ticket(1), "", soon()).await.unwrap_err();
-    assert!(matches!(refused, LogError::Fatal(_)), "{refused}");
+    assert_matches!(refused, LogError::Fatal(_), "{refused}");
 }
 
 /// A power cut can take the applied state and the committed index, which are not synced. The log has every entry, but nobody knows yet up to where

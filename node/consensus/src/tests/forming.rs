@@ -1,5 +1,6 @@
 //! Who may take part, and who forms the cluster.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,10 +39,7 @@ async fn a_wiped_disk_does_not_vote_and_says_why() {
     cluster.lose_disk(wiped);
     cluster.adjust = |options| options.disk_id = format!("{}-new", options.disk_id);
     let refused = cluster.start(wiped).await.unwrap_err();
-    assert!(
-        matches!(refused, StartError::DiskReplaced { node } if node.0 == wiped),
-        "{refused}"
-    );
+    assert_matches!(refused, StartError::DiskReplaced { node } if node.0 == wiped, "{refused}");
     assert!(!cluster.node(wiped).has_joined());
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(
@@ -138,7 +136,7 @@ async fn a_disk_that_was_put_back_as_a_whole_is_refused() {
         cluster.stop(node).await;
     }
     let again = cluster.start(other).await.unwrap_err();
-    assert!(matches!(again, StartError::DiskWentBack { .. }), "{again}");
+    assert_matches!(again, StartError::DiskWentBack { .. }, "{again}");
 }
 
 /// Node 1 and the lost disk had what was acknowledged last. Node 3 has to tell the empty one before it has a leader to register
@@ -239,10 +237,7 @@ async fn the_first_node_of_a_grown_cluster_does_not_form_another_one_after_losin
         options.election_timeout_max = super::PATIENCE;
     };
     let refused = cluster.start(1).await.unwrap_err();
-    assert!(
-        matches!(refused, StartError::DiskReplaced { .. }),
-        "{refused}"
-    );
+    assert_matches!(refused, StartError::DiskReplaced { .. }, "{refused}");
     assert!(cluster.node(1).log.is_empty().unwrap());
     put(cluster.node(3), "still").await.unwrap();
 }
@@ -261,7 +256,7 @@ async fn a_second_cluster_acknowledges_nothing_once_the_first_one_calls() {
     eventually("the first cluster is heard", || !wiped.is_ready()).await;
     assert!(wiped.is_claimed_elsewhere());
     let refused = put(&wiped, "acknowledged-twice").await.unwrap_err();
-    assert!(matches!(refused, LogError::NoLeader), "{refused}");
+    assert_matches!(refused, LogError::NoLeader, "{refused}");
     assert!(wiped.barrier(soon()).await.is_err());
     assert!(!has_tag(&wiped, "acknowledged-twice"));
     put(cluster.node(2), "goes-on").await.unwrap();
@@ -318,10 +313,7 @@ async fn nodes_that_know_nothing_do_not_form_a_second_cluster_while_those_that_k
         cluster.node(2).join(),
         cluster.node(3).join()
     );
-    assert!(
-        matches!(refused, Err(StartError::DiskReplaced { node: NodeId(1) })),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(StartError::DiskReplaced { node: NodeId(1) }));
     second.unwrap();
     third.unwrap();
     // Nodes 2 and 3 are two of the three voters.
@@ -348,10 +340,7 @@ async fn a_member_with_another_list_is_refused_and_says_why() {
     // Neither may form a cluster that the other does not mean.
     for node in [1, 3] {
         let refused = cluster.node(node).join().await.unwrap_err();
-        assert!(
-            matches!(refused, StartError::MembersDiffer { .. }),
-            "{refused}"
-        );
+        assert_matches!(refused, StartError::MembersDiffer { .. }, "{refused}");
         let text = refused.to_string();
         assert!(text.contains("4=127.0.0.1:1"), "{text}");
         assert!(cluster.node(node).log.is_empty().unwrap());
@@ -361,10 +350,7 @@ async fn a_member_with_another_list_is_refused_and_says_why() {
     }
     cluster.start_without_third().await;
     let refused = cluster.start(3).await.unwrap_err();
-    assert!(
-        matches!(refused, StartError::MembersDiffer { .. }),
-        "{refused}"
-    );
+    assert_matches!(refused, StartError::MembersDiffer { .. }, "{refused}");
     cluster.stop(3).await;
     cluster.adjust = |_| {};
     cluster.start(3).await.unwrap();
@@ -392,15 +378,12 @@ async fn an_operator_forms_the_cluster_where_the_configuration_does_not() {
         .cloned()
         .collect();
     let refused = cluster.node(2).initialize(&others).await.unwrap_err();
-    assert!(matches!(refused, MembershipError::Invalid(_)), "{refused}");
+    assert_matches!(refused, MembershipError::Invalid(_), "{refused}");
     cluster.node(2).initialize(&members).await.unwrap();
     cluster.settled().await;
     put(cluster.node(1), "formed").await.unwrap();
     let again = cluster.node(2).initialize(&members).await.unwrap_err();
-    assert!(
-        matches!(again, MembershipError::AlreadyInitialized),
-        "{again}"
-    );
+    assert_matches!(again, MembershipError::AlreadyInitialized, "{again}");
 }
 
 #[tokio::test]

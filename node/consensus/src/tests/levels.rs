@@ -1,5 +1,7 @@
 //! Programs of several versions in one cluster.
 
+use std::assert_matches;
+
 use metadata::feature_level::{FLOOR, Hold};
 use metadata::ids::NodeId;
 use metadata::log::{LogError, MetadataLog as _};
@@ -39,7 +41,7 @@ async fn what_is_new_waits_until_every_node_is_upgraded() {
     for node in cluster.running() {
         let waiting = node.wait_in_force(FEATURE_LEVEL, runtime::now() + PATIENCE);
         let refused = futures::FutureExt::now_or_never(waiting).expect("it is refused at once");
-        assert!(matches!(refused, Err(LogError::NotInForce { .. })));
+        assert_matches!(refused, Err(LogError::NotInForce { .. }));
         put(node, &format!("v{}", node.node_id())).await.unwrap();
         assert_eq!(node.level_in_force().unwrap(), FLOOR);
     }
@@ -113,8 +115,9 @@ async fn an_old_program_does_not_join_a_newer_cluster() {
     cluster.stop(2).await;
     cluster.adjust = old::<2>;
     let refused = cluster.start(2).await.unwrap_err();
-    assert!(
-        matches!(refused, StartError::TooOld { known: FLOOR, .. }),
+    assert_matches!(
+        refused,
+        StartError::TooOld { known: FLOOR, .. },
         "{refused}"
     );
 }
@@ -162,7 +165,7 @@ async fn a_hold_below_the_floor_moves_up_to_it() {
         .await
         .unwrap();
     let refused = cluster.node(1).wait_in_force(FLOOR, soon()).await;
-    assert!(matches!(refused, Err(LogError::NotInForce { .. })));
+    assert_matches!(refused, Err(LogError::NotInForce { .. }));
 
     cluster.stop(1).await;
     cluster.adjust = |_| {};
@@ -176,5 +179,5 @@ async fn a_hold_below_the_floor_moves_up_to_it() {
     let hold = metadata::log::read(&**node, |view| resource::get::<Hold>(view, SINGLETON));
     assert_eq!(hold.unwrap().unwrap().body.level, FLOOR);
     let refused = node.wait_in_force(FLOOR + 1, soon()).await;
-    assert!(matches!(refused, Err(LogError::NotInForce { .. })));
+    assert_matches!(refused, Err(LogError::NotInForce { .. }));
 }

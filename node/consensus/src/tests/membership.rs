@@ -1,5 +1,6 @@
 //! Changes of who belongs, finished and not.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +21,9 @@ async fn membership_changes_only_on_the_leader() {
         grpc_address: "127.0.0.1:1".into(),
     };
     let refused = follower.add_voter(&member, soon()).await.unwrap_err();
-    assert!(
-        matches!(refused, MembershipError::NotLeader { leader: Some(_) }),
+    assert_matches!(
+        refused,
+        MembershipError::NotLeader { leader: Some(_) },
         "{refused}"
     );
 
@@ -29,10 +31,7 @@ async fn membership_changes_only_on_the_leader() {
     let leader = cluster.node(cluster.leader().await);
     let deadline = runtime::now() + Duration::from_secs(2);
     let refused = leader.add_voter(&member, deadline).await.unwrap_err();
-    assert!(
-        matches!(refused, MembershipError::Silent { .. }),
-        "{refused}"
-    );
+    assert_matches!(refused, MembershipError::Silent { .. }, "{refused}");
     let other = Member {
         grpc_address: follower.options.grpc_address.clone(),
         ..member
@@ -59,12 +58,9 @@ async fn leadership_goes_where_it_is_sent_and_nowhere_else() {
         async move { node.transfer_leadership(Some(NodeId(to)), soon()).await }
     };
     let error = refused(2, 3).await.unwrap_err();
-    assert!(
-        matches!(error, MembershipError::NotLeader { .. }),
-        "{error}"
-    );
+    assert_matches!(error, MembershipError::NotLeader { .. }, "{error}");
     let error = refused(1, 9).await.unwrap_err();
-    assert!(matches!(error, MembershipError::Invalid(_)), "{error}");
+    assert_matches!(error, MembershipError::Invalid(_), "{error}");
     cluster.stop(3).await;
     // Before the leader misses it, the transfer begins, and ends in an election.
     eventually("the leader misses node 3", || {
@@ -109,10 +105,7 @@ async fn a_vote_is_taken_and_given_back() {
         assert!(leader.is_member(node) && !leader.is_voter(node));
     }
     let few = leader.demote(other, false, soon()).await.unwrap_err();
-    assert!(
-        matches!(few, MembershipError::TooFewVoters { left: 2 }),
-        "{few}"
-    );
+    assert_matches!(few, MembershipError::TooFewVoters { left: 2 }, "{few}");
     put(cluster.node(node.0), "without-a-vote").await.unwrap();
     for _ in 0..2 {
         leader.promote(node, soon()).await.unwrap();
@@ -123,11 +116,11 @@ async fn a_vote_is_taken_and_given_back() {
         leader.demote(NodeId(9), true, soon()).await,
     ] {
         let error = outcome.unwrap_err();
-        assert!(matches!(error, MembershipError::Unknown { .. }), "{error}");
+        assert_matches!(error, MembershipError::Unknown { .. }, "{error}");
     }
     let leads = leader.demote(NodeId(first), false, soon()).await;
     let error = leads.unwrap_err();
-    assert!(matches!(error, MembershipError::Leads { .. }), "{error}");
+    assert_matches!(error, MembershipError::Leads { .. }, "{error}");
     put(leader, "goes-on").await.unwrap();
 }
 

@@ -1,5 +1,7 @@
 //! Members whose address changes.
 
+use std::assert_matches;
+
 use metadata::ids::NodeId;
 
 use super::forming::{alone, grown};
@@ -89,7 +91,7 @@ async fn an_operator_says_where_a_member_is_and_is_refused_when_it_is_not_there(
     let before = address_of(leader, 3);
     let wrong = leader.add_voter(&member(&cluster, 3, 2), soon()).await;
     let error = wrong.unwrap_err();
-    assert!(matches!(error, MembershipError::Invalid(_)), "{error}");
+    assert_matches!(error, MembershipError::Invalid(_), "{error}");
     assert_eq!(address_of(leader, 3), before);
     let right = member(&cluster, 3, 3);
     leader.add_voter(&right, soon()).await.unwrap();

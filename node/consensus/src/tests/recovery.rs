@@ -1,5 +1,6 @@
 //! One node of three goes on alone.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use metadata::ids::NodeId;
@@ -31,7 +32,7 @@ async fn what_is_left_of_a_cluster_goes_on_alone() {
             assert!(reason.contains("the other voters are 1,3"), "{reason}");
         }
         let stranger = take_over(log.clone(), state.clone(), (NodeId(9), "x:1"), &lost(&[1])).await;
-        assert!(matches!(stranger, Err(StartError::Options(_))));
+        assert_matches!(stranger, Err(StartError::Options(_)));
         // The second time there is nothing to do.
         for _ in 0..2 {
             take_over(log.clone(), state.clone(), address, &lost(&[1, 3]))

@@ -1,5 +1,7 @@
 //! Nodes that leave for good.
 
+use std::assert_matches;
+
 use metadata::command::{Command, CommitBlob, RemoveNode, SetNodeState, SetPlacementRules};
 use metadata::ids::{LogIndex, NodeId, TicketId};
 use metadata::log::MetadataLog as _;
@@ -41,10 +43,7 @@ async fn a_drained_node_goes_and_its_number_is_spent() {
         .remove(leaving, options, soon())
         .await
         .unwrap_err();
-    assert!(
-        matches!(error, MembershipError::NotLeader { .. }),
-        "{error}"
-    );
+    assert_matches!(error, MembershipError::NotLeader { .. }, "{error}");
     let lost = leader.remove(leaving, options, soon()).await.unwrap();
     assert_eq!(lost, []);
     assert!(!members(leader).contains(&leaving.0));
@@ -56,18 +55,12 @@ async fn a_drained_node_goes_and_its_number_is_spent() {
         grpc_address: cluster.seat(leaving.0).options().grpc_address,
     };
     let refused = leader.add_voter(&again, soon()).await.unwrap_err();
-    assert!(
-        matches!(refused, MembershipError::Removed { node } if node == leaving),
-        "{refused}"
-    );
+    assert_matches!(refused, MembershipError::Removed { node } if node == leaving, "{refused}");
     let gone = leader.drain(leaving, Some(true), soon()).await.unwrap_err();
-    assert!(matches!(gone, MembershipError::Removed { .. }), "{gone}");
+    assert_matches!(gone, MembershipError::Removed { .. }, "{gone}");
     let unknown = leader.drain(NodeId(9), Some(true), soon()).await;
     let unknown = unknown.unwrap_err();
-    assert!(
-        matches!(unknown, MembershipError::Unknown { .. }),
-        "{unknown}"
-    );
+    assert_matches!(unknown, MembershipError::Unknown { .. }, "{unknown}");
 }
 
 /// With the number the cluster forgot the disk, so nobody misses what was on it. The new one must not vote in its place.
@@ -87,10 +80,7 @@ async fn an_empty_disk_under_a_removed_number_does_not_take_part() {
         eventually("everybody knows of the removal", is_known).await;
     }
     let refused = cluster.start(node.0).await.unwrap_err();
-    assert!(
-        matches!(refused, StartError::Removed { node: refused } if refused == node),
-        "{refused}"
-    );
+    assert_matches!(refused, StartError::Removed { node: refused } if refused == node, "{refused}");
     let empty = cluster.node(node.0);
     assert!(!empty.has_joined() && empty.log.is_empty().unwrap());
 }
@@ -112,33 +102,28 @@ async fn a_removal_that_costs_the_quorum_is_refused_and_changes_nothing() {
         async move { leader.remove(node, options, soon()).await.unwrap_err() }
     };
     let error = remove(leaving, true).await;
-    assert!(
-        matches!(error, MembershipError::NotDraining { .. }),
-        "{error}"
-    );
+    assert_matches!(error, MembershipError::NotDraining { .. }, "{error}");
     let error = remove(NodeId(9), true).await;
-    assert!(matches!(error, MembershipError::Unknown { .. }), "{error}");
+    assert_matches!(error, MembershipError::Unknown { .. }, "{error}");
     let drain = |draining| leader.drain(NodeId(first), Some(draining), soon());
     drain(true).await.unwrap();
     let error = remove(NodeId(first), true).await;
-    assert!(matches!(error, MembershipError::Leads { .. }), "{error}");
+    assert_matches!(error, MembershipError::Leads { .. }, "{error}");
     drain(false).await.unwrap();
     {
         let _another_operator = leader.changing_membership.lock().await;
         let error = remove(leaving, true).await;
-        assert!(matches!(error, MembershipError::Busy), "{error}");
+        assert_matches!(error, MembershipError::Busy, "{error}");
     }
     leader.drain(leaving, Some(true), soon()).await.unwrap();
     let error = remove(leaving, false).await;
-    assert!(
-        matches!(error, MembershipError::TooFewVoters { left: 2 }),
-        "{error}"
-    );
+    assert_matches!(error, MembershipError::TooFewVoters { left: 2 }, "{error}");
     // Pushes need two copies, so a second node may not drain.
     let third = NodeId(6 - first - leaving.0);
     let error = leader.drain(third, Some(true), soon()).await.unwrap_err();
-    assert!(
-        matches!(error, MembershipError::TooFewNodes { up: 1, needed: 2 }),
+    assert_matches!(
+        error,
+        MembershipError::TooFewNodes { up: 1, needed: 2 },
         "{error}"
     );
     cluster.stop(third.0).await;
@@ -159,8 +144,9 @@ async fn a_removal_that_costs_the_quorum_is_refused_and_changes_nothing() {
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
     let error = remove(leaving, true).await;
-    assert!(
-        matches!(error, MembershipError::NoMajority { needed: 2, .. }),
+    assert_matches!(
+        error,
+        MembershipError::NoMajority { needed: 2, .. },
         "{error}"
     );
     assert_eq!(members(&leader).len(), 3);
@@ -249,10 +235,7 @@ async fn a_node_that_is_down_goes_where_a_rule_wants_every_copy() {
         stragglers: 0,
     };
     let pushed = propose(Command::CommitBlob(push)).await.unwrap().response;
-    assert!(
-        matches!(pushed, Response::BlobCommitted { .. }),
-        "{pushed:?}"
-    );
+    assert_matches!(pushed, Response::BlobCommitted { .. });
     let node = other(3, first);
     cluster.stop(node.0).await;
     let down = Command::SetNodeState(SetNodeState::down(node, true));
@@ -304,12 +287,9 @@ async fn only_an_operator_shrinks_a_region_below_the_write_copies() {
     let down = Command::SetNodeState(SetNodeState::down(node, true));
     propose(down).await.unwrap();
     let refused = leader.drain_as("autopilot", node, Some(true), soon()).await;
-    assert!(
-        matches!(
-            refused,
-            Err(MembershipError::TooFewNodes { up: 2, needed: 3 })
-        ),
-        "{refused:?}"
+    assert_matches!(
+        refused,
+        Err(MembershipError::TooFewNodes { up: 2, needed: 3 })
     );
     let options = RemoveOptions::default();
     assert_eq!(leader.remove(node, options, soon()).await.unwrap(), []);

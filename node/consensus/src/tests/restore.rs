@@ -1,5 +1,6 @@
 //! A backup of one cluster becomes another one.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -104,7 +105,7 @@ async fn a_backup_becomes_a_cluster_with_another_name() {
     let again = node.prepare_restore("backup-1").unwrap();
     assert_eq!(again.as_deref(), Some(name.as_str()));
     let other = node.prepare_restore("backup-2");
-    assert!(matches!(other, Err(RestoreError::NotEmpty { .. })));
+    assert_matches!(other, Err(RestoreError::NotEmpty { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -160,15 +161,12 @@ async fn a_damaged_state_and_a_node_that_has_one_are_refused() {
     put(old.node(1), "kept").await.unwrap();
     let state = backed_up(old.node(1)).await;
     let refused = old.node(1).prepare_restore("backup-1");
-    assert!(matches!(refused, Err(RestoreError::NotEmpty { .. })));
+    assert_matches!(refused, Err(RestoreError::NotEmpty { .. }));
 
     let mut new = TestCluster::seats(1).await;
     new.open(1).await.unwrap();
     let refused = new.node(1).prepare_restore("backup-1");
-    assert!(
-        matches!(refused, Err(RestoreError::NotWaiting)),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(RestoreError::NotWaiting));
     new.stop(1).await;
 
     new.adjust = waiting;
@@ -188,10 +186,7 @@ async fn a_damaged_state_and_a_node_that_has_one_are_refused() {
         &Vec::new(),
     ] {
         let refused = restore(&node, bad).await;
-        assert!(
-            matches!(refused, Err(RestoreError::Storage(_))),
-            "{refused:?}"
-        );
+        assert_matches!(refused, Err(RestoreError::Storage(_)));
         assert_eq!(node.prepare_restore("backup-1").unwrap(), None);
     }
     let left = std::fs::read_dir(new.seat(1).directory.path().join("received"));

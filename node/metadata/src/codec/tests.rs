@@ -1,5 +1,6 @@
 mod samples;
 
+use std::assert_matches;
 use std::fmt::Write as _;
 
 use proptest::collection::vec;
@@ -93,7 +94,7 @@ fn an_unknown_command_or_answer_is_an_error() {
     let missing = decode_outcome(unknown).unwrap_err();
     assert_eq!(missing, CodecError::Missing { field: "response" });
     let garbage = decode_entry(Bytes::from_static(&[0xff; 4])).unwrap_err();
-    assert!(matches!(garbage, CodecError::Message(_)));
+    assert_matches!(garbage, CodecError::Message(_));
 }
 
 #[test]

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -223,25 +225,25 @@ fn starting_an_upload_reads_mount_digest_and_algorithm() {
 
     let post = |query: &str| Route::parse("POST", "/v2/a/blobs/uploads/", Some(query));
     let anonymous = post(&format!("mount={}&from=", digest_text()));
-    assert!(matches!(
+    assert_matches!(
         anonymous,
         Ok(Route::StartUpload {
             mount: Some(Mount { from: None, .. }),
             ..
         })
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         post("digest-algorithm=nonsense"),
         Err(RouteError::DigestInvalid(ParseError::Algorithm { .. }))
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         post("mount=sha256:short&from=b"),
         Err(RouteError::DigestInvalid(_))
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         post(&format!("mount={}&from=../b", digest_text())),
         Ok(Route::StartUpload { mount: None, .. })
-    ));
+    );
 }
 
 #[test]
@@ -257,27 +259,28 @@ fn finishing_an_upload_needs_one_good_digest() {
         "digest=abc",
     ];
     for query in bad {
-        assert!(
-            matches!(put(Some(query)), Err(RouteError::DigestInvalid(_))),
+        assert_matches!(
+            put(Some(query)),
+            Err(RouteError::DigestInvalid(_)),
             "{query}"
         );
     }
-    assert!(matches!(put(None), Err(RouteError::DigestInvalid(_))));
+    assert_matches!(put(None), Err(RouteError::DigestInvalid(_)));
     let twice = format!("digest={0}&digest={0}", digest_text());
-    assert!(matches!(
+    assert_matches!(
         put(Some(&twice)),
         Err(RouteError::QueryInvalid {
             parameter: "digest",
             ..
         })
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         put(Some("digest=%zz")),
         Err(RouteError::QueryInvalid {
             parameter: "digest",
             ..
         })
-    ));
+    );
 }
 
 #[test]
@@ -302,10 +305,7 @@ fn a_manifest_push_takes_up_to_ten_more_tags() {
         ["a", "b"]
     );
     for query in ["tag=", "tag=.x", "tag=a%2Fb", "tag=a%00"] {
-        assert!(
-            matches!(put(query), Err(RouteError::TagInvalid(_))),
-            "{query}"
-        );
+        assert_matches!(put(query), Err(RouteError::TagInvalid(_)), "{query}");
     }
 }
 
@@ -326,24 +326,21 @@ fn referrers_are_filtered_by_any_text() {
     );
     assert_eq!(filter("artifactType=nothing").as_deref(), Some("nothing"));
     assert_eq!(filter("artifactType=&other=1"), None);
-    assert!(matches!(
+    assert_matches!(
         get("/v2/a/referrers/latest"),
         Err(RouteError::DigestInvalid(_))
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         get("/v2/a/referrers/sha256:short"),
         Err(RouteError::DigestInvalid(_))
-    ));
+    );
 }
 
 #[test]
 fn page_sizes_must_be_numbers() {
     for n in ["-1", "foo", "1.5", "+1", "%2B1", "0x10", "1e3", "%20"] {
         let found = Route::parse("GET", "/v2/a/tags/list", Some(&format!("n={n}")));
-        assert!(
-            matches!(found, Err(RouteError::PageInvalid(_))),
-            "{n}: {found:?}"
-        );
+        assert_matches!(found, Err(RouteError::PageInvalid(_)), "{n}: {found:?}");
     }
 }
 
@@ -366,7 +363,7 @@ proptest! {
     #[test]
     fn a_next_link_leads_to_the_page_it_was_written_for(n in 1..100_000_usize, last in "[ -~é]{1,40}") {
         let link = link_next("/v2/a/tags/list", &[("n", &n.to_string()), ("last", &last)]);
-        let target = link.strip_prefix('<').and_then(|rest| rest.strip_suffix(">; rel=\"next\"")).unwrap();
+        let target = link.strip_circumfix('<', ">; rel=\"next\"").unwrap();
         let (path, query) = target.split_once('?').unwrap();
         let page = Page { limit: Some(n), last: Some(last) };
         prop_assert_eq!(Route::parse("GET", path, Some(query)), Ok(Route::ListTags { repository: name("a"), page }));

@@ -218,6 +218,8 @@ fn next_pass(last: Option<ScrubProgress>, is_wanted: bool, interval_ms: u128, no
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -245,10 +247,7 @@ mod tests {
         let Pass::Counted(set_back) = next_pass(Some(idle), false, 100, 1) else {
             panic!("a clock that was set back delays it by an interval at most");
         };
-        assert!(matches!(
-            next_pass(Some(set_back), false, 100, 101),
-            Pass::Due(_)
-        ));
+        assert_matches!(next_pass(Some(set_back), false, 100, 101), Pass::Due(_));
         let Pass::Due(first) = next_pass(Some(idle), false, 100, 1_100) else {
             panic!("it is due");
         };

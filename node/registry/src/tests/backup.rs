@@ -1,5 +1,6 @@
 //! Blobs stay while a backup is made, and come back one by one.
 
+use std::assert_matches;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -128,7 +129,7 @@ async fn a_blob_comes_back_once_and_only_with_its_own_bytes() {
     assert!(refused.is_digest_mismatch(), "{refused}");
     for cut in [layer.slice(1..), pattern(4000, 1)] {
         let refused = restore(&layer, &cut).await.unwrap_err();
-        assert!(matches!(refused, GcError::Interrupted(_)), "{refused}");
+        assert_matches!(refused, GcError::Interrupted(_), "{refused}");
     }
     cluster.nothing_is_staged().await;
     assert_eq!(cluster.holders(&sha256(&layer)), [0; 0]);
@@ -189,7 +190,7 @@ async fn a_blob_is_unfilled_until_it_is_restored_or_the_store_is_known_to_lack_i
         (absent, 1, 3)
     );
     let mistyped = registry.plan_fill(None, &only("otter")).await;
-    assert!(matches!(mistyped, Err(FillError::NoRepository(_))));
+    assert_matches!(mistyped, Err(FillError::NoRepository(_)));
 
     registry.note_absent(&[absent]).await.unwrap();
     let left = registry.note_absent(&[]).await.unwrap().unwrap();

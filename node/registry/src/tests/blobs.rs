@@ -1,5 +1,6 @@
 //! Blobs: look up, read, delete, mount; and how fresh these answers are.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -45,7 +46,7 @@ async fn a_blob_is_visible_only_where_it_was_pushed() {
             .await
             .map(drop),
     ] {
-        assert!(matches!(result, Err(RegistryError::BlobUnknown(unknown)) if unknown == digest));
+        assert_matches!(result, Err(RegistryError::BlobUnknown(unknown)) if unknown == digest);
     }
 }
 
@@ -116,13 +117,10 @@ async fn acknowledged_content_that_nobody_can_deliver_is_not_unknown() {
     }
     let registry = cluster.registry(outsider);
     let open = registry.open_blob(&caller(), &repository(), &digest).await;
-    assert!(matches!(
-        open.map(drop),
-        Err(RegistryError::ContentUnavailable(_))
-    ));
+    assert_matches!(open.map(drop), Err(RegistryError::ContentUnavailable(_)));
     // A client that pushes has the bytes, and is to send them.
     let info = registry.blob_info(&caller(), &repository(), &digest).await;
-    assert!(matches!(info, Err(RegistryError::BlobUnknown(_))));
+    assert_matches!(info, Err(RegistryError::BlobUnknown(_)));
 }
 
 #[tokio::test]
@@ -139,11 +137,11 @@ async fn deleting_removes_the_link_and_nothing_else() {
         .unwrap();
     assert_eq!(deleted.revision, cluster.applied());
     let info = registry.blob_info(&caller(), &repository(), &digest).await;
-    assert!(matches!(info, Err(RegistryError::BlobUnknown(_))));
+    assert_matches!(info, Err(RegistryError::BlobUnknown(_)));
     let again = registry
         .delete_blob(&caller(), &repository(), &digest)
         .await;
-    assert!(matches!(again, Err(RegistryError::BlobUnknown(_))));
+    assert_matches!(again, Err(RegistryError::BlobUnknown(_)));
     assert_eq!(
         read(registry, &other_repository(), &digest).await.unwrap(),
         blob
@@ -160,8 +158,9 @@ async fn a_blob_that_a_manifest_names_stays() {
     let layer = sha256(&pattern(3000, 1_000_001));
     let answer = registry.delete_blob(&caller(), &repository(), &layer).await;
     let expected = sha256(&manifest);
-    assert!(
-        matches!(answer, Err(RegistryError::BlobReferenced { manifest }) if manifest == expected)
+    assert_matches!(
+        answer,
+        Err(RegistryError::BlobReferenced { manifest }) if manifest == expected
     );
     assert!(
         registry
@@ -192,7 +191,7 @@ async fn deletes_can_be_switched_off() {
             .delete_tag(&caller(), &repository(), &tag("v1"), none)
             .await,
     ] {
-        assert!(matches!(result, Err(RegistryError::DeletesDisabled)));
+        assert_matches!(result, Err(RegistryError::DeletesDisabled));
     }
     assert!(
         registry
@@ -312,7 +311,7 @@ async fn a_digest_is_looked_for_again_before_it_is_missing() {
     let missing = behind
         .blob_info(&caller(), &repository(), &sha256(&second))
         .await;
-    assert!(matches!(missing, Err(RegistryError::BlobUnknown(_))));
+    assert_matches!(missing, Err(RegistryError::BlobUnknown(_)));
     assert_eq!(barriers(), 3);
     // Without a quorum what this node knew a moment ago is served, but nothing can be said about what is not there.
     cluster.log.set_failure(Some(LogError::QuorumLost));
@@ -329,10 +328,10 @@ async fn a_digest_is_looked_for_again_before_it_is_missing() {
     let missing = behind
         .blob_info(&caller(), &repository(), &sha256(&second))
         .await;
-    assert!(matches!(
+    assert_matches!(
         missing,
         Err(RegistryError::Unavailable(LogError::QuorumLost))
-    ));
+    );
 }
 
 /// I11: a node that is cut off must not serve for ever what the others deleted.
@@ -366,7 +365,7 @@ async fn without_a_quorum_blobs_are_served_for_a_while() {
         until_refused().await;
         assert!(start.age() >= WHILE, "{:?}", start.age());
         let info = registry.blob_info(&caller(), &repository(), &digest).await;
-        assert!(matches!(info, Err(RegistryError::Unavailable(_))));
+        assert_matches!(info, Err(RegistryError::Unavailable(_)));
         cluster.log.set_failure(None);
     }
 }
@@ -390,8 +389,9 @@ async fn an_answer_is_never_older_than_the_caller_wants() {
         .unwrap();
     let behind = cluster.registry(2);
     let gone = behind.blob_info(&caller(), &repository(), &digest).await;
-    assert!(
-        matches!(gone, Err(RegistryError::BlobUnknown(_))),
+    assert_matches!(
+        gone,
+        Err(RegistryError::BlobUnknown(_)),
         "deleted through another node"
     );
     lagging.freeze();
@@ -400,24 +400,15 @@ async fn an_answer_is_never_older_than_the_caller_wants() {
         ..caller()
     };
     let missing = behind.blob_info(&informed, &repository(), &digest).await;
-    assert!(matches!(missing, Err(RegistryError::BlobUnknown(_))));
+    assert_matches!(missing, Err(RegistryError::BlobUnknown(_)));
     let future = Caller {
         min_revision: Some(LogIndex(u64::MAX)),
         ..caller()
     };
     let early = behind.blob_info(&future, &repository(), &digest).await;
-    assert!(matches!(
-        early,
-        Err(RegistryError::Unavailable(LogError::Lagging))
-    ));
+    assert_matches!(early, Err(RegistryError::Unavailable(LogError::Lagging)));
     let early = behind.start_upload(&future, &repository()).await;
-    assert!(matches!(
-        early,
-        Err(RegistryError::Unavailable(LogError::Lagging))
-    ));
+    assert_matches!(early, Err(RegistryError::Unavailable(LogError::Lagging)));
     let early = behind.delete_blob(&future, &repository(), &digest).await;
-    assert!(matches!(
-        early,
-        Err(RegistryError::Unavailable(LogError::Lagging))
-    ));
+    assert_matches!(early, Err(RegistryError::Unavailable(LogError::Lagging)));
 }

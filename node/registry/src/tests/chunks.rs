@@ -1,5 +1,7 @@
 //! The bytes of an upload: order, length, bodies that break.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use futures::StreamExt as _;
 use oci::ContentRange;
@@ -50,9 +52,9 @@ async fn a_blob_arrives_in_chunks() {
     let again = registry
         .finish_upload(&caller(), &repository(), &id, &digest, empty())
         .await;
-    assert!(matches!(again, Err(RegistryError::UploadUnknown)));
+    assert_matches!(again, Err(RegistryError::UploadUnknown));
     let status = registry.upload_status(&caller(), &repository(), &id).await;
-    assert!(matches!(status, Err(RegistryError::UploadUnknown)));
+    assert_matches!(status, Err(RegistryError::UploadUnknown));
 }
 
 #[tokio::test]
@@ -65,10 +67,7 @@ async fn a_chunk_out_of_order_changes_nothing() {
     let early = registry
         .append_upload(&caller(), &repository(), &id, ranged(1, &first))
         .await;
-    assert!(matches!(
-        early,
-        Err(RegistryError::RangeInvalid { offset_bytes: 0 })
-    ));
+    assert_matches!(early, Err(RegistryError::RangeInvalid { offset_bytes: 0 }));
     registry
         .append_upload(&caller(), &repository(), &id, ranged(0, &first))
         .await
@@ -79,18 +78,17 @@ async fn a_chunk_out_of_order_changes_nothing() {
         let patch = registry
             .append_upload(&caller(), &repository(), &id, chunk())
             .await;
-        assert!(
-            matches!(
-                patch,
-                Err(RegistryError::RangeInvalid { offset_bytes: 1000 })
-            ),
+        assert_matches!(
+            patch,
+            Err(RegistryError::RangeInvalid { offset_bytes: 1000 }),
             "{start}"
         );
         let put = registry
             .finish_upload(&caller(), &repository(), &id, &digest, chunk())
             .await;
-        assert!(
-            matches!(put, Err(RegistryError::RangeInvalid { offset_bytes: 1000 })),
+        assert_matches!(
+            put,
+            Err(RegistryError::RangeInvalid { offset_bytes: 1000 }),
             "{start}"
         );
     }
@@ -119,10 +117,7 @@ async fn headers_and_body_must_agree_on_the_length() {
     let answer = registry
         .append_upload(&caller(), &repository(), &id, disagreeing)
         .await;
-    assert!(matches!(
-        answer,
-        Err(RegistryError::SizeInvalid { offset_bytes: 0 })
-    ));
+    assert_matches!(answer, Err(RegistryError::SizeInvalid { offset_bytes: 0 }));
     let longer = Chunk {
         range,
         length_bytes: None,
@@ -131,10 +126,7 @@ async fn headers_and_body_must_agree_on_the_length() {
     let answer = registry
         .append_upload(&caller(), &repository(), &id, longer)
         .await;
-    assert!(matches!(
-        answer,
-        Err(RegistryError::SizeInvalid { offset_bytes: 0 })
-    ));
+    assert_matches!(answer, Err(RegistryError::SizeInvalid { offset_bytes: 0 }));
     let shorter = Chunk {
         length_bytes: Some(101),
         ..chunk(&bytes)
@@ -142,7 +134,7 @@ async fn headers_and_body_must_agree_on_the_length() {
     let answer = registry
         .append_upload(&caller(), &repository(), &id, shorter)
         .await;
-    assert!(matches!(answer, Err(RegistryError::BodyInterrupted)));
+    assert_matches!(answer, Err(RegistryError::BodyInterrupted));
     assert_eq!(
         registry
             .upload_status(&caller(), &repository(), &id)
@@ -164,7 +156,7 @@ async fn what_arrived_before_the_body_broke_is_kept() {
         let answer = registry
             .append_upload(&caller(), &repository(), &id, broken)
             .await;
-        assert!(matches!(answer, Err(RegistryError::BodyInterrupted)));
+        assert_matches!(answer, Err(RegistryError::BodyInterrupted));
         let offset = registry
             .upload_status(&caller(), &repository(), &id)
             .await
@@ -176,7 +168,7 @@ async fn what_arrived_before_the_body_broke_is_kept() {
         let answer = registry
             .finish_upload(&caller(), &repository(), &id, &digest, broken)
             .await;
-        assert!(matches!(answer, Err(RegistryError::BodyInterrupted)));
+        assert_matches!(answer, Err(RegistryError::BodyInterrupted));
         assert!(
             registry
                 .blob_info(&caller(), &repository(), &digest)
@@ -223,18 +215,15 @@ async fn a_second_writer_is_told_where_the_first_stands() {
     let second = registry
         .append_upload(&caller(), &repository(), &id, chunk(&pattern(5, 2)))
         .await;
-    assert!(matches!(
+    assert_matches!(
         second,
         Err(RegistryError::RangeInvalid { offset_bytes: 10 })
-    ));
+    );
     let digest = sha256(&pattern(10, 1));
     let third = registry
         .finish_upload(&caller(), &repository(), &id, &digest, empty())
         .await;
-    assert!(matches!(
-        third,
-        Err(RegistryError::RangeInvalid { offset_bytes: 10 })
-    ));
+    assert_matches!(third, Err(RegistryError::RangeInvalid { offset_bytes: 10 }));
     drop(sender);
     assert_eq!(first.await.unwrap().unwrap().offset_bytes, 10);
     registry
@@ -305,7 +294,7 @@ async fn an_upload_that_outgrows_the_limit_is_over_whoever_passes_it_on() {
             .await;
         assert_too_large(outcome);
         let status = registry.upload_status(&caller(), &repository(), &id).await;
-        assert!(matches!(status, Err(RegistryError::UploadUnknown)));
+        assert_matches!(status, Err(RegistryError::UploadUnknown));
         assert!(
             cluster.nodes[0]
                 .blobs

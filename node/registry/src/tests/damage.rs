@@ -1,5 +1,6 @@
 //! Damaged copies: clients never see a wrong byte, and the copy is replaced.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -77,7 +78,7 @@ async fn without_another_copy_the_stream_ends_before_the_damage() {
         .unwrap();
     let pieces: Vec<Result<Bytes, RegistryError>> = open.value.stream(0, u64::MAX).collect().await;
     let (last, good) = pieces.split_last().unwrap();
-    assert!(matches!(last, Err(RegistryError::ContentUnavailable(_))));
+    assert_matches!(last, Err(RegistryError::ContentUnavailable(_)));
     let got: Vec<Bytes> = good
         .iter()
         .map(|piece| piece.as_ref().unwrap().clone())
@@ -102,7 +103,7 @@ async fn an_unreachable_good_copy_ends_the_stream_too() {
     let (cluster, _, digest, _) = damaged(2, 1000).await;
     cluster.network.cut(NodeId(1), NodeId(2));
     let answer = read(cluster.registry(1), &repository(), &digest).await;
-    assert!(matches!(answer, Err(RegistryError::ContentUnavailable(_))));
+    assert_matches!(answer, Err(RegistryError::ContentUnavailable(_)));
     cluster.network.heal(NodeId(1), NodeId(2));
     assert!(
         read(cluster.registry(1), &repository(), &digest)
@@ -239,7 +240,7 @@ async fn a_push_mends_what_only_nodes_have_that_are_down() {
     cluster.log.apply(Command::SetNodeState(down)).unwrap();
     assert!(is_wanted(registry, &digest).await);
     let got = read(registry, &repository(), &digest).await;
-    assert!(matches!(got, Err(RegistryError::ContentUnavailable(_))));
+    assert_matches!(got, Err(RegistryError::ContentUnavailable(_)));
     push(registry, &repository(), &blob).await.unwrap();
     assert!(!is_wanted(registry, &digest).await);
     let got = read(registry, &repository(), &digest).await;
@@ -270,5 +271,5 @@ async fn an_expired_upload_has_succeeded_only_when_its_blob_is_not_wanted() {
     let finished = registry
         .finish_upload(&caller(), &repository(), &id, &digest, empty())
         .await;
-    assert!(matches!(finished, Err(RegistryError::UploadUnknown)));
+    assert_matches!(finished, Err(RegistryError::UploadUnknown));
 }

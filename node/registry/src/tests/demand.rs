@@ -1,5 +1,6 @@
 //! A manifest has its missing copies made at once, and HEAD promises only what can be read.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -154,13 +155,10 @@ async fn a_blob_without_a_reachable_copy_is_absent_until_it_is_pushed_again() {
         .apply(set_lost_regions(vec!["eu".to_owned()]).unwrap())
         .unwrap();
     let refused = put_image(&cluster, 3, &blob).await.unwrap_err();
-    assert!(
-        matches!(refused, RegistryError::ContentUnavailable(_)),
-        "{refused}"
-    );
+    assert_matches!(refused, RegistryError::ContentUnavailable(_), "{refused}");
     let asked = cluster.network.fetches(NodeId(1));
     let pulled = read(cluster.registry(3), &repository(), &sha256(&blob)).await;
-    assert!(matches!(pulled, Err(RegistryError::ContentUnavailable(_))));
+    assert_matches!(pulled, Err(RegistryError::ContentUnavailable(_)));
     assert_eq!(
         cluster.network.fetches(NodeId(1)),
         asked,
@@ -295,10 +293,7 @@ async fn a_copy_that_fails_at_its_end_again_and_again_is_no_progress() {
         .set_round_trip_us(NodeId(1), NodeId(5), 2_000_000);
     cluster.network.falsify_fetches(NodeId(1), true);
     let refused = tokio::time::timeout(PATIENCE, put_image(&cluster, 1, &blob)).await;
-    assert!(
-        matches!(refused, Ok(Err(RegistryError::TooFewCopies { .. }))),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Ok(Err(RegistryError::TooFewCopies { .. })));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! What a push that failed leaves behind, and how it goes on.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use metadata::ids::NodeId;
@@ -51,7 +52,7 @@ async fn a_small_push_that_failed_keeps_no_copies_going() {
     let finish = registry
         .finish_upload(&caller(), &repository(), &id, &digest, chunk(&blob))
         .await;
-    assert!(matches!(finish, Err(RegistryError::TooFewCopies { .. })));
+    assert_matches!(finish, Err(RegistryError::TooFewCopies { .. }));
     cluster.network.release(NodeId(2));
     tokio::time::sleep(Duration::from_millis(300)).await;
     let copy = cluster.nodes[1].blobs.stat(&digest).await.unwrap();
@@ -73,7 +74,7 @@ async fn a_failed_push_in_one_request_leaves_no_session() {
     let pushed = registry
         .push_blob(&caller(), &repository(), &sha256(&blob), chunk(&blob))
         .await;
-    assert!(matches!(pushed, Err(RegistryError::TooFewCopies { .. })));
+    assert_matches!(pushed, Err(RegistryError::TooFewCopies { .. }));
     eventually("the session is gone", || async {
         registry.sessions.all().is_empty()
     })
@@ -100,7 +101,7 @@ async fn an_upload_that_waits_for_room_has_no_copies_on_their_way() {
     let mut writer = session.lock().unwrap();
     assert!(is_copied(&writer));
     let error = keep(&session, &mut writer, BlobError::NoSpace);
-    assert!(matches!(error, RegistryError::NoSpace));
+    assert_matches!(error, RegistryError::NoSpace);
     assert!(!is_copied(&writer));
     drop(writer);
     registry

@@ -1,5 +1,6 @@
 //! Garbage collection, stage by stage, and what an operator asks of it.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -97,7 +98,7 @@ async fn what_a_deleted_image_needed_passes_every_stage_in_its_time() {
     let missing = registry
         .blob_info(&caller(), &repository(), &digests[0])
         .await;
-    assert!(matches!(missing, Err(RegistryError::BlobUnknown(_))));
+    assert_matches!(missing, Err(RegistryError::BlobUnknown(_)));
     for node in &cluster.nodes {
         assert!(node.blobs.stat(&digests[0]).await.unwrap().is_some());
     }
@@ -179,9 +180,9 @@ async fn a_pause_holds_on_every_node_until_it_ends() {
         .await
         .unwrap();
     let paused = cluster.registry(1).gc_run().await;
-    assert!(matches!(paused, Err(GcError::Paused(reason)) if reason == "looking"));
+    assert_matches!(paused, Err(GcError::Paused(reason)) if reason == "looking");
     let elsewhere = cluster.registry(2).gc_run().await;
-    assert!(matches!(elsewhere, Err(GcError::NotLeader)));
+    assert_matches!(elsewhere, Err(GcError::NotLeader));
     cluster.registry(2).gc_resume("bob").await.unwrap();
     assert_eq!(run(&cluster).await.deleted_blobs, 1);
 }
@@ -208,7 +209,7 @@ async fn a_manifest_that_the_indexes_forgot_stops_everything() {
     assert_eq!((round.condemned_blobs, round.deleted_blobs), (2, 0));
     let paused = registry.gc_status().await.unwrap().cluster.paused.unwrap();
     assert!(paused.contains("team/app"), "{paused}");
-    assert!(matches!(registry.gc_run().await, Err(GcError::Paused(_))));
+    assert_matches!(registry.gc_run().await, Err(GcError::Paused(_)));
     assert!(
         query::blob(&cluster.log.snapshot(), &layer)
             .unwrap()
@@ -287,7 +288,7 @@ async fn deleted_tags_and_manifests_come_back_within_their_time() {
     cluster.log.advance_ms(HOUR_MS).unwrap();
     assert_eq!(run(&cluster).await.deleted_blobs, 2);
     let late = registry.restore_manifest(&name, &digest, "bob");
-    assert!(matches!(late.await, Err(GcError::Refused(_))));
+    assert_matches!(late.await, Err(GcError::Refused(_)));
 }
 
 #[tokio::test]
@@ -325,7 +326,7 @@ async fn lists_of_deleted_manifests_have_pages_over_repositories() {
     let one = registry.deleted_manifests(Some(&name), None, 10);
     assert_eq!(one.await.unwrap().items.len(), 3);
     let odd = registry.deleted_manifests(None, Some(b"odd"), 10).await;
-    assert!(matches!(odd, Err(GcError::Refused(_))));
+    assert_matches!(odd, Err(GcError::Refused(_)));
 }
 
 #[tokio::test]

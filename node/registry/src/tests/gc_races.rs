@@ -1,5 +1,6 @@
 //! Garbage collection against pushes, mounts, reads and nodes that lag.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -168,7 +169,7 @@ async fn a_mount_races_the_last_manifest_of_its_source() {
         let pushed = put(registry, &other_repository(), &by_tag, &body).await;
         registry.gc_run().await.unwrap();
         if gc_first {
-            assert!(matches!(pushed, Err(RegistryError::ReferencesUnknown(_))));
+            assert_matches!(pushed, Err(RegistryError::ReferencesUnknown(_)));
             gone_from_disks(&cluster, &[sha256(&config), sha256(&layer)]).await;
         } else {
             pushed.unwrap();
@@ -309,7 +310,7 @@ async fn an_open_stream_outlives_its_blob() {
     }
     assert_eq!(received, blob);
     let missing = read(registry, &repository(), &digest).await;
-    assert!(matches!(missing, Err(RegistryError::BlobUnknown(_))));
+    assert_matches!(missing, Err(RegistryError::BlobUnknown(_)));
 }
 
 /// A push of a manifest that shares layers with one that is deleted at the same moment: either order, never half.

@@ -1,5 +1,6 @@
 //! A node whose blob disk hangs: no request waits for ever, and reads continue from another holder.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -41,7 +42,7 @@ async fn without_another_holder_reads_and_pushes_fail_instead_of_hanging() {
     let served = read(cluster.registry(1), &repository(), &sha256(&blob)).await;
     assert!(served.is_err());
     let pushed = push(cluster.registry(1), &repository(), &pattern(600_000, 2)).await;
-    assert!(matches!(pushed, Err(RegistryError::Unwritable)));
+    assert_matches!(pushed, Err(RegistryError::Unwritable));
 }
 
 #[tokio::test(start_paused = true)]

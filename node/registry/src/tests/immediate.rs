@@ -1,5 +1,7 @@
 //! `gc run --now` beside unfinished pushes.
 
+use std::assert_matches;
+
 use futures::FutureExt as _;
 
 use super::fixture::*;
@@ -31,8 +33,9 @@ async fn deleted_images_go_beside_an_unfinished_push_which_works_when_repeated()
     assert_eq!((done.round.blob_bytes, kept_bytes(&done)), (3100, vec![70]));
     let manifest = image(&config, &[&base], "");
     let overtaken = put(registry, &name, &by_tag("v2"), &manifest).await;
-    assert!(
-        matches!(overtaken, Err(RegistryError::ReferencesUnknown(lacking)) if lacking == [sha256(&base)])
+    assert_matches!(
+        overtaken,
+        Err(RegistryError::ReferencesUnknown(lacking)) if lacking == [sha256(&base)]
     );
     push(registry, &name, &base).await.unwrap();
     put(registry, &name, &by_tag("v2"), &manifest)
@@ -60,7 +63,7 @@ async fn what_a_push_has_uploaded_stays_until_it_is_abandoned() {
     let done = collect(registry, true).await;
     assert_eq!((done.round.blob_bytes, done.kept_links), (500, 0));
     assert!(registry.cancel_uploads(true).await.unwrap().0.is_empty());
-    assert!(matches!(append().await, Err(RegistryError::UploadUnknown)));
+    assert_matches!(append().await, Err(RegistryError::UploadUnknown));
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! Tags and catalog, page by page.
 
+use std::assert_matches;
+
 use metadata::command::Precondition;
 use oci::{Page, RepositoryName, Tag};
 
@@ -100,7 +102,7 @@ async fn a_repository_without_tags_is_not_an_unknown_one() {
     let unknown = registry
         .tags(&caller(), &repository(), &Page::default())
         .await;
-    assert!(matches!(unknown, Err(RegistryError::RepositoryUnknown)));
+    assert_matches!(unknown, Err(RegistryError::RepositoryUnknown));
     push_image(registry, &repository(), "v1", 1).await;
     registry
         .delete_tag(&caller(), &repository(), &tag("v1"), Precondition::None)

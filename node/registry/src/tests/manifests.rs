@@ -1,5 +1,6 @@
 //! Manifests and tags.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -64,7 +65,7 @@ async fn what_is_not_there_is_unknown() {
             .manifest(&caller(), &repository(), &reference)
             .await
             .map(drop);
-        assert!(matches!(answer, Err(RegistryError::RepositoryUnknown)));
+        assert_matches!(answer, Err(RegistryError::RepositoryUnknown));
     }
     push_image(registry, &repository(), "v1", 1).await;
     for missing in [by_tag("v2"), digest] {
@@ -73,8 +74,9 @@ async fn what_is_not_there_is_unknown() {
             .await
             .map(drop);
         let expected = missing.to_string();
-        assert!(
-            matches!(answer, Err(RegistryError::ManifestUnknown { reference }) if reference == expected)
+        assert_matches!(
+            answer,
+            Err(RegistryError::ManifestUnknown { reference }) if reference == expected
         );
     }
 }
@@ -91,13 +93,12 @@ async fn every_missing_reference_is_named() {
     let body = image(&nowhere, &[&here, &elsewhere], "");
     let answer = put(registry, &repository(), &by_tag("v1"), &body).await;
     let expected = vec![sha256(&nowhere), sha256(&elsewhere)];
-    assert!(
-        matches!(answer, Err(RegistryError::ReferencesUnknown(missing)) if missing == expected)
-    );
+    assert_matches!(answer, Err(RegistryError::ReferencesUnknown(missing)) if missing == expected);
     let list = index(&[&body], "");
     let answer = put(registry, &repository(), &by_tag("v1"), &list).await;
-    assert!(
-        matches!(answer, Err(RegistryError::ReferencesUnknown(missing)) if missing == [sha256(&body)])
+    assert_matches!(
+        answer,
+        Err(RegistryError::ReferencesUnknown(missing)) if missing == [sha256(&body)]
     );
     let wrong =
         String::from_utf8_lossy(&image(&here, &[], "")).replace("\"size\":10", "\"size\":11");
@@ -132,21 +133,18 @@ async fn bodies_are_checked_before_anything_is_proposed() {
     let before = cluster.applied();
     let large = Bytes::from(vec![b' '; 1001]);
     let answer = put(registry, &repository(), &by_tag("v1"), &large).await;
-    assert!(matches!(
+    assert_matches!(
         answer,
         Err(RegistryError::ManifestTooLarge { limit_bytes: 1000 })
-    ));
+    );
     for body in ["", "[]", "{}", "not json", r#"{"schemaVersion":1}"#] {
         let answer = put(registry, &repository(), &by_tag("v1"), &body.into()).await;
-        assert!(
-            matches!(answer, Err(RegistryError::ManifestInvalid(_))),
-            "{body}"
-        );
+        assert_matches!(answer, Err(RegistryError::ManifestInvalid(_)), "{body}");
     }
     let body = image(&pattern(1, 1), &[], "");
     let other = Reference::Digest(sha256(b"other"));
     let answer = put(registry, &repository(), &other, &body).await;
-    assert!(matches!(answer, Err(RegistryError::DigestInvalid)));
+    assert_matches!(answer, Err(RegistryError::DigestInvalid));
     let content_type = MediaType::parse(media_type::OCI_INDEX).unwrap();
     let answer = registry
         .put_manifest(
@@ -159,7 +157,7 @@ async fn bodies_are_checked_before_anything_is_proposed() {
             Precondition::None,
         )
         .await;
-    assert!(matches!(answer, Err(RegistryError::ManifestInvalid(_))));
+    assert_matches!(answer, Err(RegistryError::ManifestInvalid(_)));
     assert_eq!(cluster.applied(), before);
 }
 
@@ -187,10 +185,7 @@ async fn the_largest_manifest_passes_and_one_byte_more_does_not() {
     );
     let longer = Bytes::from([&body[..], b" "].concat());
     let answer = put(registry, &repository(), &by_tag("v2"), &longer).await;
-    assert!(matches!(
-        answer,
-        Err(RegistryError::ManifestTooLarge { .. })
-    ));
+    assert_matches!(answer, Err(RegistryError::ManifestTooLarge { .. }));
 }
 
 #[tokio::test]
@@ -244,13 +239,13 @@ async fn a_manifest_waits_for_the_copies_of_its_blobs() {
         &image(&config, &[], ""),
     )
     .await;
-    assert!(matches!(
+    assert_matches!(
         answer,
         Err(RegistryError::TooFewCopies {
             reached: 1,
             wanted: 2
         })
-    ));
+    );
     cluster.network.heal(NodeId(1), NodeId(2));
     put(
         registry,
@@ -314,7 +309,7 @@ async fn a_node_with_a_full_disk_takes_deletes_and_no_manifests() {
     let (roomy, full) = (cluster.registry(1), cluster.registry(2));
     let body = push_image(roomy, &repository(), "v1", 1).await;
     let refused = put(full, &repository(), &by_tag("v2"), &body).await;
-    assert!(matches!(refused, Err(RegistryError::NoSpace)));
+    assert_matches!(refused, Err(RegistryError::NoSpace));
     full.delete_tag(&caller(), &repository(), &tag("v1"), Precondition::None)
         .await
         .unwrap();

@@ -1,5 +1,7 @@
 //! The limits on what uploads and manifests take.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use metadata::policy::Quotas;
 use metadata::resource;
@@ -83,8 +85,9 @@ async fn unfinished_uploads_cannot_fill_the_disk_under_a_quota() {
     for _ in 0..2 {
         outcomes.push(append(&cluster, &start(&cluster).await, &blob).await);
     }
-    assert!(
-        matches!(outcomes[..], [Ok(()), Err(RegistryError::Denied(_))]),
+    assert_matches!(
+        outcomes[..],
+        [Ok(()), Err(RegistryError::Denied(_))],
         "{outcomes:?}"
     );
     let staged = cluster.nodes[0].blobs.staged_names().await;

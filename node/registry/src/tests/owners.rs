@@ -1,5 +1,7 @@
 //! Upload sessions seen from nodes that do not own them.
 
+use std::assert_matches;
+
 use metadata::ids::NodeId;
 use oci::UploadId;
 use replication::peers::{UploadAction, UploadAnswer, UploadRequest};
@@ -49,7 +51,7 @@ async fn every_request_may_go_to_another_node() {
                 .registry(node)
                 .upload_status(&caller(), &repository(), &id)
                 .await;
-            assert!(matches!(status, Err(RegistryError::UploadUnknown)));
+            assert_matches!(status, Err(RegistryError::UploadUnknown));
         }
     }
 }
@@ -69,24 +71,21 @@ async fn the_owners_errors_reach_the_client_as_they_are() {
     let early = other
         .append_upload(&caller(), &repository(), &id, ranged(1, &blob))
         .await;
-    assert!(matches!(
+    assert_matches!(
         early,
         Err(RegistryError::RangeInvalid { offset_bytes: 500 })
-    ));
+    );
     let mut disagreeing = ranged(500, &blob.slice(500..));
     disagreeing.length_bytes = Some(499);
     let size = other
         .append_upload(&caller(), &repository(), &id, disagreeing)
         .await;
-    assert!(matches!(
-        size,
-        Err(RegistryError::SizeInvalid { offset_bytes: 500 })
-    ));
+    assert_matches!(size, Err(RegistryError::SizeInvalid { offset_bytes: 500 }));
     let broken = torn(&blob.slice(500..600), Some(500));
     let broken = other
         .append_upload(&caller(), &repository(), &id, broken)
         .await;
-    assert!(matches!(broken, Err(RegistryError::BodyInterrupted)));
+    assert_matches!(broken, Err(RegistryError::BodyInterrupted));
     let status = other
         .upload_status(&caller(), &repository(), &id)
         .await
@@ -95,11 +94,11 @@ async fn the_owners_errors_reach_the_client_as_they_are() {
     let wrong = other
         .finish_upload(&caller(), &repository(), &id, &digest, empty())
         .await;
-    assert!(matches!(wrong, Err(RegistryError::DigestInvalid)));
+    assert_matches!(wrong, Err(RegistryError::DigestInvalid));
     let gone = other
         .finish_upload(&caller(), &repository(), &id, &digest, empty())
         .await;
-    assert!(matches!(gone, Err(RegistryError::UploadUnknown)));
+    assert_matches!(gone, Err(RegistryError::UploadUnknown));
 }
 
 #[tokio::test]
@@ -119,7 +118,7 @@ async fn what_nobody_was_told_of_is_told_through_any_node() {
         .registry(2)
         .finish_upload(&caller(), &repository(), &id, &digest, empty())
         .await;
-    assert!(matches!(finish, Err(RegistryError::OwnerUnreachable)));
+    assert_matches!(finish, Err(RegistryError::OwnerUnreachable));
     for node in 1..=2 {
         let again = cluster
             .registry(node)
@@ -150,7 +149,7 @@ async fn any_node_can_cancel() {
             .registry(node)
             .upload_status(&caller(), &repository(), &id)
             .await;
-        assert!(matches!(status, Err(RegistryError::UploadUnknown)));
+        assert_matches!(status, Err(RegistryError::UploadUnknown));
     }
 }
 
@@ -163,9 +162,9 @@ async fn an_unreachable_owner_is_not_an_unknown_upload() {
     let append = other
         .append_upload(&caller(), &repository(), &id, chunk(&pattern(10, 1)))
         .await;
-    assert!(matches!(append, Err(RegistryError::OwnerUnreachable)));
+    assert_matches!(append, Err(RegistryError::OwnerUnreachable));
     let status = other.upload_status(&caller(), &repository(), &id).await;
-    assert!(matches!(status, Err(RegistryError::OwnerUnreachable)));
+    assert_matches!(status, Err(RegistryError::OwnerUnreachable));
     cluster.network.heal(NodeId(1), NodeId(2));
     assert_eq!(
         other
@@ -187,7 +186,7 @@ async fn a_node_that_is_not_in_the_cluster_owns_nothing() {
     upload.owner = 9;
     let id = upload.encode(&key, &repository());
     let status = registry.upload_status(&caller(), &repository(), &id).await;
-    assert!(matches!(status, Err(RegistryError::UploadUnknown)));
+    assert_matches!(status, Err(RegistryError::UploadUnknown));
 }
 
 #[tokio::test]
@@ -230,5 +229,5 @@ async fn a_closed_ticket_needs_no_question_to_the_owner() {
         .registry(2)
         .upload_status(&caller(), &repository(), &id)
         .await;
-    assert!(matches!(status, Err(RegistryError::UploadUnknown)));
+    assert_matches!(status, Err(RegistryError::UploadUnknown));
 }

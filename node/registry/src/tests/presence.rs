@@ -1,5 +1,6 @@
 //! The copies of an image, as one node sees them.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -86,5 +87,5 @@ async fn a_node_that_notices_its_isolation_only_after_the_deadline_still_describ
 #[tokio::test]
 async fn a_node_that_hears_a_quorum_and_no_holder_asks_for_the_blob_again() {
     let size = size_through_outsider(async |_| {}).await;
-    assert!(matches!(size, Err(RegistryError::BlobUnknown(_))));
+    assert_matches!(size, Err(RegistryError::BlobUnknown(_)));
 }

@@ -2,6 +2,7 @@
 
 mod stalled;
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -138,7 +139,7 @@ async fn what_is_missing_is_asked_for_at_every_level() {
         assert_eq!(behind.barriers(), 1, "{level:?}");
         let who = wishing(level);
         let none = behind.tag(&who, "v2").await;
-        assert!(matches!(none, Err(RegistryError::ManifestUnknown { .. })));
+        assert_matches!(none, Err(RegistryError::ManifestUnknown { .. }));
         // The refusal, too, says of when it is.
         assert_eq!(who.seen.lag().is_some(), level != ReadLevel::Linearizable);
         let registry = behind.cluster.registry(2);
@@ -367,8 +368,8 @@ async fn at_tags_only_present_digests_skip_the_quorum() {
     assert_eq!(by_digest(&caller(), &newest).await.unwrap(), None);
     node.lose_quorum();
     assert_eq!(node.tag(&caller(), "v1").await.unwrap(), newest);
-    assert!(matches!(
+    assert_matches!(
         by_digest(&caller(), b"unknown").await,
         Err(RegistryError::Unavailable(_))
-    ));
+    );
 }

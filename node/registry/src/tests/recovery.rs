@@ -1,5 +1,6 @@
 //! Uploads across restarts, expiry, and times when too few nodes can be reached.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use metadata::ids::NodeId;
@@ -73,7 +74,7 @@ async fn a_session_resumes_after_a_restart_where_its_bytes_are_durable() {
     let finished = registry
         .finish_upload(&caller(), &repository(), &ids[2], &digest, empty())
         .await;
-    assert!(matches!(finished, Err(RegistryError::UploadUnknown)));
+    assert_matches!(finished, Err(RegistryError::UploadUnknown));
 }
 
 #[tokio::test]
@@ -95,7 +96,7 @@ async fn an_idle_session_expires_and_its_bytes_go() {
     let finish = registry
         .finish_upload(&caller(), &repository(), &id, &digest, empty())
         .await;
-    assert!(matches!(finish, Err(RegistryError::UploadUnknown)));
+    assert_matches!(finish, Err(RegistryError::UploadUnknown));
     assert_eq!(registry.sessions.all().len(), 1);
     registry.tend_uploads().await.unwrap();
     assert!(registry.sessions.all().is_empty());
@@ -169,7 +170,7 @@ async fn a_session_that_receives_bytes_does_not_expire() {
         cluster.log.advance_ms(TTL_MS * 2 / 3).unwrap();
     }
     let status = registry.upload_status(&caller(), &repository(), &id).await;
-    assert!(matches!(status, Err(RegistryError::UploadUnknown)));
+    assert_matches!(status, Err(RegistryError::UploadUnknown));
 }
 
 #[tokio::test]
@@ -218,10 +219,7 @@ async fn a_ticket_that_expires_under_a_writer_ends_its_upload() {
     cluster.log.advance_ms(2 * TTL_MS + 1).unwrap();
     sender.unbounded_send(pattern(20, 1).slice(10..)).unwrap();
     drop(sender);
-    assert!(matches!(
-        writer.await.unwrap(),
-        Err(RegistryError::UploadUnknown)
-    ));
+    assert_matches!(writer.await.unwrap(), Err(RegistryError::UploadUnknown));
     assert!(
         registry
             .blob_info(&caller(), &repository(), &digest)
@@ -259,7 +257,7 @@ async fn a_push_needs_w_copies_and_goes_on_when_they_can_be_made() {
                     "{finish:?}"
                 );
                 let info = registry.blob_info(&caller(), &repository(), &digest).await;
-                assert!(matches!(info, Err(RegistryError::BlobUnknown(_))));
+                assert_matches!(info, Err(RegistryError::BlobUnknown(_)));
             }
             let offset = registry
                 .upload_status(&caller(), &repository(), &id)
@@ -272,10 +270,7 @@ async fn a_push_needs_w_copies_and_goes_on_when_they_can_be_made() {
                 let again = registry
                     .finish_upload(&caller(), &repository(), &id, &digest, empty())
                     .await;
-                assert!(matches!(
-                    again,
-                    Ok(_) | Err(RegistryError::TooFewCopies { .. })
-                ));
+                assert_matches!(again, Ok(_) | Err(RegistryError::TooFewCopies { .. }));
                 again.is_ok()
             })
             .await;
@@ -298,7 +293,7 @@ async fn a_push_that_nobody_can_repeat_leaves_nothing() {
     let blob = pattern(100, 1);
     cluster.network.cut(NodeId(1), NodeId(2));
     let pushed = push(registry, &repository(), &blob).await;
-    assert!(matches!(pushed, Err(RegistryError::TooFewCopies { .. })));
+    assert_matches!(pushed, Err(RegistryError::TooFewCopies { .. }));
     eventually("nothing is left", || async {
         let stat = cluster.nodes[0].blobs.stat(&sha256(&blob)).await;
         registry.sessions.all().is_empty() && stat.unwrap().is_none()
@@ -375,10 +370,10 @@ async fn an_unknown_outcome_is_said_to_be_unknown() {
     let finish = registry
         .finish_upload(&caller(), &repository(), &id, &digest, empty())
         .await;
-    assert!(matches!(
+    assert_matches!(
         finish,
         Err(RegistryError::Unavailable(LogError::OutcomeUnknown))
-    ));
+    );
     // It was applied after all: the session is over and the blob is there, which is what the client wants.
     for body in [empty(), chunk(&blob)] {
         let again = registry
@@ -390,11 +385,11 @@ async fn an_unknown_outcome_is_said_to_be_unknown() {
     let again = registry
         .finish_upload(&caller(), &repository(), &id, &other, empty())
         .await;
-    assert!(matches!(again, Err(RegistryError::UploadUnknown)));
+    assert_matches!(again, Err(RegistryError::UploadUnknown));
     let append = registry
         .append_upload(&caller(), &repository(), &id, empty())
         .await;
-    assert!(matches!(append, Err(RegistryError::UploadUnknown)));
+    assert_matches!(append, Err(RegistryError::UploadUnknown));
     assert_eq!(read(registry, &repository(), &digest).await.unwrap(), blob);
     registry.tend_uploads().await.unwrap();
     assert!(registry.sessions.all().is_empty());

@@ -1,5 +1,6 @@
 //! Blobs of a repository stay in its regions, also on their way.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use metadata::ids::{LogIndex, NodeId, RuleId};
@@ -113,10 +114,7 @@ async fn a_rule_that_no_push_could_satisfy_is_refused() {
     for (region, copies) in [("mars", 0), ("us", 3)] {
         let rules = only_in(region, copies);
         let refused = registry.set_placement_rules(LogIndex(0), rules, "").await;
-        assert!(matches!(
-            refused.unwrap_err(),
-            PlacementError::Unsatisfiable { .. }
-        ));
+        assert_matches!(refused.unwrap_err(), PlacementError::Unsatisfiable { .. });
     }
     let blob = pattern(100, 4);
     push(registry, &repository(), &blob).await.unwrap();

@@ -1,5 +1,6 @@
 //! Copies too many, in numbers.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use metadata::command::{Command, CommitBlob, OpenTickets, TicketKind};
@@ -36,7 +37,7 @@ fn commit(cluster: &Cluster, number: u32) {
         holders: vec![NodeId(1), NodeId(2)],
         stragglers: 0,
     }));
-    assert!(matches!(committed, Response::BlobCommitted { .. }));
+    assert_matches!(committed, Response::BlobCommitted { .. });
 }
 
 #[tokio::test]

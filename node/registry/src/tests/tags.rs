@@ -1,5 +1,7 @@
 //! Tags: moved together, under preconditions, and how fresh they are read.
 
+use std::assert_matches;
+
 use metadata::command::Precondition;
 use metadata::ids::NodeId;
 use metadata::log::LogError;
@@ -40,10 +42,7 @@ async fn many_tags_move_together() {
     let missing = registry
         .manifest_info(&caller(), &repository(), &by_tag("c"))
         .await;
-    assert!(matches!(
-        missing,
-        Err(RegistryError::ManifestUnknown { .. })
-    ));
+    assert_matches!(missing, Err(RegistryError::ManifestUnknown { .. }));
 }
 
 #[tokio::test]
@@ -56,22 +55,18 @@ async fn preconditions_are_decided_by_the_log() {
     let matches_second = || Precondition::Matches(vec![sha256(&second)]);
     for refused in [Precondition::Absent, matches_second()] {
         let answer = put_if(registry, &repository(), &v1, &second, refused.clone()).await;
-        assert!(
-            matches!(
-                answer,
-                Err(RegistryError::PreconditionFailed { current: Some(_) })
-            ),
+        assert_matches!(
+            answer,
+            Err(RegistryError::PreconditionFailed { current: Some(_) }),
             "{refused:?}"
         );
     }
     let missing = by_tag("v3");
     for refused in [Precondition::Exists, matches_second()] {
         let answer = put_if(registry, &repository(), &missing, &second, refused.clone()).await;
-        assert!(
-            matches!(
-                answer,
-                Err(RegistryError::PreconditionFailed { current: None })
-            ),
+        assert_matches!(
+            answer,
+            Err(RegistryError::PreconditionFailed { current: None }),
             "{refused:?}"
         );
     }
@@ -97,10 +92,7 @@ async fn preconditions_are_decided_by_the_log() {
     let answer = registry
         .delete_tag(&caller(), &repository(), &tag("v1"), stale)
         .await;
-    assert!(matches!(
-        answer,
-        Err(RegistryError::PreconditionFailed { .. })
-    ));
+    assert_matches!(answer, Err(RegistryError::PreconditionFailed { .. }));
     registry
         .delete_tag(&caller(), &repository(), &tag("v1"), matches_second())
         .await
@@ -124,9 +116,7 @@ async fn deleting_a_tag_keeps_the_manifest_and_deleting_the_manifest_takes_its_t
     let again = registry
         .delete_tag(&caller(), &repository(), &tag("v1"), Precondition::None)
         .await;
-    assert!(
-        matches!(again, Err(RegistryError::ManifestUnknown { reference }) if reference == "v1")
-    );
+    assert_matches!(again, Err(RegistryError::ManifestUnknown { reference }) if reference == "v1");
     assert!(
         registry
             .manifest(&caller(), &repository(), &Reference::Digest(digest))
@@ -141,19 +131,16 @@ async fn deleting_a_tag_keeps_the_manifest_and_deleting_the_manifest_takes_its_t
         let gone = registry
             .manifest(&caller(), &repository(), &reference)
             .await;
-        assert!(matches!(
-            gone.map(drop),
-            Err(RegistryError::ManifestUnknown { .. })
-        ));
+        assert_matches!(gone.map(drop), Err(RegistryError::ManifestUnknown { .. }));
     }
     let again = registry
         .delete_manifest(&caller(), &repository(), &digest)
         .await;
-    assert!(matches!(again, Err(RegistryError::ManifestUnknown { .. })));
+    assert_matches!(again, Err(RegistryError::ManifestUnknown { .. }));
     let nowhere = registry
         .delete_manifest(&caller(), &other_repository(), &digest)
         .await;
-    assert!(matches!(nowhere, Err(RegistryError::RepositoryUnknown)));
+    assert_matches!(nowhere, Err(RegistryError::RepositoryUnknown));
     put(registry, &repository(), &by_tag("v1"), &body)
         .await
         .unwrap();
@@ -202,10 +189,10 @@ async fn without_a_quorum_no_manifest_is_served_by_tag_or_by_digest() {
             .await
             .map(drop),
     ] {
-        assert!(matches!(
+        assert_matches!(
             result,
             Err(RegistryError::Unavailable(LogError::QuorumLost))
-        ));
+        );
     }
 }
 

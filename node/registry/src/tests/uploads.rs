@@ -1,5 +1,7 @@
 //! Upload sessions of one node.
 
+use std::assert_matches;
+
 use metadata::log::LogError;
 
 use super::fixture::*;
@@ -20,11 +22,11 @@ async fn wrong_content_ends_the_session_and_stores_nothing() {
     let answer = registry
         .finish_upload(&caller(), &repository(), &id, &wanted, empty())
         .await;
-    assert!(matches!(answer, Err(RegistryError::DigestInvalid)));
+    assert_matches!(answer, Err(RegistryError::DigestInvalid));
     let answer = registry
         .finish_upload(&caller(), &repository(), &id, &actual, empty())
         .await;
-    assert!(matches!(answer, Err(RegistryError::UploadUnknown)));
+    assert_matches!(answer, Err(RegistryError::UploadUnknown));
     for digest in [wanted, actual] {
         assert!(
             cluster.nodes[0]
@@ -35,7 +37,7 @@ async fn wrong_content_ends_the_session_and_stores_nothing() {
                 .is_none()
         );
         let info = registry.blob_info(&caller(), &repository(), &digest).await;
-        assert!(matches!(info, Err(RegistryError::BlobUnknown(_))));
+        assert_matches!(info, Err(RegistryError::BlobUnknown(_)));
     }
     assert!(
         cluster.nodes[0]
@@ -135,11 +137,11 @@ async fn a_cancelled_session_is_gone() {
             .is_empty()
     );
     let again = registry.cancel_upload(&caller(), &repository(), &id).await;
-    assert!(matches!(again, Err(RegistryError::UploadUnknown)));
+    assert_matches!(again, Err(RegistryError::UploadUnknown));
     let append = registry
         .append_upload(&caller(), &repository(), &id, empty())
         .await;
-    assert!(matches!(append, Err(RegistryError::UploadUnknown)));
+    assert_matches!(append, Err(RegistryError::UploadUnknown));
     // Also one that never had a byte.
     let id = start(&cluster).await;
     registry
@@ -147,7 +149,7 @@ async fn a_cancelled_session_is_gone() {
         .await
         .unwrap();
     let status = registry.upload_status(&caller(), &repository(), &id).await;
-    assert!(matches!(status, Err(RegistryError::UploadUnknown)));
+    assert_matches!(status, Err(RegistryError::UploadUnknown));
 }
 
 #[tokio::test]
@@ -158,7 +160,7 @@ async fn an_id_works_only_as_it_was_issued() {
     let elsewhere = registry
         .append_upload(&caller(), &other_repository(), &id, empty())
         .await;
-    assert!(matches!(elsewhere, Err(RegistryError::UploadUnknown)));
+    assert_matches!(elsewhere, Err(RegistryError::UploadUnknown));
     let mut forged = id.clone().into_bytes();
     forged[5] = if forged[5] == b'A' { b'B' } else { b'A' };
     for id in [
@@ -168,7 +170,7 @@ async fn an_id_works_only_as_it_was_issued() {
         std::str::from_utf8(&forged).unwrap(),
     ] {
         let status = registry.upload_status(&caller(), &repository(), id).await;
-        assert!(matches!(status, Err(RegistryError::UploadUnknown)), "{id}");
+        assert_matches!(status, Err(RegistryError::UploadUnknown), "{id}");
     }
     registry
         .append_upload(&caller(), &repository(), &id, empty())
@@ -198,7 +200,7 @@ async fn sessions_with_bytes_are_bounded() {
     let third = registry
         .append_upload(&caller(), &repository(), &ids[2], chunk(&bytes))
         .await;
-    assert!(matches!(third, Err(RegistryError::Overloaded)));
+    assert_matches!(third, Err(RegistryError::Overloaded));
     registry
         .cancel_upload(&caller(), &repository(), &ids[0])
         .await
@@ -237,16 +239,14 @@ async fn without_a_quorum_nothing_starts_and_what_arrived_waits() {
     let finish = registry
         .finish_upload(&caller(), &repository(), &id, &digest, chunk(&blob))
         .await;
-    assert!(matches!(
+    assert_matches!(
         finish,
         Err(RegistryError::Unavailable(LogError::QuorumLost))
-    ));
+    );
     let missing = registry.blob_info(&caller(), &repository(), &digest).await;
-    assert!(
-        matches!(
-            missing,
-            Err(RegistryError::Unavailable(LogError::QuorumLost))
-        ),
+    assert_matches!(
+        missing,
+        Err(RegistryError::Unavailable(LogError::QuorumLost)),
         "not known to be missing"
     );
     assert_eq!(
@@ -281,14 +281,11 @@ async fn a_repeated_put_may_add_nothing_and_change_nothing() {
     let more = registry
         .append_upload(&caller(), &repository(), &id, chunk(&blob))
         .await;
-    assert!(matches!(
-        more,
-        Err(RegistryError::RangeInvalid { offset_bytes: 100 })
-    ));
+    assert_matches!(more, Err(RegistryError::RangeInvalid { offset_bytes: 100 }));
     let other = registry
         .finish_upload(&caller(), &repository(), &id, &sha256(b"other"), empty())
         .await;
-    assert!(matches!(other, Err(RegistryError::DigestInvalid)));
+    assert_matches!(other, Err(RegistryError::DigestInvalid));
     // Nothing needs the bytes any more.
     assert!(
         cluster.nodes[0]
@@ -306,10 +303,7 @@ async fn without_tickets_uploads_wait_for_a_quorum() {
     let registry = cluster.registry(1);
     cluster.log.set_failure(Some(LogError::NoLeader));
     let started = registry.start_upload(&caller(), &repository()).await;
-    assert!(matches!(
-        started,
-        Err(RegistryError::Unavailable(LogError::NoLeader))
-    ));
+    assert_matches!(started, Err(RegistryError::Unavailable(LogError::NoLeader)));
     cluster.log.set_failure(None);
     start(&cluster).await;
 }

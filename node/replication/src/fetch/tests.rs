@@ -1,6 +1,8 @@
 mod full_disk;
 mod ranges;
 
+use std::assert_matches;
+
 use super::*;
 use crate::ReplicationOptions;
 use crate::testing::{Cluster, ONE, THREE, TWO, eventually, noise, stop};
@@ -120,7 +122,7 @@ async fn a_falsified_blob_is_never_complete_and_its_source_is_asked_last() {
     cluster.network.falsify_fetches(TWO, true);
     let reader = open(&cluster, &digest, body.len()).await.unwrap();
     let (received, error) = read_all(&reader).await.unwrap_err();
-    assert!(matches!(error, ReplicationError::NoSource(_)), "{error}");
+    assert_matches!(error, ReplicationError::NoSource(_), "{error}");
     assert!(received.len() <= body.len() - CHUNK_BYTES);
     assert!(!cluster.has(ONE, &digest).await);
     assert_eq!(cluster.holders(&digest), [TWO, THREE]);
@@ -167,7 +169,7 @@ async fn without_a_source_there_is_an_error_and_the_next_reader_tries_again() {
     cluster.network.cut(ONE, TWO);
     cluster.network.cut(ONE, THREE);
     let error = open(&cluster, &digest, body.len()).await.err().unwrap();
-    assert!(matches!(error, ReplicationError::NoSource(_)), "{error}");
+    assert_matches!(error, ReplicationError::NoSource(_), "{error}");
     cluster.network.heal(ONE, THREE);
     let reader = open(&cluster, &digest, body.len()).await.unwrap();
     assert_eq!(read_all(&reader).await.unwrap(), body);
@@ -186,7 +188,7 @@ async fn all_sources_dead_in_mid_blob_fail_the_readers() {
     assert_eq!(first, body[..1_000]);
     cluster.network.cut(ONE, TWO);
     let (received, error) = read_all(&reader).await.unwrap_err();
-    assert!(matches!(error, ReplicationError::NoSource(_)), "{error}");
+    assert_matches!(error, ReplicationError::NoSource(_), "{error}");
     assert_eq!(received, body[..received.len()]);
     stop(cluster).await;
 }
@@ -347,7 +349,7 @@ async fn a_holder_with_another_size_is_no_source() {
     let body = noise(1_000, 14);
     let digest = cluster.put(&body, &[TWO]).await;
     let error = open(&cluster, &digest, 999).await.err().unwrap();
-    assert!(matches!(error, ReplicationError::NoSource(_)), "{error}");
+    assert_matches!(error, ReplicationError::NoSource(_), "{error}");
     stop(cluster).await;
 }
 
@@ -360,7 +362,7 @@ async fn stopping_ends_transfers_and_tells_their_readers() {
     let reader = open(&cluster, &digest, body.len()).await.unwrap();
     stop(cluster).await;
     let (_, error) = read_all(&reader).await.unwrap_err();
-    assert!(matches!(error, ReplicationError::ShuttingDown), "{error}");
+    assert_matches!(error, ReplicationError::ShuttingDown, "{error}");
 }
 
 #[test]
@@ -375,7 +377,7 @@ fn only_names_of_earlier_boots_are_leftovers() {
 fn a_full_disk_is_told_apart() {
     let digest = crate::testing::sha256(b"");
     let error = Failure::NoSpace.into_error(digest);
-    assert!(matches!(error, ReplicationError::Local(BlobError::NoSpace)));
+    assert_matches!(error, ReplicationError::Local(BlobError::NoSpace));
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ mod link;
 mod stalled;
 mod uploads;
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -176,7 +177,7 @@ async fn sixty_four_mebibytes_there_and_back() {
     let error = fetch(&wire.peers, &end.digest, end.size_bytes + 1)
         .await
         .unwrap_err();
-    assert!(matches!(error, PeerError::Refused { .. }), "{error}");
+    assert_matches!(error, PeerError::Refused { .. }, "{error}");
     stop(wire).await;
 }
 
@@ -263,7 +264,7 @@ async fn bytes_of_a_broken_push_are_discarded_when_nobody_resumes() {
     link.close();
     let ended = timeout(PATIENCE, pushing).await.unwrap();
     let error = ended.unwrap().unwrap_err();
-    assert!(matches!(error, PeerError::Unreachable { .. }), "{error}");
+    assert_matches!(error, PeerError::Unreachable { .. }, "{error}");
     eventually("they are discarded", async || {
         wire.blobs.staged_names().await.unwrap().is_empty()
     })
@@ -287,7 +288,7 @@ async fn an_abandoned_push_leaves_nothing() {
     .await;
     drop(sender);
     let error = pushing.await.unwrap().unwrap_err();
-    assert!(matches!(error, PeerError::Abandoned), "{error}");
+    assert_matches!(error, PeerError::Abandoned, "{error}");
     let gone = async || wire.blobs.staged_names().await.unwrap().is_empty();
     // Long before those of a broken one go.
     let at_once = ServerOptions::default().resume_timeout / 2;
@@ -308,14 +309,14 @@ async fn wrong_bytes_are_refused_and_discarded() {
         ..end_of(&body)
     };
     let error = push(&wire.peers, &staged, wrong).await.unwrap_err();
-    assert!(matches!(error, PeerError::Refused { .. }), "{error}");
+    assert_matches!(error, PeerError::Refused { .. }, "{error}");
     let small = wire.peers.push_small(PEER, wrong, body.clone()).await;
-    assert!(matches!(small, Err(PeerError::Refused { .. })));
+    assert_matches!(small, Err(PeerError::Refused { .. }));
     let short = wire
         .peers
         .push_small(PEER, end_of(&body), Bytes::from_static(b"short"))
         .await;
-    assert!(matches!(short, Err(PeerError::Refused { .. })));
+    assert_matches!(short, Err(PeerError::Refused { .. }));
     assert!(wire.blobs.stat(&wrong.digest).await.unwrap().is_none());
     eventually("nothing is left", async || {
         wire.blobs.staged_names().await.unwrap().is_empty()
@@ -330,7 +331,7 @@ async fn small_pushes_pins_and_absent_blobs() {
     let body = noise(1_000, 8);
     let end = end_of(&body);
     let error = fetch(&wire.peers, &end.digest, 0).await.unwrap_err();
-    assert!(matches!(error, PeerError::Absent { .. }), "{error}");
+    assert_matches!(error, PeerError::Absent { .. }, "{error}");
     let ticket = TicketId::new(LogIndex(9), 3);
     assert!(!wire.peers.pin(PEER, &end.digest, ticket).await.unwrap());
     wire.peers
@@ -342,13 +343,13 @@ async fn small_pushes_pins_and_absent_blobs() {
     let listed = wire.blobs.save_damaged(&[end.digest].into()).await;
     listed.unwrap();
     let asked = fetch(&wire.peers, &end.digest, end.size_bytes).await;
-    assert!(matches!(asked, Err(PeerError::Absent { .. })));
+    assert_matches!(asked, Err(PeerError::Absent { .. }));
     let nobody = wire
         .peers
         .pin(NodeId(3), &end.digest, ticket)
         .await
         .unwrap_err();
-    assert!(matches!(nobody, PeerError::UnknownNode(NodeId(3))));
+    assert_matches!(nobody, PeerError::UnknownNode(NodeId(3)));
     stop(wire).await;
 }
 
@@ -374,10 +375,11 @@ async fn more_transfers_than_allowed_are_refused_at_once() {
     })
     .await;
     let second = push(&wire.peers, &staged, end_of(&body)).await.unwrap_err();
-    assert!(matches!(second, PeerError::Refused { .. }), "{second}");
+    assert_matches!(second, PeerError::Refused { .. }, "{second}");
     let error = fetch(&wire.peers, &sha256(&body), 0).await.unwrap_err();
-    assert!(
-        matches!(error, PeerError::Refused { .. } | PeerError::Absent { .. }),
+    assert_matches!(
+        error,
+        PeerError::Refused { .. } | PeerError::Absent { .. },
         "{error}"
     );
     first.abort();

@@ -46,7 +46,7 @@ impl Share {
         // Only the sum counts; nothing else is ordered by it.
         let used = &self.budget.used_bytes;
         let is_taken = used
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, more)
             .is_ok();
         if is_taken {
             self.bytes += bytes;

@@ -272,7 +272,7 @@ impl Trash {
 
     fn uncount(&self, size_bytes: u64) {
         let less = |value: &AtomicU64, by: u64| {
-            let _ = value.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |value| {
+            let _ = value.try_update(Ordering::Relaxed, Ordering::Relaxed, |value| {
                 Some(value.saturating_sub(by))
             });
         };

@@ -1,5 +1,6 @@
 //! What every [`StateStore`] keeps.
 
+use std::assert_matches;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -337,10 +338,7 @@ fn a_damaged_stream_changes_nothing(from: Arc<dyn StateStore>, to: Arc<dyn State
         let error = to
             .install(&mut &bad[..])
             .expect_err("installing a damaged snapshot should fail");
-        assert!(
-            matches!(error, StorageError::DamagedStream { .. }),
-            "{error}"
-        );
+        assert_matches!(error, StorageError::DamagedStream { .. }, "{error}");
         assert_eq!(to.applied().expect("readable"), applied(2));
         assert_eq!(all(&*to), pairs(&["a=old"]));
     }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use std::process::{Command, Stdio};
 
@@ -57,10 +59,10 @@ fn a_directory_is_created_once() {
 fn a_cluster_is_bound_for_good() {
     let dir = temp();
     let data = open(&dir);
-    assert!(matches!(
+    assert_matches!(
         data.bind_cluster("two words"),
         Err(StorageError::Refused { .. })
-    ));
+    );
     data.bind_cluster("blue").expect("bound");
     data.bind_cluster("blue").expect("bound already");
     let error = data.bind_cluster("green").expect_err("it is blue");
@@ -170,7 +172,7 @@ fn another_format_is_refused() {
     assert!(refusal(&dir, NODE).contains("directory has pre-release format 2"));
     std::fs::write(path(&dir, FORMAT_FILE), "argosy data format one\n").expect("written");
     let opened = DataDir::open(dir.path().join("data"), NODE);
-    assert!(matches!(opened, Err(StorageError::Corrupt { .. })));
+    assert_matches!(opened, Err(StorageError::Corrupt { .. }));
 }
 
 #[test]
@@ -193,7 +195,7 @@ fn a_damaged_identity_is_refused() {
     drop(open(&dir));
     std::fs::write(path(&dir, BLOBS).join(identity::FILE), b"node 4").expect("written");
     let opened = DataDir::open(dir.path().join("data"), NODE);
-    assert!(matches!(opened, Err(StorageError::Corrupt { .. })));
+    assert_matches!(opened, Err(StorageError::Corrupt { .. }));
 }
 
 #[test]

@@ -144,6 +144,7 @@ fn decode(file: &[u8], slot: u64) -> Option<(u64, Mark)> {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     impl HighWater {

@@ -42,7 +42,7 @@ pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| {
 
 /// Returns the response to a request for `/`, `/ui` or a static asset, and `None` for any other request.
 pub fn static_file(parts: &Parts, has_ui: bool) -> Option<Response> {
-    let path = Some(parts.uri.path()).filter(|_| parts.method.is_safe())?;
+    let path = parts.method.is_safe().then_some(parts.uri.path())?;
     match path {
         "/" => return Some(Html(if has_ui { ROOT } else { "" }).into_response()),
         "/ui" => return Some(Redirect::to("/ui/").into_response()),

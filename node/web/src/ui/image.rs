@@ -105,7 +105,7 @@ impl ImagePage<'_> {
     fn refusal(&self) -> Option<&str> {
         let pull = self.explanation.as_ref().ok()?.pull.as_ref()?;
         let is_own = self.wanted.principal.trim().is_empty();
-        Some(pull.reason.as_str()).filter(|_| is_own && pull.outcome == "refused")
+        (is_own && pull.outcome == "refused").then_some(pull.reason.as_str())
     }
 
     fn has_findings(&self) -> bool {

@@ -1,5 +1,6 @@
 //! What a cached tag serves while its upstream cannot be used.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -249,11 +250,11 @@ async fn a_maintenance_page_is_an_outage_but_a_refusal_is_not() {
         site.public.set_mode(Mode::Page(status));
         assert_eq!(cache.referrers(&site.target, &digest).await, Ok(None));
         let uncached = site.get(Reference::parse("other").unwrap()).await;
-        assert!(matches!(uncached, Err(MirrorError::Unavailable(_))));
+        assert_matches!(uncached, Err(MirrorError::Unavailable(_)));
     }
     for status in [401, 403] {
         site.public.set_mode(Mode::Page(status));
-        assert!(matches!(site.resolve().await, Err(MirrorError::Denied(_))));
+        assert_matches!(site.resolve().await, Err(MirrorError::Denied(_)));
     }
     site.public.set_mode(Mode::Up);
     let referrers = cache.referrers(&site.target, &digest).await;
@@ -266,18 +267,12 @@ async fn a_tag_that_was_reported_absent_stays_absent_after_a_restart() {
     let build = site.publish("1");
     site.pull(&build, &[AMD64]).await;
     site.public.withdraw("app", &stable());
-    assert!(matches!(
-        site.resolve().await,
-        Err(MirrorError::NotFound(_))
-    ));
+    assert_matches!(site.resolve().await, Err(MirrorError::NotFound(_)));
     site.wait_for(|view| stored_tag(view).is_none()).await;
 
     site.cache = site.world.fixture.cache(&site.world.registry);
     site.public.set_mode(DOWN);
-    assert!(matches!(
-        site.resolve().await,
-        Err(MirrorError::NotFound(_))
-    ));
+    assert_matches!(site.resolve().await, Err(MirrorError::NotFound(_)));
     site.get(Reference::Digest(build.index.digest))
         .await
         .unwrap();
@@ -290,10 +285,7 @@ async fn a_tag_that_was_reported_absent_stays_absent_after_a_restart() {
 #[tokio::test]
 async fn a_tag_that_another_node_has_stored_since_is_not_absent() {
     let mut site = Site::start("0s").await;
-    assert!(matches!(
-        site.resolve().await,
-        Err(MirrorError::NotFound(_))
-    ));
+    assert_matches!(site.resolve().await, Err(MirrorError::NotFound(_)));
     let other = site.world.fixture.cache(&site.world.registry);
     let first = std::mem::replace(&mut site.cache, other);
     let build = site.publish("1");
@@ -314,10 +306,7 @@ async fn an_outage_does_not_bring_back_a_tag_that_was_deleted_here() {
         .delete_tag(&caller, &repository, &tag, any);
     deleted.await.unwrap();
     site.public.set_mode(DOWN);
-    assert!(matches!(
-        site.resolve().await,
-        Err(MirrorError::Unavailable(_))
-    ));
+    assert_matches!(site.resolve().await, Err(MirrorError::Unavailable(_)));
 }
 
 #[tokio::test]

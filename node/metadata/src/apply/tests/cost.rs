@@ -1,5 +1,7 @@
 //! Work is proportional to the command, never to what the repository holds.
 
+use std::assert_matches;
+
 use crate::apply::apply;
 use crate::changes::Overlay;
 use crate::command::{
@@ -191,7 +193,7 @@ fn deleting_a_blob_reads_no_references() {
     };
     let at = LogIndex(world.view.applied().0 + 1);
     let response = apply(&mut Overlay::new(&view), at, &entry).unwrap();
-    assert!(matches!(response, Response::BlobsDeleted(deleted) if deleted.digests.len() == 1));
+    assert_matches!(response, Response::BlobsDeleted(deleted) if deleted.digests.len() == 1);
     let reads = view.reads();
     assert!(reads < 100 + 30, "{reads} reads for 150 edges");
 }

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use oci::MediaType;
 
 use crate::command::{
@@ -164,7 +166,7 @@ fn a_sparse_index_may_name_children_that_are_missing() {
     let mut wrong = sparse.clone();
     wrong.facts.manifests[0].size_bytes = 99;
     let rejection = world.rejected(Command::PutManifest(wrong));
-    assert!(matches!(rejection, Rejection::SizeMismatch { .. }));
+    assert_matches!(rejection, Rejection::SizeMismatch { .. });
     let mut without_blob = sparse.clone();
     without_blob.facts.blobs = vec![reference("no such blob")];
     let rejection = world.rejected(Command::PutManifest(without_blob));

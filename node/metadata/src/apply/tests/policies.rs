@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use oci::{Digest, Tag, glob_matches};
@@ -155,14 +156,14 @@ fn retention_takes_no_tag_that_moved_or_became_immutable_since_its_plan() {
     };
     world.push(manifest("a", "new", &[], &["moved"]));
     world.done(immutable("a pinned"));
-    assert!(matches!(
+    assert_matches!(
         world.rejected(expire(&["stale", "moved"])),
         Rejection::PreconditionFailed { .. }
-    ));
-    assert!(matches!(
+    );
+    assert_matches!(
         world.rejected(expire(&["stale", "pinned"])),
         Rejection::Immutable { .. }
-    ));
+    );
     world.done(expire(&["stale"]));
     assert_eq!(
         ["stale", "pinned"].map(|name| world.tag_of("a", name)),
@@ -180,9 +181,9 @@ fn one_stale_resource_rejects_all_changes() {
         puts: vec![put("a", None), put("b", Some(LogIndex(1)))],
         deletes: Vec::new(),
     };
-    assert!(matches!(
+    assert_matches!(
         world.apply(Command::ChangeResources(changes)),
         Response::Rejected(Rejection::StaleResource { .. })
-    ));
+    );
     assert_eq!(fingerprint(&world.view).unwrap(), before);
 }

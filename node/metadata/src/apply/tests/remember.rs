@@ -1,5 +1,7 @@
 //! What is remembered of purged manifests.
 
+use std::assert_matches;
+
 use crate::apply::DELETED_TTL_MS;
 use crate::command::{
     CollectManifests, Command, DeleteTag, Precondition, RestoreManifest, UnneededManifest,
@@ -56,7 +58,7 @@ fn restore(world: &mut World, body: &str) {
         repository: repository("a"),
         digest: digest(body),
     }));
-    assert!(matches!(restored, Response::ManifestRestored { .. }));
+    assert_matches!(restored, Response::ManifestRestored { .. });
 }
 
 #[test]

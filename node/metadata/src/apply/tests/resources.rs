@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use crate::backup::tests::carry_over;
 use crate::command::{Command, Precondition, PutManifest, RecordEvent};
 use crate::entry::Entry;
@@ -282,10 +284,10 @@ fn another_media_type_counts_as_moving_the_tags_from_level_4() {
         Response::ManifestPut
     );
     new.done(rule());
-    assert!(matches!(
+    assert_matches!(
         new.rejected(retyped(Precondition::None)),
         Rejection::Immutable { .. }
-    ));
+    );
     new.push(manifest("a", "chart", &[], &["v1", "v2"]));
 
     // A node of level 3 applies it, so all must.

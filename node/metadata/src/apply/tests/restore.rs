@@ -1,5 +1,7 @@
 //! Undelete.
 
+use std::assert_matches;
+
 use crate::command::{Command, DeleteManifest, GcLimits, RestoreManifest, RestoreTag, UnlinkBlob};
 use crate::ids::LogIndex;
 use crate::query;
@@ -120,10 +122,7 @@ fn what_lost_a_blob_can_not_be_restored_until_it_is_pushed_again() {
     assert_eq!(world.rejected(restore("m")), unknown);
     assert_eq!(world.rejected(restore_tag("v1", None)), unknown);
     world.push_blob("a", "layer");
-    assert!(matches!(
-        world.apply(restore("m")),
-        Response::ManifestRestored { .. }
-    ));
+    assert_matches!(world.apply(restore("m")), Response::ManifestRestored { .. });
 }
 
 #[test]
@@ -138,10 +137,10 @@ fn an_index_needs_its_children_back_first() {
     let unknown = Rejection::ReferencesUnknown(vec![digest("child")]);
     assert_eq!(world.rejected(restore("index")), unknown);
     world.apply(restore("child"));
-    assert!(matches!(
+    assert_matches!(
         world.apply(restore("index")),
         Response::ManifestRestored { .. }
-    ));
+    );
 }
 
 #[test]

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -46,10 +47,10 @@ fn what_was_proposed_is_read() {
     assert_eq!(now(log.barrier(deadline())).unwrap(), outcome.index);
     assert!(now(log.wait_applied(outcome.index, deadline())).is_ok());
     let later = LogIndex(outcome.index.0 + 1);
-    assert!(matches!(
+    assert_matches!(
         now(log.wait_applied(later, deadline())),
         Err(LogError::Lagging)
-    ));
+    );
     let state = log::read(&log, |view| query::ticket(view, first)).unwrap();
     assert_eq!(state, TicketState::Open);
     log.advance_ms(60_001).unwrap();
@@ -75,16 +76,13 @@ fn failures_are_as_told() {
     let before = log.snapshot();
     log.set_failure(Some(LogError::QuorumLost));
     let failed = now(log.propose(open(), "", deadline()));
-    assert!(matches!(failed, Err(LogError::QuorumLost)));
-    assert!(matches!(
-        now(log.barrier(deadline())),
-        Err(LogError::QuorumLost)
-    ));
+    assert_matches!(failed, Err(LogError::QuorumLost));
+    assert_matches!(now(log.barrier(deadline())), Err(LogError::QuorumLost));
     assert_eq!(log.snapshot(), before, "nothing was proposed");
     log.set_failure(None);
     log.lose_outcomes(1);
     let lost = now(log.propose(open(), "", deadline()));
-    assert!(matches!(lost, Err(LogError::OutcomeUnknown)));
+    assert_matches!(lost, Err(LogError::OutcomeUnknown));
     assert_ne!(log.snapshot(), before, "but it was applied");
     assert!(now(log.propose(open(), "", deadline())).is_ok());
 }

@@ -12,7 +12,7 @@ fn zoned(words: &str, goal: Goal) -> Topology {
         }
     }
     Topology {
-        goal: Some(goal).filter(|_| topology.regions().len() > 1),
+        goal: (topology.regions().len() > 1).then_some(goal),
         spreads_over_zones: true,
         ..topology
     }

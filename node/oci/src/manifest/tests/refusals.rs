@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use crate::media_type::{DOCKER_SCHEMA_ONE, DOCKER_SCHEMA_ONE_SIGNED};
 
@@ -51,10 +53,7 @@ fn what_is_not_one_json_object_is_refused() {
     for byte in [0xff, 0xc0, 0x80] {
         raw[mark] = byte;
         let found = Manifest::parse(Some(&MediaType::oci_manifest()), &raw);
-        assert!(
-            matches!(found, Err(ParseError::Manifest { .. })),
-            "{found:?}"
-        );
+        assert_matches!(found, Err(ParseError::Manifest { .. }));
     }
 }
 

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -80,14 +82,12 @@ fn hostile_paths_never_find_a_route() {
         ] {
             let method = if path.ends_with('/') { "POST" } else { "GET" };
             let found = Route::parse(method, &path, None);
-            assert!(
-                matches!(found, Err(RouteError::NameInvalid(_))),
-                "{path}: {found:?}"
-            );
+            assert_matches!(found, Err(RouteError::NameInvalid(_)), "{path}: {found:?}");
         }
         let found = get(&format!("/v2/a/blobs/{part}"));
-        assert!(
-            matches!(found, Err(RouteError::DigestInvalid(_))),
+        assert_matches!(
+            found,
+            Err(RouteError::DigestInvalid(_)),
             "{part}: {found:?}"
         );
     }
@@ -143,10 +143,7 @@ fn paths_without_an_endpoint_are_not_found() {
 fn bad_references_say_whether_tag_or_digest() {
     for text in [".x", "-x", "a+b", "a%2Fb", "%00", "%ff", &"t".repeat(129)] {
         let found = get(&format!("/v2/a/manifests/{text}"));
-        assert!(
-            matches!(found, Err(RouteError::TagInvalid(_))),
-            "{text}: {found:?}"
-        );
+        assert_matches!(found, Err(RouteError::TagInvalid(_)), "{text}: {found:?}");
     }
     for text in [
         "sha256:baddigeststring",
@@ -156,8 +153,9 @@ fn bad_references_say_whether_tag_or_digest() {
         "latest:x",
     ] {
         let found = get(&format!("/v2/a/manifests/{text}"));
-        assert!(
-            matches!(found, Err(RouteError::DigestInvalid(_))),
+        assert_matches!(
+            found,
+            Err(RouteError::DigestInvalid(_)),
             "{text}: {found:?}"
         );
     }

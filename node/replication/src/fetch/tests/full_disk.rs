@@ -1,5 +1,6 @@
 //! A node whose disk is full still serves what others hold.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use runtime::Shutdown;
@@ -68,7 +69,7 @@ async fn wrong_bytes_are_never_complete() {
         .await
         .unwrap();
     let (received, error) = read_all(&reader).await.unwrap_err();
-    assert!(matches!(error, ReplicationError::NoSource(_)), "{error}");
+    assert_matches!(error, ReplicationError::NoSource(_), "{error}");
     assert!(received.len() < body.len());
 }
 
@@ -82,7 +83,7 @@ async fn without_a_source_opening_fails() {
     let opened = replication
         .open_remote(&digest, body.len() as u64, vec![TWO])
         .await;
-    assert!(matches!(opened.err(), Some(ReplicationError::NoSource(_))));
+    assert_matches!(opened.err(), Some(ReplicationError::NoSource(_)));
 }
 
 /// The disk fills up in the middle of a transfer.

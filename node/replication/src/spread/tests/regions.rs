@@ -1,5 +1,7 @@
 //! Uploads to repositories whose rule says where their copies belong.
 
+use std::assert_matches;
+
 use metadata::command::{Command, SetNodeState, SetPlacementRules};
 use metadata::ids::LogIndex;
 use metadata::pattern::RepositoryPattern;
@@ -73,10 +75,7 @@ async fn a_push_waits_for_a_copy_in_each_region() {
     cluster.network.cut(ONE, THREE);
     cluster.network.cut(ONE, NodeId(4));
     let error = push(&cluster, 43).await.unwrap_err();
-    assert!(
-        matches!(error, ReplicationError::TooFewCopies { .. }),
-        "{error}"
-    );
+    assert_matches!(error, ReplicationError::TooFewCopies { .. }, "{error}");
     stop(cluster).await;
 }
 
@@ -87,10 +86,7 @@ async fn a_push_waits_for_a_lost_node_until_that_is_held_to_be_down() {
     cluster.network.cut(ONE, TWO);
     let started = tokio::time::Instant::now();
     let error = push(&cluster, 44).await.unwrap_err();
-    assert!(
-        matches!(error, ReplicationError::TooFewCopies { .. }),
-        "{error}"
-    );
+    assert_matches!(error, ReplicationError::TooFewCopies { .. }, "{error}");
     assert!(started.elapsed() >= ReplicationOptions::default().copies_timeout);
 
     let set_down = |is_down| {
@@ -100,10 +96,7 @@ async fn a_push_waits_for_a_lost_node_until_that_is_held_to_be_down() {
     set_down(true);
     let started = tokio::time::Instant::now();
     let error = push(&cluster, 45).await.unwrap_err();
-    assert!(
-        matches!(&error, ReplicationError::NodesDown(nodes) if *nodes == [TWO]),
-        "{error}"
-    );
+    assert_matches!(&error, ReplicationError::NodesDown(nodes) if *nodes == [TWO], "{error}");
     assert!(started.elapsed() < Duration::from_secs(1));
 
     cluster.network.heal(ONE, TWO);
@@ -140,10 +133,10 @@ async fn a_push_that_waits_for_a_second_region_goes_on_when_that_is_lost() {
     for node in [THREE, NodeId(4)] {
         cluster.network.cut(crate::testing::ONE, node);
     }
-    assert!(matches!(
+    assert_matches!(
         push(&cluster, 51).await,
         Err(ReplicationError::TooFewCopies { .. })
-    ));
+    );
     let lose = async {
         tokio::time::sleep(std::time::Duration::from_secs(15)).await;
         cluster
@@ -170,9 +163,9 @@ async fn a_push_that_needs_a_lost_region_names_its_nodes_until_they_respond() {
         cluster.network.cut(crate::testing::ONE, node);
     }
     let refused = push(&cluster, 54).await;
-    assert!(
-        matches!(&refused, Err(ReplicationError::NodesDown(nodes)) if nodes == &[THREE, NodeId(4)]),
-        "{refused:?}"
+    assert_matches!(
+        &refused,
+        Err(ReplicationError::NodesDown(nodes)) if nodes == &[THREE, NodeId(4)]
     );
     stop(cluster).await;
 }
@@ -192,9 +185,9 @@ async fn a_push_fails_at_once_when_a_region_that_it_needs_is_full() {
     cluster.network.refuse_pushes(NodeId(4), true);
     let started = tokio::time::Instant::now();
     let refused = push(&cluster, 56).await;
-    assert!(
-        matches!(&refused, Err(ReplicationError::NodesFull(nodes)) if nodes == &[THREE, NodeId(4)]),
-        "{refused:?}"
+    assert_matches!(
+        &refused,
+        Err(ReplicationError::NodesFull(nodes)) if nodes == &[THREE, NodeId(4)]
     );
     assert!(started.elapsed() < Duration::from_secs(1));
     stop(cluster).await;

@@ -8,6 +8,7 @@ mod model;
 mod space;
 mod tending;
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 
 use super::*;
@@ -152,10 +153,10 @@ async fn a_name_belongs_to_one_upload_and_stays_in_its_directory() {
         store.stage("taken").await,
         Err(BlobError::InUse { .. })
     ));
-    assert!(matches!(
+    assert_matches!(
         store.discard_name("taken").await,
         Err(BlobError::InUse { .. })
-    ));
+    );
     drop(staged);
     drop(store.stage("taken").await.expect("free again"));
     let long = "a".repeat(81);
@@ -246,13 +247,13 @@ async fn after_a_failed_sync_nothing_is_written_and_everything_is_readable() {
             .commit(staged, &digest(blob), ticket(2))
             .await
             .expect_err("refused");
-        assert!(matches!(error, BlobError::Failed), "{error}");
+        assert_matches!(error, BlobError::Failed, "{error}");
     }
     assert!(matches!(store.stage("next").await, Err(BlobError::Failed)));
-    assert!(matches!(
+    assert_matches!(
         store.pin(&digest(&old), ticket(2)).await,
         Err(BlobError::Failed)
-    ));
+    );
     assert!(is_whole(&store, &old).await);
     assert_eq!(store.list(None, 10).await.expect("listed").len(), 1);
 }

@@ -1,5 +1,7 @@
 //! Reading: committed blobs, and bytes that are still arriving.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use oci::{Algorithm, Digest};
 
@@ -104,7 +106,7 @@ pub(super) async fn followers_of_a_discarded_blob_are_told(store: &dyn BlobStore
         let staged = stage(store, "doomed", &bytes(size, 3)).await;
         let mut reader = staged.reader();
         store.discard(staged).await.expect("discarded");
-        assert!(matches!(reader.read_at(0, 10).await, Err(BlobError::Gone)));
+        assert_matches!(reader.read_at(0, 10).await, Err(BlobError::Gone));
         assert_eq!(reader.wait_beyond(size as u64).await, None);
     }
 }

@@ -1,5 +1,6 @@
 //! The unlink rule (protocols.md 6.2) over the real state machine.
 
+use std::assert_matches;
 use std::time::Instant;
 
 use async_trait::async_trait;
@@ -79,10 +80,10 @@ pub(super) async fn a_counted_copy_is_kept(store: &dyn BlobStore) {
         let blob = bytes(size, 2);
         let ticket = cluster.open(TicketKind::Upload);
         let stat = put(store, &blob, ticket).await;
-        assert!(matches!(
+        assert_matches!(
             cluster.count(stat, ticket, &[HERE, THERE]),
             Response::BlobCommitted { .. }
-        ));
+        );
         // The commit closed the ticket: only the placement speaks for the copy, and its pin may be pruned.
         for _ in 0..2 {
             assert_eq!(unlink(store, &cluster, &blob).await, Unlink::Needed);

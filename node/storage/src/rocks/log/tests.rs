@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use std::sync::mpsc::channel;
 use std::time::Duration;
@@ -243,10 +245,10 @@ fn a_hole_is_an_error() {
         entries(0..4, 1)
     );
     for range in [0..10, 4..5, 4..10] {
-        assert!(matches!(
+        assert_matches!(
             log.read(range, usize::MAX),
             Err(StorageError::Corrupt { .. })
-        ));
+        );
     }
     drop(log);
     assert!(matches!(

@@ -1,5 +1,6 @@
 //! A full disk.
 
+use std::assert_matches;
 use std::process::Command;
 use std::time::Duration;
 
@@ -121,7 +122,7 @@ async fn a_full_disk_fails_uploads_cleanly() {
             break;
         }
     }
-    assert!(matches!(refused, Some(BlobError::NoSpace)), "{refused:?}");
+    assert_matches!(refused, Some(BlobError::NoSpace));
     let arrived = usize::try_from(staged.len_bytes()).expect("small");
     assert!(arrived > 4 << 20 && arrived < 64 << 20, "{arrived} bytes");
     let hashed = staged.digest(oci::Algorithm::Sha256).await.expect("hashed");
@@ -154,7 +155,7 @@ async fn a_disk_too_full_for_the_index_recovers() {
         }
         assert!(number < 1000, "the disk was never full");
     };
-    assert!(matches!(error, BlobError::NoSpace), "{error}");
+    assert_matches!(error, BlobError::NoSpace, "{error}");
     assert!(is_whole(&store, &old).await, "reading goes on");
 
     std::fs::remove_file(&ballast).expect("removed");

@@ -1,5 +1,6 @@
 //! Trash, orphans, leftovers and quarantine as files.
 
+use std::assert_matches;
 use std::os::unix::fs::symlink;
 use std::time::Duration;
 
@@ -205,10 +206,7 @@ async fn only_the_right_bytes_are_adopted() {
         store.shelf.index.pins(&digest(&blob)).expect("read"),
         [ticket(1)]
     );
-    assert!(matches!(
-        verify(&store, &digest(&blob)).await,
-        Verified::Sound(_)
-    ));
+    assert_matches!(verify(&store, &digest(&blob)).await, Verified::Sound(_));
 }
 
 /// Damages a copy in every way, and says what verifying should find.
@@ -331,10 +329,7 @@ async fn a_damaged_inline_blob_is_kept_as_a_file() {
     body[7] ^= 1;
     let edit = Edit::default().put_body(&stat.digest, body.clone().into());
     store.shelf.index.write(edit).await.expect("written");
-    assert!(matches!(
-        verify(&store, &stat.digest).await,
-        Verified::Damaged(_)
-    ));
+    assert_matches!(verify(&store, &stat.digest).await, Verified::Damaged(_));
     assert_eq!(
         store.quarantine(&stat.digest).await.expect("moved"),
         Quarantined::Moved
@@ -369,14 +364,11 @@ async fn a_failed_directory_says_so_and_goes_on_reading() {
     store.shelf.disk.fail(&std::io::Error::other("fsync"));
     assert_eq!(store.health().await.expect("asked"), BlobHealth::Failed);
     assert!(matches!(store.stage("new").await, Err(BlobError::Failed)));
-    assert!(matches!(
+    assert_matches!(
         store.adopt(&stat.digest, ticket(2)).await,
         Err(BlobError::Failed)
-    ));
-    assert!(matches!(
-        store.quarantine(&stat.digest).await,
-        Err(BlobError::Failed)
-    ));
+    );
+    assert_matches!(store.quarantine(&stat.digest).await, Err(BlobError::Failed));
     assert_eq!(verify(&store, &stat.digest).await, Verified::Sound(stat));
     assert!(is_whole(&store, &bytes(FILE, 1)).await);
 }
@@ -390,7 +382,7 @@ async fn trying_the_disk_leaves_nothing_and_tells_when_it_failed() {
     assert!(names(&directory.path().join("blobs/uploads")).is_empty());
     store.shelf.disk.fail(&std::io::Error::other("simulated"));
     let tried = store.shelf.check_disk();
-    assert!(matches!(tried, Err(BlobError::Failed)), "{tried:?}");
+    assert_matches!(tried, Err(BlobError::Failed));
 }
 
 #[tokio::test]
@@ -402,9 +394,9 @@ async fn an_unmounted_directory_is_not_the_loss_of_its_blobs() {
     std::fs::rename(&blobs, directory.path().join("elsewhere")).expect("moved");
     std::fs::create_dir(&blobs).expect("made");
     let moved = store.quarantine(&stat.digest).await;
-    assert!(matches!(moved, Err(BlobError::Failed)), "{moved:?}");
+    assert_matches!(moved, Err(BlobError::Failed));
     let compared = store.compare(None, None, &[stat], 10).await;
-    assert!(matches!(compared, Err(BlobError::Failed)), "{compared:?}");
+    assert_matches!(compared, Err(BlobError::Failed));
     assert_eq!(store.health().await.expect("asked"), BlobHealth::Failed);
 }
 

@@ -1,5 +1,6 @@
 //! One run: the store, the model, and what happens to both.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -350,10 +351,7 @@ impl Run {
                     .expect("there")
                     .verify(0..u64::MAX)
                     .await;
-                assert!(
-                    matches!(read, Err(BlobError::Corrupt { .. })),
-                    "body {body}"
-                );
+                assert_matches!(read, Err(BlobError::Corrupt { .. }), "body {body}");
                 self.count("read rot");
             }
         }
