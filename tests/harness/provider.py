@@ -54,7 +54,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             "issuer": url,
             **dict.fromkeys(("authorization_endpoint", "token_endpoint", "jwks_uri"), f"{url}/"),
             "keys": [json.loads(jwt.algorithms.ECAlgorithm.to_jwk(key.public_key()))],
-            "id_token": jwt.encode(claims, key, "ES256"),
+            "id_token": jwt.encode(claims, jwt.Key.load(key, "ES256")),
         }
         if valid is not None and form:
             valid.discard(form.get("refresh_token", ""))

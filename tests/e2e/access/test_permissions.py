@@ -123,7 +123,7 @@ def test_the_token_flow(cluster, root):
     assert 'error="insufficient_scope"' in narrow.header("WWW-Authenticate")
     expect(token_response(f"Bearer {token}", first), 401)
     claims = jwt.decode(token, options={"verify_signature": False})
-    for forged in [jwt.encode(claims, None, "none"), jwt.encode(claims, "k" * 32), token[:-2]]:
+    for forged in [jwt.encode(claims, None, "none"), jwt.encode(claims, jwt.Key.load("k" * 32, "HS256")), token[:-2]]:
         assert ping(f"Bearer {forged}", second) == 401
 
     def post(**fields):

@@ -126,6 +126,7 @@ def test_id_tokens_log_in_as_robots(tmp_path):
             "k8s.io": {"ns": "ci"},
         }
         claims = {name: value for name, value in (claims | changed).items() if value is not None}
+        signer = signer and jwt.Key.load(signer, algorithm)
         return basic(robot, jwt.encode(claims, signer, algorithm, {"kid": kid, **dict(header)}))
 
     with Cluster(1, f'[auth]\noidc_ca_file = "{ca.file}"\n') as cluster:
@@ -182,7 +183,7 @@ def test_an_external_token_server_decides(tmp_path):
         claims = {"iss": "sso", "aud": "registry", "sub": "ann", "exp": int(time.time()) + 600, "access": access}
         chain = [base64.b64encode(signer.certificate.public_bytes(Encoding.DER)).decode()]
         header = {"kid": "ABCD:EFGH"} if signer is ca else {"x5c": chain}
-        return caller("Bearer " + jwt.encode(claims | changed, signer.key, "ES256", header), node)
+        return caller("Bearer " + jwt.encode(claims | changed, jwt.Key.load(signer.key, "ES256"), headers=header), node)
 
     settings = (
         '[token_server]\nrealm = "https://sso.test/token"\nservice = "registry"\nissuer = "sso"\n'

@@ -22,7 +22,8 @@ def notation(registry, name, image, chain, claimed=None, expires_in_days=1):
     expiry = datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=expires_in_days)
     critical = {"io.cncf.notary.signingScheme": "notary.x509", "io.cncf.notary.expiry": expiry.isoformat()}
     header = {"cty": "application/vnd.cncf.notary.payload.v1+json", "crit": list(critical), **critical}
-    parts = jwt.encode({"targetArtifact": claimed or image}, chain[0].key, "ES256", header).split(".")
+    key = jwt.Key.load(chain[0].key, "ES256")
+    parts = jwt.encode({"targetArtifact": claimed or image}, key, headers=header).split(".")
     envelope = dict(zip(("protected", "payload", "signature"), parts, strict=True))
     envelope["header"] = {"x5c": [base64_of(one.certificate.public_bytes(serialization.Encoding.DER)) for one in chain]}
     layers = [("application/jose+json", encode(envelope))]
