@@ -155,6 +155,12 @@ async fn set(
     }));
     let reply = reply.await?.into_inner();
     if dry_run {
+        if !reply.harm.is_empty() {
+            output::remark(
+                "warning",
+                &format!("{}; the change needs --yes", reply.harm),
+            );
+        }
         let rules = reply.rules.iter().map(rule_as_json);
         match format {
             Format::Json => println!("{:#}", json!({ "rules": Value::from_iter(rules) })),

@@ -10,7 +10,7 @@ use metadata::entry::Entry;
 use metadata::ids::{LogIndex, NodeId, Timestamp};
 use metadata::log::{self, LogError};
 use metadata::pattern::RepositoryPattern;
-use metadata::placement::{Goal, PlacementRules, PlacementTerms, Topology};
+use metadata::placement::{Goal, PlacementRule, PlacementRules, PlacementTerms, Topology};
 use metadata::query::{self, PlacedBlob, PlacedRepository, PlacementStatus};
 use metadata::response::{Rejection, Response};
 use metadata::view::{MetadataView, ViewError};
@@ -91,30 +91,17 @@ impl Registry {
         new: &[(RepositoryPattern, PlacementTerms)],
     ) -> Result<Option<String>> {
         self.placement_barrier().await?;
-        let look = |view: &dyn MetadataView| {
-            let (topology, anywhere) = (Topology::load(view)?, PlacementTerms::default());
-            let confining = topology
-                .rules
-                .rules
-                .iter()
-                .filter(|rule| !rule.terms.regions.is_empty());
-            let patterns = Vec::from_iter(confining.map(|rule| rule.repositories.clone()));
-            for name in query::matching_repositories(view, &patterns, None, usize::MAX)? {
-                let old = topology.terms(topology.rule_of(&name)).unwrap_or(&anywhere);
-                let rule = new.iter().find(|(pattern, _)| pattern.matches(&name));
-                if !old.covers(rule.map_or(&anywhere, |(_, terms)| terms)) {
-                    return Ok(Some(format!(
-                        "the new rules let the blobs of {name} leave {}",
-                        old.regions.join(", ")
-                    )));
-                }
-            }
-            let is_emptied = new.is_empty() && !topology.rules.rules.is_empty();
-            Ok(is_emptied.then(|| {
-                "the file has no rules, so every placement rule would be removed".to_owned()
-            }))
-        };
-        Ok(log::read(&*self.log, look)?)
+        let old = log::read(&*self.log, PlacementRules::load)?.rules;
+        if let Some(rule) = loosened(&old, new) {
+            return Ok(Some(format!(
+                "the new rules let the blobs of {} leave {}",
+                rule.repositories.as_str(),
+                rule.terms.regions.join(", ")
+            )));
+        }
+        let is_emptied = new.is_empty() && !old.is_empty();
+        Ok(is_emptied
+            .then(|| "the file has no rules, so every placement rule would be removed".to_owned()))
     }
 
     /// Replaces all rules, when they are still those of `expected`. Returns the new revision.
@@ -319,5 +306,85 @@ fn rehearse(view: &dyn MetadataView, command: &SetPlacementRules) -> Result<Plac
     match is_done {
         true => Ok(query::placement_status(&overlay)?),
         false => Err(PlacementError::TooLarge),
+    }
+}
+
+/// Returns the first of the `old` rules whose regions the `new` rules may not enforce.
+///
+/// This compares patterns rather than names, because a rule also confines the repositories that are pushed later.
+fn loosened<'a>(
+    old: &'a [PlacementRule],
+    new: &[(RepositoryPattern, PlacementTerms)],
+) -> Option<&'a PlacementRule> {
+    let is_loosened = |rule: &PlacementRule, earlier: &[PlacementRule]| {
+        // The first matching rule applies, so `rule` never applied to a pattern that an earlier rule contains.
+        let is_excepted =
+            |pattern: &str| earlier.iter().any(|one| one.repositories.contains(pattern));
+        let own = rule.repositories.as_str();
+        if rule.terms.regions.is_empty() || is_excepted(own) {
+            return false;
+        }
+        for (pattern, terms) in new {
+            if pattern.overlaps(own) && !rule.terms.covers(terms) && !is_excepted(pattern.as_str())
+            {
+                return true;
+            } else if pattern.contains(own) {
+                return false;
+            }
+        }
+        true
+    };
+    let mut rules = old.iter().enumerate();
+    rules.find_map(|(position, rule)| is_loosened(rule, &old[..position]).then_some(rule))
+}
+
+#[cfg(test)]
+mod tests {
+    use metadata::ids::RuleId;
+
+    use super::*;
+
+    /// Parses rules such as `a/*=eu,us`. A rule without regions allows every region.
+    fn rules(text: &str) -> Vec<(RepositoryPattern, PlacementTerms)> {
+        let rule = |word: &str| {
+            let (pattern, regions) = word.split_once('=').unwrap();
+            let terms = PlacementTerms {
+                regions: regions.split_terminator(',').map(str::to_owned).collect(),
+                ..PlacementTerms::default()
+            };
+            (RepositoryPattern::parse(pattern).unwrap(), terms)
+        };
+        text.split_whitespace().map(rule).collect()
+    }
+
+    #[test]
+    fn a_rule_is_loosened_if_any_name_that_it_confines_may_leave() {
+        for (old, new, expected) in [
+            ("a/*=eu", "a/*=eu", None),
+            ("a/*=eu,us", "a*=eu", None),
+            ("a/*=eu", "b/*=us a/*=eu *=", None),
+            ("a/pub*= a/*=eu", "a/pub*= a/*=eu", None),
+            ("a/pub*= a/*=eu", "a/*=eu", None),
+            ("*= a/*=eu", "", None),
+            ("a/*=", "", None),
+            ("a/*=eu", "a/app=eu", Some("a/*")),
+            ("a/*=eu", "a/*=eu,us", Some("a/*")),
+            ("a/*=eu", "*/pub= a/*=eu", Some("a/*")),
+            ("a/*=eu b/*=eu", "a/*=eu", Some("b/*")),
+            ("a/x*=us a/*=eu", "a/*=eu", Some("a/x*")),
+        ] {
+            let stored =
+                Vec::from_iter(
+                    rules(old)
+                        .into_iter()
+                        .map(|(repositories, terms)| PlacementRule {
+                            id: RuleId(1),
+                            repositories,
+                            terms,
+                        }),
+                );
+            let found = loosened(&stored, &rules(new)).map(|rule| rule.repositories.as_str());
+            assert_eq!(found, expected, "{old} to {new}");
+        }
     }
 }

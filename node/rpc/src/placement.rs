@@ -209,19 +209,21 @@ impl Placement for PlacementFront {
             .map(rule)
             .collect::<Result<_, Status>>()?;
         let expected = LogIndex(request.expected_revision);
+        let harm = self
+            .0
+            .harm_of_placement_rules(&rules)
+            .await
+            .map_err(failed)?;
         if request.dry_run {
             let status = self.0.rehearse_placement_rules(expected, rules).await;
             return Ok(Response::new(wire::SetPlacementRulesReply {
                 revision: expected.0,
                 rules: rules_reply(&status.map_err(failed)?),
+                harm: harm.unwrap_or_default(),
             }));
         }
         if !request.yes
-            && let Some(harm) = self
-                .0
-                .harm_of_placement_rules(&rules)
-                .await
-                .map_err(failed)?
+            && let Some(harm) = harm
         {
             let mut status =
                 Status::failed_precondition(format!("nothing was changed, because {harm}"));
@@ -232,7 +234,7 @@ impl Placement for PlacementFront {
         let set = self.0.set_placement_rules(expected, rules, OPERATOR).await;
         Ok(Response::new(wire::SetPlacementRulesReply {
             revision: set.map_err(failed)?.0,
-            rules: Vec::new(),
+            ..Default::default()
         }))
     }
 

@@ -117,6 +117,12 @@ def test_a_push_rule_leaves_out_blocked_and_confined_images(sites, name):
     wait_for(lambda: "bad" in tags(far, f"{name}/app"), "the unblocked image", 20)
     admin(near, "sync", "remove", name)
 
+    # The new rule covers every repository that exists, but not those that are pushed later.
+    Path("wide.toml").write_text(f'[[rule]]\nrepositories = "{name}/eu*"\nregions = ["eu"]\n')
+    admin(near, "placement", "set", "wide.toml")
+    assert f"{name}/eu* leave eu" in attempt(near, "placement", "set", "rules.toml", "--dry-run").stderr
+    assert f"{name}/eu* leave eu" in refused(near, "placement", "set", "rules.toml")
+
     Path("rules.toml").write_text("")
     assert "--yes" in refused(near, "placement", "set", "rules.toml")
     assert f"{name}/eu" in attempt(near, "placement", "rules").stdout
@@ -135,6 +141,7 @@ def test_a_delta_carries_no_more_than_its_base(sites, name):
     push(near, f"{name}/app", "v2")
     push(near, f"{name}/app", "bad")
     admin(near, "manifest", "block", f"{name}/app:bad", "--reason", "malware")
+    assert "blocked" in refused(near, *export, "--repos", f"{name}/app", "--tags", "bad", "--to", "2.tar")
     assert "--recipient" in refused(near, *export, "--since", base, "--to", "2.tar")
     delta = attempt(near, *export, "--since", base, "--recipient", "site.pub", "--to", "2.tar")
     assert f"{name}/app:bad" in delta.stdout + delta.stderr

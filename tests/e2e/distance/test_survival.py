@@ -67,7 +67,7 @@ def test_two_sites_and_a_witness_go_on_without_one_site(world, tmp_path):
     us.says("losing region us loses app", "health")
     wait_for(lambda: world.risks(us, "region") == {"chosen": 1, "unexpected": 0}, "the rule is the only risk", 20)
     (tmp_path / "rules.toml").write_text("")
-    us.admin("placement", "set", tmp_path / "rules.toml")
+    us.admin("placement", "set", tmp_path / "rules.toml", "--yes")
     wait_survives(us)
     drained = us.attempt("member", "drain", us.id, "--no-wait")
     assert "warning: losing region eu stops pushes" in drained.stderr

@@ -476,7 +476,7 @@ pub(super) fn check_residency(view: &dyn MetadataView, inventory: &Inventory) ->
             .filter(|terms| !terms.regions.is_empty())
         {
             return Err(AdminError::Precondition(format!(
-                "a placement rule confines {name} to {}; leave that repository out with --repos, or use \
+                "a placement rule confines {name} to {}; leave that repository out of the selection, or use \
                  --ignore-residency",
                 terms.regions.join(", ")
             )));
