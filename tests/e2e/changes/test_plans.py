@@ -9,6 +9,7 @@ from harness import artifacts, pki
 from harness.governance import digest_of
 from harness.logins import add_user, basic, caller, remote
 from harness.probes import admin, attempt
+from harness.registry import expect
 from harness.rest import Api
 from harness.signatures import cosign, public_key
 
@@ -33,6 +34,7 @@ def test_a_mistyped_dry_run_or_selection_deletes_nothing(node, registry, api, na
         "dry_run=yes",
         "dry_run=true&dry_rnu=1",
         "plan=",
+        "yes=",
         "mode=dry-run",
         "mode=preview",
         "apply=false",
@@ -197,3 +199,16 @@ def test_a_mistyped_grant_stops_a_strict_command(node, registry):
         assert refused.returncode == 1
         assert advice in refused.stdout + refused.stderr
     assert admin(node, "grant", "add", "group:growers", "push", "vineyard/*", "--strict")["warnings"] == []
+
+
+def test_the_api_reads_a_file_in_utf_16(registry, name):
+    for path, text in (
+        ("resources", f'[[immutable]]\r\nrepositories = "{name}/*"\r\n'),
+        ("releases", f'name = "{name}"\r\n[[tag]]\r\nsource = "{name}/app:v1"\r\ntarget = "{name}/app:stable"\r\n'),
+    ):
+        artifacts.image(registry, f"{name}/app", "v1")
+        clean, saved = (
+            expect(registry.request("POST", f"/api/v1/{path}?dry_run=true", {}, text.encode(encoding)), 200).json()
+            for encoding in ("utf-8", "utf-16")
+        )
+        assert saved["plan"]["id"] == clean["plan"]["id"]

@@ -127,6 +127,10 @@ impl Reading {
         let flag = match name {
             "dry_run" => &mut self.options.dry_run,
             "strict" => &mut self.options.strict,
+            // An empty value probably comes from an unset variable. That is safe for the flags above, but is no consent.
+            "yes" if value.is_empty() => {
+                return self.object("yes is empty; pass true or false".to_owned());
+            }
             "yes" => &mut self.options.yes,
             "plan" if value.is_empty() => {
                 return self

@@ -1,7 +1,10 @@
 //! REST handlers for resource documents, retention, scans, signatures and releases.
 
+use admin::AdminError;
+use axum::body::Bytes;
 use axum::extract::{Path, Query};
 use axum::{Extension, Json};
+use metadata::resource::Invalid;
 use proto::admin::{
     AccessChange, AffectedImages, ApplyReply, ApplyRequest, CopyTagRequest, ExplainImageRequest,
     ImageExplanation, ImageVerdict, NamedRelease, Releases, RetainReply, RewindReply,
@@ -44,13 +47,14 @@ struct Applying {
 }
 
 impl Applying {
-    fn request(&self, call: &Call, document: String) -> ApplyRequest {
-        ApplyRequest {
-            document,
+    fn request(&self, call: &Call, document: &[u8]) -> Result<ApplyRequest> {
+        let invalid = |error| AdminError::from(Invalid(format!("invalid document: {error}")));
+        Ok(ApplyRequest {
+            document: input::text(document).map_err(invalid)?,
             dry_run: call.review.options().dry_run,
             prune: self.prune.unwrap_or(false),
             files: Vec::new(),
-        }
+        })
     }
 }
 
@@ -103,12 +107,12 @@ struct Resource {
 async fn apply_resources(
     call: Extension<Call>,
     Query(flags): Query<Applying>,
-    document: String,
+    document: Bytes,
 ) -> Result<Json<ApplyReply>> {
     Ok(Json(
         call.services
             .governance
-            .apply(&call.who, &flags.request(&call, document))
+            .apply(&call.who, &flags.request(&call, &document)?)
             .await?,
     ))
 }
@@ -275,12 +279,12 @@ async fn list_releases(call: Extension<Call>) -> Result<Json<Releases>> {
 async fn apply_release(
     call: Extension<Call>,
     Query(flags): Query<Applying>,
-    document: String,
+    document: Bytes,
 ) -> Result<Json<NamedRelease>> {
     Ok(Json(
         call.services
             .governance
-            .apply_release(&call.who, &flags.request(&call, document))
+            .apply_release(&call.who, &flags.request(&call, &document)?)
             .await?,
     ))
 }
