@@ -54,6 +54,20 @@ def on_terminal(node: Node, answer: bytes, *arguments: str) -> subprocess.Comple
         os.close(terminal)
 
 
+def test_a_question_reaches_the_terminal_when_standard_error_is_redirected(node: Node, root: str, name: str) -> None:
+    artifacts.image(caller(basic("root", root), node), name, "v1")
+    keyboard, terminal = pty.openpty()
+    with open(keyboard, "r+b", buffering=0) as screen, open(terminal, "rb") as stdin:
+        screen.write(b"n\n")
+        command = [binary("clusterctl"), "--endpoints", node.grpc, "repo", "delete", name]
+        assert subprocess.run(command, stdin=stdin, capture_output=True, check=False, env=environment()).returncode == 1
+        os.write(terminal, b"the end")
+        shown = b""
+        while not shown.endswith(b"the end"):
+            shown += screen.read(4096)
+    assert b"[y/N]" in shown
+
+
 def test_a_prompt_shows_the_warnings_before_it_asks(node: Node, root: str, name: str) -> None:
     artifacts.image(caller(basic("root", root), node), f"{name}/app", "v1")
     Path("images.txt").write_text(f"{name}/app:v1\n")
