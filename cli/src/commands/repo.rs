@@ -111,6 +111,9 @@ async fn list(
             .list_repositories(request(wanted.clone()))
             .await?
             .into_inner();
+        page.notes
+            .iter()
+            .for_each(|note| output::remark("note", note));
         repositories.extend(page.repositories);
         let Some(next) = page.next else { break };
         wanted.after = Some(next);

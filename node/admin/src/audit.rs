@@ -69,6 +69,8 @@ pub struct EventPage {
     pub events: Vec<Event>,
     /// The sequence number to pass as `before` for the next page, or `None` on the last page.
     pub next: Option<u64>,
+    /// Sentences for the user that say whether their rights have narrowed the list.
+    pub notes: Vec<String>,
 }
 
 /// The result of verifying one node's events.
@@ -113,6 +115,10 @@ impl Admin {
                     Some(event)
                         .filter(|event| search.finds(view, event) && authority.owns(scope(event))),
                 );
+            }
+            if !authority.is_admin() {
+                let note = "only the events of the repositories that you own were searched";
+                page.notes.push(note.to_owned());
             }
             Ok(page)
         };

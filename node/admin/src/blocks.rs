@@ -93,7 +93,7 @@ fn scopes(authority: &Authority) -> Vec<String> {
 }
 
 /// Returns the repositories that match one of the patterns and contain the manifest.
-fn holding(
+pub(crate) fn holding(
     view: &dyn MetadataView,
     patterns: &[String],
     digest: Digest,

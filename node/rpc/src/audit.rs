@@ -64,6 +64,7 @@ impl Audit for AuditService {
         Ok(Response::new(wire::ListEventsReply {
             events: page.events,
             next: page.next.unwrap_or(0),
+            notes: page.notes,
         }))
     }
 

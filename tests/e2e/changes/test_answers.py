@@ -241,3 +241,15 @@ def test_an_auditor_sees_access_and_tokens_in_the_ui_without_forms(node, root, n
     listed = remote(node.url, token, "-o", "json", "token", "list").stdout
     assert [one["id"] for one in json.loads(listed)] == [one["id"] for one in admin(node, "token", "list")]
     assert root not in listed
+
+
+def test_a_list_that_the_callers_rights_have_narrowed_says_so(node, root, name):
+    token, owner = member(node, name, "owner", f"{name}/*")
+    for command, path, note in (
+        ("audit", "audit", "only the events of the repositories that you own"),
+        ("repo", "repositories", "only the repositories that you may pull"),
+    ):
+        assert note in remote(node.url, token, command, "list").stderr
+        assert note in owner.request("GET", f"/api/v1/{path}").json()["notes"][0]
+        assert note not in remote(node.url, root, command, "list").stderr
+    assert "only the events" in page(owner, "/ui/audit")

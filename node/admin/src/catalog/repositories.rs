@@ -74,8 +74,10 @@ impl Catalog {
         query: Query,
         all: bool,
     ) -> Result<RepositoryPage> {
-        self.matching(principal, principal.require_catalog()?, query, all)
-            .await
+        let patterns = principal.require_catalog()?;
+        let mut page = self.matching(principal, patterns, query, all).await?;
+        page.notes.extend(principal.narrowed_search());
+        Ok(page)
     }
 
     /// Returns a page of the repositories that match `pattern`. The principal must be an owner of that pattern.
@@ -121,6 +123,7 @@ impl Catalog {
             Ok(RepositoryPage {
                 repositories: repositories.collect::<Result<_>>()?,
                 next,
+                notes: Vec::new(),
             })
         })
         .await

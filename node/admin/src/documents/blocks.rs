@@ -2,11 +2,16 @@
 
 use ::policy::block::Blocks;
 use metadata::policy;
+use metadata::resource::Stored;
+use metadata::view::MetadataView;
+use oci::Digest;
 use proto::resource::Block;
 use serde_json::{Value, json};
 
 use super::Described;
 use super::fields::{Fields, Parsed};
+use crate::teams::Authority;
+use crate::{Result, blocks};
 
 impl Described for Blocks {
     fn read(fields: &mut Fields) -> Parsed<(String, Block)> {
@@ -23,5 +28,18 @@ impl Described for Blocks {
     fn write(name: &str, block: &Block) -> Value {
         let (repositories, digest) = policy::patterns(name);
         json!({ "repositories": repositories, "digest": digest, "reason": block.reason })
+    }
+
+    /// A block covers every repository of its author, so its reason may describe the image of another team.
+    fn conceal(
+        view: &dyn MetadataView,
+        reader: &Authority,
+        stored: &mut Stored<Block>,
+    ) -> Result<()> {
+        let digest = Digest::parse(policy::patterns(&stored.name).1)?;
+        if blocks::holding(view, &reader.teams(), digest)?.is_empty() {
+            stored.body.reason.clear();
+        }
+        Ok(())
     }
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::fields::{Fields, Parsed};
 use crate::comparison::Compared;
 use crate::plan::Warning;
-use crate::teams::Delegated;
+use crate::teams::{Authority, Delegated};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Handling {
@@ -49,6 +49,15 @@ pub(super) trait Described: Delegated + Compared {
     }
 
     fn write(name: &str, body: &Self::Body) -> Value;
+
+    /// Removes what an owner may not read from a resource that somebody else manages.
+    fn conceal(
+        _: &dyn MetadataView,
+        _: &Authority,
+        _: &mut Stored<Self::Body>,
+    ) -> crate::Result<()> {
+        Ok(())
+    }
 
     /// Normalizes a name to the form in which it is stored.
     fn name(text: &str) -> String {

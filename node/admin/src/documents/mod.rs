@@ -188,9 +188,12 @@ fn list<K: Described>(
     is_mine: bool,
 ) -> Result<Vec<DescribedResource>> {
     let is_applicable = matches!(K::HANDLING, Handling::Apply | Handling::ApplyAndRemove);
-    let describe = |stored: Stored<K::Body>| {
+    let describe = |mut stored: Stored<K::Body>| {
         let status = K::status(view, &stored)?;
         let is_read_only = !authority.manages::<K>(&stored);
+        if is_read_only {
+            K::conceal(view, authority, &mut stored)?;
+        }
         let json = entry_of::<K>(&stored.name, &K::redact(stored.body)).to_string();
         Ok(DescribedResource {
             kind: K::NAME.to_owned(),

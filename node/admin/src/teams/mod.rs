@@ -145,7 +145,7 @@ impl Authority {
         }
     }
 
-    fn teams(&self) -> Vec<String> {
+    pub(crate) fn teams(&self) -> Vec<String> {
         Vec::from_iter(
             self.patterns()
                 .iter()

@@ -114,6 +114,8 @@ struct AuditPage {
     events: Vec<Event>,
     /// The value to pass as `before` to get the next page. Absent on the last page.
     next: Option<u64>,
+    /// Sentences for the user that say whether their rights have narrowed the list.
+    notes: Vec<String>,
 }
 
 /// The last 1000 exported and the last 1000 imported snapshots, oldest first.
@@ -281,6 +283,7 @@ async fn list_audit_events(
     Ok(Json(AuditPage {
         events: page.events,
         next: page.next,
+        notes: page.notes,
     }))
 }
 
