@@ -86,7 +86,7 @@ def test_an_owner_blocks_only_within_their_pattern(node, root, name):
     foreign = artifacts.image(registry, f"{name}-other/app", "v2")["digest"]
     admin(node, "manifest", "block", foreign, "--reason", "a secret of another team")
     listed = owner("list-blocked").stdout
-    assert (foreign in listed, "another team" in listed) == (True, False)
+    assert (foreign in listed, "another team" in listed) == (False, False)
 
 
 def test_a_block_covers_all_of_an_owners_patterns_and_the_audit_log_finds_it(node, root, name):

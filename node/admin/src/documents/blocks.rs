@@ -2,7 +2,6 @@
 
 use ::policy::block::Blocks;
 use metadata::policy;
-use metadata::resource::Stored;
 use metadata::view::MetadataView;
 use oci::Digest;
 use proto::resource::Block;
@@ -30,16 +29,9 @@ impl Described for Blocks {
         json!({ "repositories": repositories, "digest": digest, "reason": block.reason })
     }
 
-    /// A block covers every repository of its author, so its reason may describe the image of another team.
-    fn conceal(
-        view: &dyn MetadataView,
-        reader: &Authority,
-        stored: &mut Stored<Block>,
-    ) -> Result<()> {
-        let digest = Digest::parse(policy::patterns(&stored.name).1)?;
-        if blocks::holding(view, &reader.teams(), digest)?.is_empty() {
-            stored.body.reason.clear();
-        }
-        Ok(())
+    /// A block can cover several teams' repositories, so its digest and reason may describe another team's image.
+    fn is_shown(view: &dyn MetadataView, reader: &Authority, name: &str) -> Result<bool> {
+        let digest = Digest::parse(policy::patterns(name).1)?;
+        Ok(!blocks::holding(view, &reader.teams(), digest)?.is_empty())
     }
 }

@@ -50,13 +50,9 @@ pub(super) trait Described: Delegated + Compared {
 
     fn write(name: &str, body: &Self::Body) -> Value;
 
-    /// Removes what an owner may not read from a resource that somebody else manages.
-    fn conceal(
-        _: &dyn MetadataView,
-        _: &Authority,
-        _: &mut Stored<Self::Body>,
-    ) -> crate::Result<()> {
-        Ok(())
+    /// Returns true if an owner's list includes the named resource, which somebody else manages.
+    fn is_shown(_: &dyn MetadataView, _: &Authority, _name: &str) -> crate::Result<bool> {
+        Ok(true)
     }
 
     /// Normalizes a name to the form in which it is stored.

@@ -188,27 +188,27 @@ fn list<K: Described>(
     is_mine: bool,
 ) -> Result<Vec<DescribedResource>> {
     let is_applicable = matches!(K::HANDLING, Handling::Apply | Handling::ApplyAndRemove);
-    let describe = |mut stored: Stored<K::Body>| {
+    let describe = |stored: Stored<K::Body>| {
         let status = K::status(view, &stored)?;
         let is_read_only = !authority.manages::<K>(&stored);
-        if is_read_only {
-            K::conceal(view, authority, &mut stored)?;
+        if is_read_only && !K::is_shown(view, authority, &stored.name)? {
+            return Ok(None);
         }
         let json = entry_of::<K>(&stored.name, &K::redact(stored.body)).to_string();
-        Ok(DescribedResource {
+        Ok(Some(DescribedResource {
             kind: K::NAME.to_owned(),
             name: stored.name,
             json,
             status,
             is_applicable,
             is_read_only,
-        })
+        }))
     };
     authority
         .list::<K>(view, None, usize::MAX)?
         .into_iter()
         .filter(|stored| !is_mine || (is_applicable && authority.has_made::<K>(stored)))
-        .map(describe)
+        .filter_map(|stored| describe(stored).transpose())
         .collect()
 }
 
