@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{IsTerminal as _, Write as _};
-use std::os::fd::AsFd as _;
 
 use crate::client::CommandError;
 
@@ -11,16 +10,10 @@ pub(crate) fn confirm(question: &str, refusal: &str) -> Result<(), CommandError>
     eprint!("{question} [y/N] ");
     if std::io::stdin().is_terminal() && !std::io::stderr().is_terminal() {
         // The user cannot see standard error, so the command would seem to hang.
-        let terminal = std::io::stdin()
-            .as_fd()
-            .try_clone_to_owned()
-            .map(File::from);
-        let _ = terminal.and_then(|mut terminal| {
-            write!(
-                terminal,
-                "any warnings went to standard error; {question} [y/N] "
-            )
-        });
+        let shown =
+            format!("standard error is redirected, so check it for warnings\n{question} [y/N] ");
+        let terminal = File::options().write(true).open("/dev/stdin");
+        let _ = terminal.and_then(|mut terminal| terminal.write_all(shown.as_bytes()));
     }
     let mut answer = String::new();
     let read = std::io::stderr()

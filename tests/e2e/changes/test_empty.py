@@ -57,7 +57,11 @@ def on_terminal(node: Node, answer: bytes, *arguments: str) -> subprocess.Comple
 def test_a_question_reaches_the_terminal_when_standard_error_is_redirected(node: Node, root: str, name: str) -> None:
     artifacts.image(caller(basic("root", root), node), name, "v1")
     keyboard, terminal = pty.openpty()
-    with open(keyboard, "r+b", buffering=0) as screen, open(terminal, "rb") as stdin:
+    with (
+        open(keyboard, "r+b", buffering=0) as screen,
+        open(terminal, "wb"),
+        open(os.open(os.ttyname(terminal), os.O_RDONLY | os.O_NOCTTY), "rb") as stdin,
+    ):
         screen.write(b"n\n")
         command = [binary("clusterctl"), "--endpoints", node.grpc, "repo", "delete", name]
         assert subprocess.run(command, stdin=stdin, capture_output=True, check=False, env=environment()).returncode == 1
