@@ -69,7 +69,7 @@ pub struct EventPage {
     pub events: Vec<Event>,
     /// The sequence number to pass as `before` for the next page, or `None` on the last page.
     pub next: Option<u64>,
-    /// Sentences for the user that say whether their rights have narrowed the list.
+    /// Notes to show to the caller if their permissions limit the list. Empty otherwise.
     pub notes: Vec<String>,
 }
 

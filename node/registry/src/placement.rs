@@ -94,7 +94,7 @@ impl Registry {
         let old = log::read(&*self.log, PlacementRules::load)?.rules;
         if let Some(rule) = loosened(&old, new) {
             return Ok(Some(format!(
-                "the new rules let the blobs of {} leave {}",
+                "the new rules let the blobs of repositories that match {} leave {}",
                 rule.repositories.as_str(),
                 rule.terms.regions.join(", ")
             )));
@@ -309,7 +309,7 @@ fn rehearse(view: &dyn MetadataView, command: &SetPlacementRules) -> Result<Plac
     }
 }
 
-/// Returns the first of the `old` rules whose regions the `new` rules may not enforce.
+/// Returns the first `old` rule whose repositories could store blobs outside its regions under the `new` rules.
 ///
 /// This compares patterns rather than names, because a rule also confines the repositories that are pushed later.
 fn loosened<'a>(
@@ -317,7 +317,7 @@ fn loosened<'a>(
     new: &[(RepositoryPattern, PlacementTerms)],
 ) -> Option<&'a PlacementRule> {
     let is_loosened = |rule: &PlacementRule, earlier: &[PlacementRule]| {
-        // The first matching rule applies, so `rule` never applied to a pattern that an earlier rule contains.
+        // The first matching rule wins. If an earlier rule matches every name in `pattern`, `rule` never confined them.
         let is_excepted =
             |pattern: &str| earlier.iter().any(|one| one.repositories.contains(pattern));
         let own = rule.repositories.as_str();

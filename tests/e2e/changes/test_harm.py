@@ -117,7 +117,7 @@ def test_a_push_rule_leaves_out_blocked_and_confined_images(sites, name):
     wait_for(lambda: "bad" in tags(far, f"{name}/app"), "the unblocked image", 20)
     admin(near, "sync", "remove", name)
 
-    # The new rule covers every repository that exists, but not those that are pushed later.
+    # Going from wide.toml back to rules.toml still confines every existing repository, but not later ones.
     Path("wide.toml").write_text(f'[[rule]]\nrepositories = "{name}/eu*"\nregions = ["eu"]\n')
     admin(near, "placement", "set", "wide.toml")
     assert f"{name}/eu* leave eu" in attempt(near, "placement", "set", "rules.toml", "--dry-run").stderr

@@ -273,7 +273,7 @@ fn compute(
     let reads_format_2 = is_newest || inventory.imageset.is_some();
     let (state, remarks) = Cut::run(view, &mut inventory, &base, &platforms, reads_format_2)?;
     if inventory.base.is_none() && inventory.repositories.is_empty() {
-        let mut causes = vec!["no image matches the selection".to_owned()];
+        let mut causes = vec!["the selection has no image to export".to_owned()];
         causes.extend(notes.warnings.into_iter().chain(remarks.warnings()));
         return Err(AdminError::Precondition(causes.join("; ")));
     }

@@ -114,7 +114,7 @@ struct AuditPage {
     events: Vec<Event>,
     /// The value to pass as `before` to get the next page. Absent on the last page.
     next: Option<u64>,
-    /// Sentences for the user that say whether their rights have narrowed the list.
+    /// Notes to show to the caller if their permissions limit the list. Empty otherwise.
     notes: Vec<String>,
 }
 

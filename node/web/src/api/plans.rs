@@ -127,7 +127,8 @@ impl Reading {
         let flag = match name {
             "dry_run" => &mut self.options.dry_run,
             "strict" => &mut self.options.strict,
-            // An empty value probably comes from an unset variable. That is safe for the flags above, but is no consent.
+            // An empty value probably comes from an unset variable. Treating it as true is safe for `dry_run` and
+            // `strict`, but for `yes` it would approve a harmful change.
             "yes" if value.is_empty() => {
                 return self.object("yes is empty; pass true or false".to_owned());
             }
