@@ -13,6 +13,7 @@ use metadata::command::{Command, PutResource};
 use metadata::key::{self, Table};
 use metadata::kinds::{Backup, KINDS, Readers, Restore};
 use metadata::resource::{ABSENT, LoginRequired, SINGLETON};
+use metadata::testing::images::Images;
 use proto::admin::{
     AddWebhookRequest, ApplyRequest, CreateTokenRequest, DescribedResource, SetScheduleRequest,
 };
@@ -30,7 +31,7 @@ const DOCUMENT: &str = r#"
     retention = [{repositories='app*', tags='dev-*', keep_last=3}]
     scan = [{repositories='app*', every='1d', block='high', allow='CVE-2026-1=2031-01-01', exempt='robot:app.ci'}]
     signature = [{repositories='app*', keys="-----BEGIN PUBLIC KEY-----\nMCowBQYDK2VwAyEA7Bcrk61eVjv0kyxw4SRQNMNUZ+8u/U1k6/gZaDRn4r8=\n-----END PUBLIC KEY-----"}]
-    block = [{digest='sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855', reason='leaked'}]
+    block = [{digest='BLOCKED', reason='leaked'}]
     upstream = [{name='hub', url='https://hub.invalid'}]
     sync = [{name='copy', to='https://far.invalid', repositories='app'}]
     imageset = [{name='app.live', images='app:v1', team='app*'}]
@@ -65,6 +66,7 @@ impl Cluster {
         let fixture = Fixture::default();
         let images = &fixture.images;
         images.push(images.image("v1", &["layer"], &["v1"]));
+        images.push(images.image("blocked", &["layer"], &["blocked"]));
         Cluster::on(fixture)
     }
 
@@ -202,7 +204,8 @@ impl Samples {
             let added = admin.add_user(OPERATOR, user, SECRET.to_owned());
             added.await.unwrap();
         }
-        cluster.apply(OPERATOR, DOCUMENT).await.unwrap();
+        let document = DOCUMENT.replace("BLOCKED", &Images::digest("blocked").to_string());
+        cluster.apply(OPERATOR, &document).await.unwrap();
         cluster.put::<Locks>("gone", UserLock::default());
         cluster.put::<SsoIdentities>("guest", SsoIdentity::default());
         cluster.put::<LoginRequired>(SINGLETON, LoginRequired::default());
