@@ -1,11 +1,13 @@
 //! Reads the recorded pulls of images, so that automatic deletion can spare the images that are in use.
 
+use std::collections::BTreeSet;
+
 use oci::{Digest, RepositoryName};
 use proto::resource::LastPull;
 
 use crate::age::{Now, Stamp};
 use crate::ids::LogTime;
-use crate::policy::{Pulls, image_name};
+use crate::policy::{Pulls, image_name, parse_image_name};
 use crate::view::{MetadataView, ViewError};
 use crate::{query, resource};
 
@@ -66,9 +68,39 @@ pub fn is_in_use(
     period_ms: u64,
     now: Now,
 ) -> Read<bool> {
-    let is_recent = |pull: LastPull| pull.count > 0 && now.age_ms(stamp(pull)) <= period_ms;
     Ok(period_ms > 0
         && recorded(view, repository, digest)?
             .into_iter()
-            .any(is_recent))
+            .any(|pull| is_recent(pull, period_ms, now)))
+}
+
+fn is_recent(pull: LastPull, period_ms: u64, now: Now) -> bool {
+    pull.count > 0 && now.age_ms(stamp(pull)) <= period_ms
+}
+
+/// Returns a set with every image of the repository that [`is_in_use`] for the period [`IN_USE_MS`].
+///
+/// The records are sorted by digest, so this reads those of all repositories. It gives up and returns `None` once it
+/// has read `limit` records.
+pub fn all_in_use(
+    view: &dyn MetadataView,
+    repository: &RepositoryName,
+    now: Now,
+    limit: usize,
+) -> Read<Option<BTreeSet<Digest>>> {
+    let records = resource::select::<Pulls, _>(view, None, limit, |stored| {
+        let image = parse_image_name(&stored.name)
+            .filter(|(name, _)| name == repository && is_recent(stored.body, IN_USE_MS, now));
+        Some(image.map(|(_, digest)| digest))
+    })?;
+    if records.len() >= limit {
+        return Ok(None);
+    }
+    let mut pending = Vec::from_iter(records.into_iter().flatten());
+    let mut images = BTreeSet::from_iter(pending.iter().copied());
+    while let Some(child) = pending.pop() {
+        let indexes = query::referencing(view, repository, &child, usize::MAX)?;
+        pending.extend(indexes.into_iter().filter(|index| images.insert(*index)));
+    }
+    Ok(Some(images))
 }

@@ -1,7 +1,7 @@
 //! Decides which tags of a repository the retention rules delete. The decision depends only on the metadata and a given
 //! time.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use metadata::age::{Now, Stamp};
@@ -89,12 +89,13 @@ fn idle_ms(view: &dyn MetadataView, name: &RepositoryName, digest: Digest, now: 
 }
 
 /// Returns the reason why a rule keeps a tag, or `None` if it does not. `rank` is the tag's position among the tags
-/// that the rule covers, with 1 for the newest.
+/// that the rule covers, with 1 for the newest. `in_use` is the result of [`pulls::all_in_use`].
 fn kept_by(
     view: &dyn MetadataView,
     name: &RepositoryName,
     rule: &RetentionRule,
     (tag, rank): (&Aged, u64),
+    in_use: Option<&BTreeSet<Digest>>,
     times: Times,
 ) -> Read<Option<String>> {
     let within = |what: &str, age_ms: u64, window_ms: u64| {
@@ -126,8 +127,10 @@ fn kept_by(
     if kept.is_some() {
         return Ok(kept);
     } else if rule.pulled_within_ms == 0 {
-        let is_in_use =
-            pulls::is_in_use(view, (name, tag.record.digest), in_use_ms(rule), times.now)?;
+        let is_in_use = match in_use {
+            Some(images) => !rule.ignores_pulls && images.contains(&tag.record.digest),
+            None => pulls::is_in_use(view, (name, tag.record.digest), in_use_ms(rule), times.now)?,
+        };
         return Ok(is_in_use
             .then(|| within("pulled", 0, in_use_ms(rule)))
             .flatten());
@@ -174,7 +177,6 @@ impl Plan {
 pub(super) fn plan(view: &dyn MetadataView, name: &RepositoryName, times: Times) -> Read<Plan> {
     let mut plan = decide(view, name, times)?;
     plan.freed = freed(view, name, &plan)?;
-
     Ok(plan)
 }
 
@@ -207,6 +209,7 @@ struct Judge<'a> {
     reasons: &'a Reasons<'a>,
     times: Times,
     ranks: Vec<Ranking>,
+    in_use: Option<BTreeSet<Digest>>,
 }
 
 impl Judge<'_> {
@@ -234,7 +237,14 @@ impl Judge<'_> {
             }
             let rank = ranking.next(aged);
             if kept.is_none() {
-                let condition = kept_by(view, name, &rule.body, (aged, rank), self.times)?;
+                let condition = kept_by(
+                    view,
+                    name,
+                    &rule.body,
+                    (aged, rank),
+                    self.in_use.as_ref(),
+                    self.times,
+                )?;
                 kept = condition.map(|condition| Reason::Retention {
                     rule: rule.name.clone(),
                     by_owner: rule.body.by_owner,
@@ -323,6 +333,9 @@ pub(super) fn decide_among(
     if rules.is_empty() {
         return Ok(plan);
     }
+    let tags = age::newest_first(view, name, times.now.unix_ms)?;
+    // A scan reads several pull records in the time that a lookup takes for one tag.
+    let scan_limit = 2 * only.map_or(tags.len(), HashSet::len);
     let mut judge = Judge {
         view,
         name,
@@ -330,8 +343,9 @@ pub(super) fn decide_among(
         reasons: &Reasons::of(view, name)?,
         times,
         ranks: vec![Ranking::default(); rules.len()],
+        in_use: pulls::all_in_use(view, name, times.now, scan_limit)?,
     };
-    for aged in age::newest_first(view, name, times.now.unix_ms)? {
+    for aged in tags {
         if only.is_none_or(|only| only.contains(&aged.record.digest)) {
             plan.decisions.push(judge.decide(aged)?);
         } else {

@@ -115,6 +115,42 @@ fn run(images: &Images) -> Vec<Tag> {
 }
 
 #[test]
+fn images_in_use_are_kept_however_many_pulls_other_repositories_have() {
+    // With few records the plan scans them all, and with many it looks up each tag.
+    for foreign_pulls in [1, 50] {
+        let images = Images::new("app");
+        for name in ["pulled", "stale", "unused"] {
+            push(&images, 1, name);
+        }
+        images.push(images.image("platform", &[], &[]));
+        images.push(images.index("inner", &["platform"], &[]));
+        images.push(images.index("outer", &["inner"], &["nested"]));
+        pull(&images, TODAY - 6, "pulled");
+        pull(&images, TODAY - 8, "stale");
+        pull(&images, TODAY - 1, "platform");
+        for number in 0..foreign_pulls {
+            let other = RepositoryName::parse(&format!("other{number}")).unwrap();
+            let last = LastPull {
+                unix_ms: TODAY * DAY_MS,
+                count: 1,
+                log_time_ms: None,
+            };
+            let name = image_name(&other, &Images::digest("unused"));
+            images.apply(resource::put::<Pulls>(&name, last, None).unwrap());
+        }
+        assert_eq!(deleted(&images, rule(0, 0, 0)), ["stale", "unused"]);
+        let opted_out = RetentionRule {
+            ignores_pulls: true,
+            ..rule(0, 0, 0)
+        };
+        assert_eq!(
+            deleted(&images, opted_out),
+            ["nested", "pulled", "stale", "unused"]
+        );
+    }
+}
+
+#[test]
 fn a_rewind_under_a_wrong_clock_does_not_age_its_tag() {
     for rewound_on in [TODAY + 10, TODAY - 10] {
         let images = Images::new("app");
