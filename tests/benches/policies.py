@@ -85,9 +85,9 @@ def retention(bench: Any) -> None:
             say("peak memory", f"{server.memory_mib('VmHWM'):.0f} MiB")
 
 
-def run_seconds(bench: Any, server: Any, kept: int) -> dict[str, float]:
-    """Deletes all tags but `kept`, after a dry run."""
-    ask(bench, server, "retention", "add", "bench/*", "--keep-last", str(kept), "--yes")
+def run_seconds(bench: Any, server: Any, digit: int) -> dict[str, float]:
+    """Deletes the tags that end in `digit`, after a dry run."""
+    ask(bench, server, "retention", "add", "bench/*", f"v*{digit}", "--keep-last", "0", "--yes")
     seconds = {}
     for command in ("retention run --dry-run", "retention run"):
         started = time.monotonic()
@@ -117,9 +117,9 @@ def plans(bench: Any) -> None:
             server.wait("/readyz")
         compare("plan of ", [(plan_seconds(bench, old), plan_seconds(bench, new)) for _ in range(count)])
         say("peak memory", f"{new.memory_mib('VmHWM'):.0f} MiB, and {old.memory_mib('VmHWM'):.0f} MiB before")
-        # Each round deletes an equal part of the tags.
-        left = [tags * part // count for part in reversed(range(count))]
-        compare("", [(run_seconds(bench, old, kept), run_seconds(bench, new, kept)) for kept in left])
+        # Each round deletes a tenth of the tags. `--keep-last` cannot select them, because they are equally new.
+        digits = range(min(count, 10))
+        compare("", [(run_seconds(bench, old, digit), run_seconds(bench, new, digit)) for digit in digits])
 
 
 def team_seconds(bench: Any, count: int) -> dict[str, float]:
