@@ -334,8 +334,16 @@ pub(super) fn decide_among(
         return Ok(plan);
     }
     let tags = age::newest_first(view, name, times.now.unix_ms)?;
-    // A scan reads several pull records in the time that a lookup takes for one tag.
-    let scan_limit = 2 * only.map_or(tags.len(), HashSet::len);
+    let spares_tags_in_use = |rule: &RetentionRule| {
+        rule.untagged_ms == 0 && rule.pulled_within_ms == 0 && !rule.ignores_pulls
+    };
+    let in_use = if rules.iter().any(|rule| spares_tags_in_use(&rule.body)) {
+        // A scan reads several pull records in the time that a lookup takes for one tag.
+        let scan_limit = 2 * only.map_or(tags.len(), HashSet::len);
+        pulls::all_in_use(view, name, times.now, scan_limit)?
+    } else {
+        None
+    };
     let mut judge = Judge {
         view,
         name,
@@ -343,7 +351,7 @@ pub(super) fn decide_among(
         reasons: &Reasons::of(view, name)?,
         times,
         ranks: vec![Ranking::default(); rules.len()],
-        in_use: pulls::all_in_use(view, name, times.now, scan_limit)?,
+        in_use,
     };
     for aged in tags {
         if only.is_none_or(|only| only.contains(&aged.record.digest)) {
