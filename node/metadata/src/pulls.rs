@@ -96,11 +96,11 @@ pub fn all_in_use(
     if records.len() >= limit {
         return Ok(None);
     }
-    let mut pending = Vec::from_iter(records.into_iter().flatten());
-    let mut images = BTreeSet::from_iter(pending.iter().copied());
-    while let Some(child) = pending.pop() {
-        let indexes = query::referencing(view, repository, &child, usize::MAX)?;
-        pending.extend(indexes.into_iter().filter(|index| images.insert(*index)));
-    }
+    let mut images = BTreeSet::from_iter(records.into_iter().flatten());
+    images.extend(query::indexes_above(
+        view,
+        repository,
+        images.iter().copied(),
+    )?);
     Ok(Some(images))
 }

@@ -34,8 +34,8 @@ pub mod usage;
 
 pub use closure::{Attachments, Closure, closure, closure_for, parsed_manifest};
 pub use content::{
-    deleted_children, is_linked_by, linked_by, manifest_digests, references, referencing,
-    referrer_digests, tag_histories, tags_deleted_by, tags_with_prefix, was_purged,
+    deleted_children, indexes_above, is_linked_by, linked_by, manifest_digests, references,
+    referencing, referrer_digests, tag_histories, tags_deleted_by, tags_with_prefix, was_purged,
 };
 pub use copies::{
     BlobGroup, Stats, UnderReplicated, blob_groups, blobs_elsewhere, blobs_of_groups,

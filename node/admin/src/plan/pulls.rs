@@ -86,12 +86,7 @@ impl Touched {
     /// Returns the manifests whose pulls the change may indirectly block or unblock.
     fn neighbours(&self, after: &dyn MetadataView) -> Result<BTreeSet<Digest>> {
         let name = &self.ruled.name;
-        let mut found = BTreeSet::new();
-        let mut pending = self.added.clone();
-        while let Some(digest) = pending.pop() {
-            let indexes = query::referencing(after, name, &digest, usize::MAX)?;
-            pending.extend(indexes.into_iter().filter(|index| found.insert(*index)));
-        }
+        let mut found = query::indexes_above(after, name, self.added.iter().copied())?;
         let roots = self.resigned.iter().copied();
         let below = query::closure(after, name, roots, Attachments::None, usize::MAX)?;
         found.extend(below.manifests.into_iter().map(|(digest, ..)| digest));

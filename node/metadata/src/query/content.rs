@@ -177,6 +177,20 @@ pub fn referencing(
     })
 }
 
+/// Returns the indexes that list any of the manifests, directly or through other indexes.
+pub fn indexes_above(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    manifests: impl IntoIterator<Item = Digest>,
+) -> Result<BTreeSet<Digest>, ViewError> {
+    let (mut pending, mut found) = (Vec::from_iter(manifests), BTreeSet::new());
+    while let Some(child) = pending.pop() {
+        let indexes = referencing(view, name, &child, usize::MAX)?;
+        pending.extend(indexes.into_iter().filter(|index| found.insert(*index)));
+    }
+    Ok(found)
+}
+
 /// Returns true if the manifest is recorded as purged from the repository, which means that it can no longer be
 /// restored. That record expires after 24 hours.
 pub fn was_purged(

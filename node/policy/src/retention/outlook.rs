@@ -38,11 +38,8 @@ pub fn outlook(
 ) -> Read<Outlook> {
     // Only the image and the indexes above it need to be planned, because the image's deletion depends only on those
     // manifests and their tags.
-    let (mut pending, mut above) = (vec![digest], HashSet::from([digest]));
-    while let Some(child) = pending.pop() {
-        let indexes = query::referencing(view, name, &child, usize::MAX)?;
-        pending.extend(indexes.into_iter().filter(|index| above.insert(*index)));
-    }
+    let mut above = HashSet::from([digest]);
+    above.extend(query::indexes_above(view, name, [digest])?);
     let plan = decide_among(view, name, times_of(view, now_ms)?, Some(&above))?;
     let mut outlook = Outlook::default();
     let is_untagged = query::manifest(view, name, &digest)?

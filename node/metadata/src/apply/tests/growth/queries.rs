@@ -134,6 +134,7 @@ fn walks(state: &State) -> Costs {
         tags_deleted_by(view, a, "somebody"),
         tag_histories(view, a, |_, _| ()),
         manifest_digests(view, a, None),
+        indexes_above(view, a, [digest("base")]),
         browse::usage(view, a),
         browse::each_manifest(view, a, |_, _| ()),
         usage::each_unlinked_blob(view, |_| ()),
