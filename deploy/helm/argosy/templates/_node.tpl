@@ -11,10 +11,6 @@
 - name: ARGOSY__{{ $key | replace "." "__" | upper }}
   value: {{ quote $value }}
 {{- end }}
-{{- if eq (dig "registry" "read_level" "" .Values.config) "tags" }}
-- name: ARGOSY__REGISTRY__READ_LEVEL
-  value: tags
-{{- end }}
 {{- with (include "argosy.storage" . | fromJson).env }}
 {{- toYaml . | nindent 0 }}
 {{- end }}

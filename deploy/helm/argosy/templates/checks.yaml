@@ -48,9 +48,6 @@
   {{- if not (has $replicas (list $before (int $.Values.scaleDownTo))) }}
     {{- range $ordinal := until $before }}
       {{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $ordinal) }}
-      {{- if not (has (dig "spec" "serviceAccountName" $name $pod) (list $name (include "argosy.serviceAccount" $))) }}
-        {{- fail "pods of chart 0.2.0 are running; upgrade first, and change replicas after the rollout" }}
-      {{- end }}
       {{- $isReady := false }}
       {{- range dig "status" "conditions" (list) $pod }}
         {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}

@@ -25,10 +25,6 @@ data:
   {{- $pod := printf "%s-%d" $name $ordinal }}
   {{- $node := hasKey $.Values.nodeIds $pod | ternary (dict "id" $member.id) (dict "pod_name" $pod) }}
   {{- $own := dict "node" $node "cluster" (dict "members" $members "wait_for_init" (or (gt $ordinal 0) (not (empty $.Values.awaitRestore)))) }}
-  {{- /* A pod of version 0.2.0 may restart with this file. New pods get the level from their environment. */}}
-  {{- if eq (dig "registry" "read_level" "" $.Values.config) "tags" }}
-  {{- $_ := set $own "registry" (dict "read_level" "available") }}
-  {{- end }}
   {{ $pod }}.toml: |
     {{- range $section, $keys := mergeOverwrite (deepCopy $config) $own }}
     [{{ $section }}]
