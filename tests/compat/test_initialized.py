@@ -1,6 +1,8 @@
 """What a cluster of `init` and `join` stored still opens and acts."""
 
+import itertools
 import json
+import shutil
 import time
 from pathlib import Path
 
@@ -10,16 +12,21 @@ from compat import initialized, level6, sites
 from compat.content import admin, assert_contains
 from compat.initialized import PASSWORD
 from compat.peer import MANIFEST, peer
+from harness.background import Background
 from harness.cluster import Cluster, binary, wait_for
 from harness.fleet import Fleet
-from harness.registry import ALL_MANIFESTS, OCI_INDEX, expect, sha256
-from harness.releases import COMMIT, FLOOR
+from harness.images import layout_digest
+from harness.registry import ALL_MANIFESTS, OCI_INDEX, Unexpected, check, expect, sha256
+from harness.releases import COMMIT, FLOOR, binaries
 from harness.shell import run
 
 ARCHIVES = sorted(Path(__file__).with_name("releases").glob("*/initialized.tar.gz"))
 # The gate runs these tests only with the data of the last release, and the full suite runs them with every release.
 # In the gate, test_releases.py still opens the data of every release.
 CASES = [pytest.param(one, marks=() if one.parent.name == COMMIT else pytest.mark.full) for one in ARCHIVES]
+# The recording of 0.5.0, whose upgrade is held at the lowest level that accepts pushes.
+HELD_AT_FLOOR = Path(__file__).with_name("releases") / "11d63306/initialized.tar.gz"
+PUSH_RETRIES = 3
 
 
 @pytest.fixture(params=CASES, ids=lambda archive: archive.parent.name)
@@ -39,6 +46,45 @@ def fleet(facts, tmp_path, monkeypatch):
         for node in (fleet.machine() for _ in list(tmp_path.glob("machine *"))):
             node.config.write_text(node.config.read_text().replace(initialized.HOME, str(tmp_path)))
         yield fleet
+
+
+class Load(Background):
+    """Pushes and pulls through the given nodes in turn. A failed push is retried, as clients do, but a pull is not."""
+
+    def __init__(self, fleet, nodes):
+        super().__init__([self.push, self.pull])
+        self.fleet, self.nodes, self.pulls, self.failures = fleet, nodes, 0, []
+
+    def push(self, _number):
+        for node in self.turns():
+            for attempt in range(PUSH_RETRIES + 1):
+                try:
+                    self.fleet.push(node)
+                    break
+                except Unexpected as error:
+                    if attempt == PUSH_RETRIES:
+                        self.failures.append(f"push through node {node.id}: {error}")
+                    time.sleep(2**attempt)
+
+    def pull(self, _number):
+        layout = self.fleet.directory / "load"
+        for node in self.turns():
+            tag = len(self.fleet.digests) - 1
+            shutil.rmtree(layout, ignore_errors=True)
+            try:
+                self.fleet.copy("src", f"docker://{node.host}/app:{tag}", f"oci:{layout}:v1")
+                check(layout_digest(layout) == self.fleet.digests[tag], f"app:{tag} is another image")
+            except Unexpected as error:
+                self.failures.append(f"pull through node {node.id}: {error}")
+            self.pulls += 1
+
+    def turns(self):
+        return itertools.takewhile(lambda _: not self.stopping.wait(0.1), itertools.cycle(self.nodes))
+
+    def advance(self):
+        """Waits until every node has served another push and another pull."""
+        pushes, pulls = len(self.fleet.digests) + len(self.nodes), self.pulls + len(self.nodes)
+        wait_for(lambda: self.failures or (len(self.fleet.digests) >= pushes and self.pulls >= pulls), "more load", 30)
 
 
 def assert_accounts_and_rules_act(fleet, node, facts):
@@ -159,6 +205,48 @@ def test_the_machines_start_and_admit_another(fleet, facts):
     fleet.token = first.admin("member", "token")["token"]
     fleet.push(third)
     assert fleet.pull_all(fleet.join())
+    first.admin("check")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("facts", [HELD_AT_FLOOR], ids=[HELD_AT_FLOOR.parent.name], indirect=True)
+def test_a_cluster_that_the_last_release_holds_at_the_floor_rolls_forward_under_load(fleet, facts):
+    first, _, third, edge = fleet.nodes
+
+    def assert_held(node):
+        status = node.admin("upgrade", "status")
+        assert (status["feature_level"], status["is_held"]) == (FLOOR, True)
+
+    for node in fleet.nodes:
+        node.program = binaries() / "argosy"
+        run(node.program, "accept-copy", "--data", node.directory / "data")
+        node.start()
+    for node in fleet.nodes:
+        node.wait_ready()
+    wait_for(lambda: sites.lost_regions(first) == [], "the third region is back", 30)
+    assert_held(first)
+
+    for node in fleet.nodes:
+        with Load(fleet, [other for other in fleet.nodes if other is not node]) as load:
+            load.advance()
+            assert node.stop() == 0
+            load.advance()
+            node.program = None
+            node.start()
+            node.wait_ready()
+            load.advance()
+        assert not load.failures
+        assert_held(node)
+        if node is first:
+            # An old node has led until now. This makes the new version lead old nodes too.
+            wait_for(lambda: first.admin("leader", "transfer", first.id), "the upgraded node leads", 20)
+
+    first.admin("check")
+    assert fleet.pull_all(third)
+    assert_contains(initialized.listings(first), facts["listings"], "listings")
+    assert_accounts_and_rules_act(fleet, third, facts)
+    assert_sites_act(fleet, third, edge, facts["sites"])
+    assert_level_6_acts(fleet, third, facts["level6"])
     first.admin("check")
 
 
