@@ -25,10 +25,10 @@ pub(crate) fn in_document(text: &str) -> BTreeSet<String> {
 pub(crate) fn differences(code: &BTreeSet<String>, document: &BTreeSet<String>) -> Vec<String> {
     let undocumented = code
         .difference(document)
-        .map(|name| format!("  {name}: not in node/docs/failpoints.md"));
+        .map(|name| format!("  failpoint {name}: not in node/docs/failpoints.md"));
     let invented = document
         .difference(code)
-        .map(|name| format!("  {name}: not in the code"));
+        .map(|name| format!("  failpoint {name}: not in the code"));
     undocumented.chain(invented).collect()
 }
 

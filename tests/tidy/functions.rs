@@ -1,33 +1,27 @@
 //! How long a function may be.
 
-use crate::lexer::{self, Token};
+use proc_macro2::{Delimiter, TokenTree};
+
+use crate::tokens::{Tokens, group, is_mark};
 
 /// The most lines of a function, from `fn` to its closing brace.
 const MAX_LINES: usize = 70;
 
 /// Every function of a file that is too long, tests included: a test one cannot take in proves little.
-pub(crate) fn too_long(text: &str) -> Vec<String> {
-    let tokens = lexer::read(text).tokens;
-    let starts = tokens
-        .windows(2)
-        .enumerate()
-        .filter(|(_, pair)| pair[0].is("fn") && pair[1].is_word());
-    starts
-        .filter_map(|(start, pair)| too_long_at(&tokens, start, pair[1].text))
-        .collect()
-}
-
-fn too_long_at(tokens: &[Token<'_>], start: usize, name: &str) -> Option<String> {
-    let body = lexer::head_end(tokens, start)?;
-    let end = if tokens[body].is("{") {
-        lexer::closing(tokens, body)
-    } else {
-        body
-    };
-    let line = tokens[start].line;
-    let lines = tokens[end].line - line + 1;
-    (lines > MAX_LINES)
-        .then(|| format!("{line}: fn {name} has {lines} lines, more than {MAX_LINES}"))
+///
+/// This rule reads tokens, because the functions in `proptest!` and `macro_rules!` are not valid Rust syntax.
+pub(crate) fn too_long(tokens: &Tokens) -> Vec<String> {
+    tokens.find(|keyword, rest| {
+        let name @ TokenTree::Ident(_) = rest.first().filter(|_| keyword == "fn")? else {
+            return None;
+        };
+        let is_end =
+            |token: &&TokenTree| is_mark(token, ';') || group(token, Delimiter::Brace).is_some();
+        let line = keyword.span().start().line;
+        let lines = rest.iter().find(is_end)?.span().end().line - line + 1;
+        (lines > MAX_LINES)
+            .then(|| format!("{line}: fn {name} has {lines} lines, more than {MAX_LINES}"))
+    })
 }
 
 #[cfg(test)]
@@ -36,6 +30,7 @@ mod tests {
 
     #[test]
     fn self_test() {
+        let too_long = |text: &str| too_long(&crate::tokens::of(text));
         let function = |lines: usize| {
             format!(
                 "fn f(x: [u8; 2])\nwhere X: Y {{\n{}}}\nfn g() {{}}\n",
@@ -62,6 +57,8 @@ mod tests {
             .len(),
             0
         );
+        let in_macro = format!("proptest! {{ fn f(x in 0..9) {{{}}} }}", "\n".repeat(80));
+        assert_eq!(too_long(&in_macro).len(), 1);
         // Nested functions are counted with what is around them, and by themselves.
         assert_eq!(
             too_long(&format!(

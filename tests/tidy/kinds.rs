@@ -3,46 +3,47 @@
 use std::collections::BTreeSet;
 
 use metadata::kinds::{Backup, Declaration, KINDS, Restore};
+use proc_macro2::{Delimiter, Ident, TokenTree};
 
-use crate::lexer::{self, Kind, Token};
-use crate::workspace::{self, Workspace};
-use crate::{layers, modules, require_none};
+use crate::tokens::{self, Tokens, group, is_mark, is_word};
+use crate::{require_none, workspace};
 
 const MANUAL: [&str; 2] = ["deploy/docs/backup.md", "deploy/docs/restore.md"];
 
 /// The names of the kinds that a source file defines. A name that is not a literal is returned as it is written.
-fn in_code(text: &str) -> Vec<String> {
-    let tokens = lexer::read(text).tokens;
-    let name_at = |at: usize| by_impl(&tokens, at).or_else(|| by_macro(&tokens, at));
-    (0..tokens.len())
-        .filter_map(name_at)
-        .map(str::to_owned)
+pub(crate) fn in_code(tokens: &Tokens) -> Vec<String> {
+    let names = tokens.find(|word, rest| by_impl(word, rest).or_else(|| by_macro(word, rest)));
+    names
+        .iter()
+        .map(|name| name.to_string().replace('"', ""))
         .collect()
 }
 
 /// `Kind for Users { const NAME: &str = "user"; }`
-fn by_impl<'s>(tokens: &[Token<'s>], at: usize) -> Option<&'s str> {
-    if !tokens[at].is("Kind") || !tokens.get(at + 1)?.is("for") {
+fn by_impl(word: &Ident, rest: &[TokenTree]) -> Option<TokenTree> {
+    if word != "Kind" || !is_word(rest.first()?, "for") {
         return None;
     }
-    let open = lexer::head_end(tokens, at)?;
-    let mut body = tokens[open..lexer::closing(tokens, open)].windows(2);
-    body.find(|pair| pair[0].is("const") && pair[1].is("NAME"))?;
-    let value = body.find(|pair| pair[0].is("="))?[1];
+    let body = rest
+        .iter()
+        .find_map(|token| group(token, Delimiter::Brace))?;
+    let body = Vec::from_iter(body.stream());
+    let mut pairs = body.array_windows();
+    pairs.find(|[keyword, name]| is_word(keyword, "const") && is_word(name, "NAME"))?;
+    let [_, value] = pairs.find(|[equals, _]| is_mark(equals, '='))?;
     // The calls of a macro have the names.
-    (!value.is("$")).then_some(value.text)
+    (!is_mark(value, '$')).then(|| value.clone())
 }
 
 /// `Users(User) = "user"`, as `plain_kind!` and its wrappers take it.
-fn by_macro<'s>(tokens: &[Token<'s>], at: usize) -> Option<&'s str> {
-    if !tokens[at].text.starts_with(char::is_uppercase) || !tokens.get(at + 1)?.is("(") {
-        return None;
-    }
-    let [equals, name, next, ..] = tokens.get(lexer::closing(tokens, at + 1) + 1..)? else {
+fn by_macro(word: &Ident, rest: &[TokenTree]) -> Option<TokenTree> {
+    let [body, equals, name @ TokenTree::Literal(_), rest @ ..] = rest else {
         return None;
     };
-    let is_last = [",", "}", ")"].iter().any(|mark| next.is(mark));
-    (equals.is("=") && name.kind == Kind::Literal && is_last).then_some(name.text)
+    group(body, Delimiter::Parenthesis)?;
+    let is_last = rest.first().is_none_or(|next| is_mark(next, ','));
+    let is_type = word.to_string().starts_with(char::is_uppercase);
+    (is_type && is_mark(equals, '=') && is_last).then(|| name.clone())
 }
 
 /// The items in the second cell of the table row `title`, in lower case and without the targets of links.
@@ -68,19 +69,11 @@ fn differences(listed: &BTreeSet<String>, found: &BTreeSet<String>, place: &str)
     unlisted.chain(absent).collect()
 }
 
-#[test]
-fn every_kind_is_listed_once() {
-    let packages = Workspace::read().packages;
-    let code = packages
-        .iter()
-        .filter(|package| !layers::TEST_PACKAGES.contains(&package.name.as_str()))
-        .flat_map(|package| modules::tree(package).files)
-        .filter(|file| !file.is_test)
-        .flat_map(|file| in_code(&file.text))
-        .collect();
+/// Compares the list with the names that [`in_code`] found.
+pub(crate) fn violations(code: &BTreeSet<String>) -> Vec<String> {
     let listed = BTreeSet::from_iter(KINDS.iter().map(|kind| kind.name.to_owned()));
     assert_eq!(listed.len(), KINDS.len(), "a kind is listed twice");
-    require_none("kinds", differences(&listed, &code, "the code"));
+    differences(&listed, code, "the code")
 }
 
 #[test]
@@ -113,7 +106,7 @@ fn self_test() {
         wrapper! { E(()) = "e" }
         const NAME: &str = "no";
         let Some(x) = "no".strip_prefix("n");"#;
-    assert_eq!(in_code(code), ["a", "ELSEWHERE", "d", "e"]);
+    assert_eq!(in_code(&tokens::of(code)), ["a", "ELSEWHERE", "d", "e"]);
     let row = in_row(
         "| Other | x |\n| Row | A, the [b](page#c), [d](page) |\n",
         "Row",

@@ -2,7 +2,7 @@
 //!
 //! Cargo and clippy hold most rules of `node/docs/architecture.md`; this target holds the rest: who may import
 //! whom, how long files and functions may be, and what may not stand outside tests. Every rule is a function from
-//! text to violations, so each has a self-test with a snippet that breaks it beside one that does not.
+//! source to violations, so each has a self-test with a snippet that breaks it beside one that does not.
 
 mod behaviours;
 mod failpoints;
@@ -12,15 +12,15 @@ mod globs;
 mod imports;
 mod kinds;
 mod layers;
-mod lexer;
 mod modules;
 mod paths;
+mod tokens;
 mod words;
 mod workspace;
 
-use std::fmt::Display;
+use std::collections::BTreeSet;
 
-use workspace::{Package, Workspace};
+use workspace::Workspace;
 
 /// The most lines a file may have.
 const MAX_FILE_LINES: usize = 500;
@@ -34,22 +34,6 @@ fn require_none(rule: &str, violations: Vec<String>) {
         violations.len(),
         violations.join("\n")
     );
-}
-
-/// Runs a rule over every Rust file of the workspace and puts the file in front of what it finds.
-fn over_rust_files<V: Display>(rule: impl Fn(&Package, &modules::File) -> Vec<V>) -> Vec<String> {
-    let mut violations = Vec::new();
-    for package in &Workspace::read().packages {
-        for file in &modules::tree(package).files {
-            let place = workspace::relative(&file.path);
-            violations.extend(
-                rule(package, file)
-                    .into_iter()
-                    .map(|violation| format!("  {place}:{violation}")),
-            );
-        }
-    }
-    violations
 }
 
 #[test]
@@ -85,91 +69,49 @@ fn the_state_machine_has_its_own_lints() {
     require_none("node/metadata/clippy.toml", imports::missing_bans(&text));
 }
 
+/// One test applies every rule that needs parsed source, because each test runs in its own process and parsing is slow.
 #[test]
-fn files_are_short() {
-    let violations = over_rust_files(|_, file| file_length(&file.text).into_iter().collect());
-    require_none("file length", violations);
+fn rust_files_follow_the_rules() {
+    let packages = Workspace::read().packages;
+    let crates = Vec::from_iter(packages.iter().map(|package| package.name.clone()));
+    let (mut violations, mut points, mut kinds) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    for package in &packages {
+        let is_product = !layers::TEST_PACKAGES.contains(&package.name.as_str());
+        let tree = modules::tree(package);
+        violations.extend(tree.orphans);
+        for file in tree.files {
+            let place = workspace::relative(&file.path);
+            let mut found = functions::too_long(&file.tokens);
+            found.extend(file_length(&file.text));
+            found.extend(globs::across_crates(&file.tokens, &crates));
+            // The import table already keeps the HTTP server from naming the gRPC server.
+            if place.starts_with("node/src/grpc/") {
+                found.extend(globs::naming(&file.tokens, "http"));
+            }
+            if is_product {
+                points.extend(failpoints::in_code(&file.text));
+            }
+            if is_product && !file.is_test {
+                found.extend(words::notes(&file.text));
+                found.extend(words::in_macros(&file.tokens));
+                kinds.extend(kinds::in_code(&file.tokens));
+            }
+            violations.extend(found.iter().map(|found| format!("  {place}:{found}")));
+        }
+    }
+    let path = workspace::root().join("node/docs/failpoints.md");
+    let text = std::fs::read_to_string(&path).expect("node/docs/failpoints.md must exist");
+    violations.extend(failpoints::differences(
+        &points,
+        &failpoints::in_document(&text),
+    ));
+    violations.extend(kinds::violations(&kinds));
+    require_none("Rust files", violations);
 }
 
 fn file_length(text: &str) -> Option<String> {
     let lines = text.lines().count();
     (lines > MAX_FILE_LINES).then(|| format!("{lines}: more than {MAX_FILE_LINES} lines"))
-}
-
-#[test]
-fn functions_are_short() {
-    require_none(
-        "function length",
-        over_rust_files(|_, file| functions::too_long(&file.text)),
-    );
-}
-
-#[test]
-fn unfinished_work_stays_in_tests() {
-    let outside_tests = |package: &Package, file: &modules::File| {
-        if file.is_test || layers::TEST_PACKAGES.contains(&package.name.as_str()) {
-            Vec::new()
-        } else {
-            words::banned(&file.text)
-        }
-    };
-    require_none("banned outside tests", over_rust_files(outside_tests));
-}
-
-#[test]
-fn crates_are_not_imported_by_glob() {
-    let names: Vec<String> = Workspace::read()
-        .packages
-        .into_iter()
-        .map(|package| package.name)
-        .collect();
-    require_none(
-        "glob imports",
-        over_rust_files(|_, file| globs::across_crates(&file.text, &names)),
-    );
-}
-
-/// The import table keeps the HTTP server from naming the gRPC server.
-#[test]
-fn the_grpc_server_does_not_name_the_http_server() {
-    let violations = over_rust_files(|_, file| {
-        if workspace::relative(&file.path).starts_with("node/src/grpc/") {
-            globs::naming(&file.text, "http")
-        } else {
-            Vec::new()
-        }
-    });
-    require_none("servers", violations);
-}
-
-#[test]
-fn every_file_belongs_to_a_module() {
-    let packages = Workspace::read().packages;
-    require_none(
-        "unreachable files",
-        packages
-            .iter()
-            .flat_map(|package| modules::tree(package).orphans)
-            .collect(),
-    );
-}
-
-#[test]
-fn every_failpoint_is_documented() {
-    let path = workspace::root().join("node/docs/failpoints.md");
-    let text = std::fs::read_to_string(&path).expect("node/docs/failpoints.md must exist");
-    let packages = Workspace::read().packages;
-    let in_product = packages
-        .iter()
-        .filter(|package| !layers::TEST_PACKAGES.contains(&package.name.as_str()));
-    let code = in_product
-        .flat_map(|package| modules::tree(package).files)
-        .flat_map(|file| failpoints::in_code(&file.text))
-        .collect();
-    require_none(
-        "failpoints",
-        failpoints::differences(&code, &failpoints::in_document(&text)),
-    );
 }
 
 #[test]

@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use proc_macro2::TokenStream;
+use syn::{Attribute, Expr, Item, Lit, Meta};
 use toml::Value;
 
-use crate::lexer::{self, Token};
-use crate::words;
+use crate::tokens::Tokens;
 use crate::workspace::{self, Package};
 
 /// A Rust file that some target reaches.
 pub(crate) struct File {
     pub(crate) path: PathBuf,
     pub(crate) text: String,
+    pub(crate) tokens: Tokens,
     /// Compiled for tests only.
     pub(crate) is_test: bool,
 }
@@ -115,81 +117,59 @@ fn follow(path: PathBuf, is_root: bool, is_test: bool, tree: &mut Tree) {
     } else {
         directory.join(path.file_stem().unwrap_or_default())
     };
-    let declarations = declarations(&text);
+    let parsed = text.parse::<TokenStream>().map_err(syn::Error::from);
+    let (syntax, stream) = parsed
+        .and_then(|stream| Ok((syn::parse2::<syn::File>(stream.clone())?, stream)))
+        .unwrap_or_else(|error| {
+            panic!("{}:{}: {error}", path.display(), error.span().start().line)
+        });
     tree.files.push(File {
         path,
         text,
+        tokens: Tokens::new(stream),
         is_test,
     });
-    for declaration in declarations {
-        let is_test = is_test || declaration.is_test;
-        let path = match declaration.path {
+    let is_test = is_test || syntax.attrs.iter().any(is_cfg_test);
+    follow_items(&syntax.items, &directory, &below, is_test, tree);
+}
+
+/// Follows the modules among `items`. A `#[path]` is relative to `directory`, and a module's name to `below`.
+fn follow_items(items: &[Item], directory: &Path, below: &Path, is_test: bool, tree: &mut Tree) {
+    for item in items {
+        let Item::Mod(module) = item else { continue };
+        let is_test = is_test || module.attrs.iter().any(is_cfg_test);
+        let base = below.join(module.ident.to_string());
+        if let Some((_, items)) = &module.content {
+            follow_items(items, directory, &base, is_test, tree);
+            continue;
+        }
+        let path = match module.attrs.iter().find_map(path_attribute) {
             Some(path) => directory.join(path),
-            None => {
-                let base = declaration
-                    .inside
-                    .iter()
-                    .fold(below.clone(), |base, module| base.join(module));
-                let nested = base.join(&declaration.name).join("mod.rs");
-                if nested.exists() {
-                    nested
-                } else {
-                    base.join(format!("{}.rs", declaration.name))
-                }
-            }
+            None if base.join("mod.rs").exists() => base.join("mod.rs"),
+            None => base.with_extension("rs"),
         };
         follow(path, false, is_test, tree);
     }
 }
 
-/// A `mod name;`.
-#[derive(Debug, PartialEq, Eq)]
-struct Declaration {
-    name: String,
-    /// The inline modules around it.
-    inside: Vec<String>,
-    /// The value of its `#[path]`.
-    path: Option<String>,
-    is_test: bool,
+/// Returns true for `cfg(test)` and its combinations, but not for `cfg(not(test))`.
+fn is_cfg_test(attribute: &Attribute) -> bool {
+    let Meta::List(list) = &attribute.meta else {
+        return false;
+    };
+    let words = Tokens::new(list.tokens.clone()).find(|word, _| Some(word.to_string()));
+    list.path.is_ident("cfg") && words.contains(&"test".into()) && !words.contains(&"not".into())
 }
 
-fn declarations(text: &str) -> Vec<Declaration> {
-    let tokens = lexer::read(text).tokens;
-    let tests = words::test_regions(&tokens);
-    let mut inline: Vec<(String, usize)> = Vec::new();
-    let mut found = Vec::new();
-    for at in 0..tokens.len() {
-        inline.retain(|(_, end)| at <= *end);
-        let [keyword, name, after] = &tokens[at..(at + 3).min(tokens.len())] else {
-            break;
-        };
-        if !keyword.is("mod") || !name.is_word() {
-            continue;
-        }
-        if after.is("{") {
-            inline.push((name.text.to_owned(), lexer::closing(&tokens, at + 2)));
-        } else if after.is(";") {
-            found.push(Declaration {
-                name: name.text.to_owned(),
-                inside: inline.iter().map(|(name, _)| name.clone()).collect(),
-                path: path_attribute(&tokens[..at]),
-                is_test: tests.iter().any(|region| region.contains(&at)),
-            });
-        }
+fn path_attribute(attribute: &Attribute) -> Option<String> {
+    if let Meta::NameValue(pair) = &attribute.meta
+        && pair.path.is_ident("path")
+        && let Expr::Lit(value) = &pair.value
+        && let Lit::Str(path) = &value.lit
+    {
+        return Some(path.value());
     }
-    found
-}
-
-/// The `#[path = "..."]` among the attributes that end where `before` ends.
-fn path_attribute(before: &[Token<'_>]) -> Option<String> {
-    let item_start = before
-        .iter()
-        .rposition(|token| token.is(";") || token.is("}") || token.is("{"))
-        .map_or(0, |at| at + 1);
-    let window = before[item_start..]
-        .windows(3)
-        .find(|window| window[0].is("path") && window[1].is("="))?;
-    Some(window[2].text.to_owned())
+    None
 }
 
 #[cfg(test)]
@@ -197,40 +177,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn self_test_of_declarations() {
-        let text = "mod a;\n#[cfg(test)]\nmod b;\nmod c { mod d; mod e { pub(crate) mod f; } }\n#[path = \"x/g.rs\"]\nmod g;\n// mod h;\nmod i;";
-        let found = declarations(text);
-        let names: Vec<_> = found
-            .iter()
-            .map(|it| (it.name.as_str(), it.inside.join("/"), it.is_test))
-            .collect();
-        let expected = [
-            ("a", "", false),
-            ("b", "", true),
-            ("d", "c", false),
-            ("f", "c/e", false),
-            ("g", "", false),
-            ("i", "", false),
-        ];
-        assert_eq!(
-            names,
-            expected.map(|(name, inside, is_test)| (name, inside.to_owned(), is_test))
-        );
-        assert_eq!(found[4].path.as_deref(), Some("x/g.rs"));
-        assert_eq!(found[5].path, None);
-    }
-
-    #[test]
     fn self_test_of_the_tree() {
         let directory = tempfile::tempdir().unwrap();
         let files = [
             (
                 "src/lib.rs",
-                "mod a; mod gone; mod b { mod c; } #[cfg(test)] mod tests;",
+                "mod a; mod gone; mod b { mod e { pub(crate) mod c; } } #[cfg(test)] mod tests; // mod h;",
             ),
-            ("src/a.rs", "mod deep;"),
+            (
+                "src/a.rs",
+                "#[path = \"x/g.rs\"] mod g; #[cfg(not(test))] mod deep;",
+            ),
+            ("src/x/g.rs", ""),
             ("src/a/deep.rs", ""),
-            ("src/b/c/mod.rs", ""),
+            ("src/b/e/c/mod.rs", ""),
             ("src/tests.rs", "mod more;"),
             ("src/tests/more.rs", ""),
             ("src/lost.rs", ""),
@@ -264,8 +224,9 @@ mod tests {
             "other/lib.rs",
             "src/a.rs",
             "src/a/deep.rs",
-            "src/b/c/mod.rs",
+            "src/b/e/c/mod.rs",
             "src/lib.rs",
+            "src/x/g.rs",
         ];
         assert_eq!(of_tests(false), product.map(PathBuf::from).into());
         let tests = [
