@@ -65,13 +65,13 @@ async fn ask(endpoints: &Endpoints, first: &StatusReply, member: &Member) -> Row
 pub(crate) fn with_quorum<'a>(first: &'a StatusReply, rows: &'a [Row]) -> Option<&'a StatusReply> {
     let replies = rows.iter().filter_map(|row| row.reply.as_ref());
     let mut replies = [first].into_iter().chain(replies);
-    replies.find(|reply| reply.cluster_id == first.cluster_id && reply.reaches_quorum())
+    replies.find(|reply| reply.cluster_id == first.cluster_id && reply.has_quorum())
 }
 
 /// Returns true if this node has no quorum while another node does, which means that its view of the cluster is
 /// outdated.
 pub(crate) fn is_cut_off(reply: &StatusReply, rows: &[Row]) -> bool {
-    !reply.reaches_quorum() && with_quorum(reply, rows).is_some()
+    !reply.has_quorum() && with_quorum(reply, rows).is_some()
 }
 
 /// Returns the status of a node that has a quorum, and updates the members in `rows` from it. Returns `first` if no

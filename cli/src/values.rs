@@ -33,17 +33,11 @@ pub(crate) fn period_or_zero_ms(text: &str) -> Result<u64, DurationError> {
     input::period(text).and(duration_or_zero_ms(text))
 }
 
-/// Parses a timeout like [`duration_ms`], but also accepts a bare number of seconds, to match the `--timeout` of older
-/// commands.
-pub(crate) fn timeout_ms(text: &str) -> Result<u64, DurationError> {
-    text.parse::<u32>()
-        .map(|seconds| u64::from(seconds) * 1000)
-        .or_else(|_| duration_ms(text))
-}
-
 /// Parses a time to wait like [`duration_or_zero_ms`], but also accepts a bare number of seconds.
 pub(crate) fn wait_ms(text: &str) -> Result<u64, DurationError> {
-    timeout_ms(text).or_else(|_| duration_or_zero_ms(text))
+    text.parse::<u32>()
+        .map(|seconds| u64::from(seconds) * 1000)
+        .or_else(|_| duration_or_zero_ms(text))
 }
 
 /// Parses a number of seconds, or a duration such as `10m`, into a number of seconds from 1 to `MAX`.

@@ -41,11 +41,6 @@ impl StatusReply {
             .map(|obstacle| format!("node {}: {}", self.node_id, obstacle.reason))
     }
 
-    /// Whether the node is in contact with a quorum. Version 0.1.0 only reports whether it is ready.
-    pub fn reaches_quorum(&self) -> bool {
-        self.has_quorum.unwrap_or(self.ready)
-    }
-
     /// Returns a message that says why the node is not ready, or `None` if it is ready.
     pub fn unready_line(&self) -> Option<String> {
         let StatusReply {

@@ -83,7 +83,7 @@ fn reason_to_skip(status: &StatusReply) -> Option<String> {
     if status.is_lagging {
         Some(format!("node {} lags", status.node_id))
     } else {
-        (!status.reaches_quorum()).then(|| format!("node {} has no quorum", status.node_id))
+        (!status.has_quorum()).then(|| format!("node {} has no quorum", status.node_id))
     }
 }
 

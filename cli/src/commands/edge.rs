@@ -53,7 +53,7 @@ pub(crate) struct Warm {
     #[arg(long)]
     allow_partial: bool,
     /// Stop waiting after this long. The edges continue to fetch the image.
-    #[arg(long, value_name = "DURATION", default_value = "1h", requires = "wait", value_parser = values::timeout_ms)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", requires = "wait", value_parser = values::wait_ms)]
     timeout: u64,
 }
 
@@ -108,7 +108,7 @@ async fn list(endpoints: &Endpoints, format: Format) -> Result<(), CommandError>
     let state = |row: &Row| match &row.reply {
         None => "unreachable",
         Some(reply) if reply.ready => "ready",
-        Some(reply) if reply.reaches_quorum() => "not ready",
+        Some(reply) if reply.has_quorum() => "not ready",
         Some(_) => "cut off",
     };
     let cells = |row: &Row| {

@@ -66,7 +66,7 @@ pub(crate) struct Apply {
     #[arg(long)]
     wait: bool,
     /// Stop waiting after this long. The cluster continues to fetch the images.
-    #[arg(long, value_name = "DURATION", default_value = "1h", requires = "wait", value_parser = values::timeout_ms)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", requires = "wait", value_parser = values::wait_ms)]
     timeout: u64,
 }
 

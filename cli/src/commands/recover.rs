@@ -151,7 +151,7 @@ async fn ask_all(endpoints: &Endpoints) -> Result<Vec<StatusReply>, CommandError
 /// Chooses among those that answered as an election would: the log that ends with the latest leader, then the longest (Raft,
 /// section 5.4.1).
 fn plan(replies: &[StatusReply]) -> Result<Plan, String> {
-    if let Some(reply) = replies.iter().find(|reply| reply.reaches_quorum()) {
+    if let Some(reply) = replies.iter().find(|reply| reply.has_quorum()) {
         let node = reply.node_id;
         return Err(format!(
             "the quorum is not lost: node {node} is in contact with a majority of the voters"

@@ -248,7 +248,7 @@ fn node_as_json(row: &Row, rows: &[Row]) -> Value {
             "last_log_index": reply.last_log_index, "committed_index": reply.committed_index,
             "applied_index": reply.applied_index, "lag_entries": lag(reply, rows),
             "blobs": reply.local_blobs, "repairs_running": reply.repairs_running,
-            "has_quorum": reply.reaches_quorum(), "damaged_blobs": reply.damaged_blobs,
+            "has_quorum": reply.has_quorum(), "damaged_blobs": reply.damaged_blobs,
             "configured_copies": reply.configured_copies, "configured_write_copies": reply.configured_write_copies,
             "read_only": reply.is_read_only(), "obstacles": overview::obstacles_as_json(reply),
             "disk_total_bytes": disk.total_bytes, "disk_free_bytes": disk.free_bytes,
@@ -298,7 +298,7 @@ fn print_tables(endpoints: &Endpoints, first: &StatusReply, rows: &[Row], broken
     }
     let mut settings = overview::differing_settings(rows);
     // Without a quorum, the effects of further losses would only bury the cause of the outage.
-    if first.reaches_quorum() {
+    if first.has_quorum() {
         settings.extend(overview::survival_lines(
             first.survival.as_ref(),
             first.zone_survival.as_ref(),

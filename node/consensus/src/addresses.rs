@@ -111,11 +111,7 @@ impl RaftNode {
         if answers.iter().flatten().any(|answer| answer.is_forgotten) {
             return self.history.note_forgotten(self.applied());
         }
-        if answers
-            .iter()
-            .flatten()
-            .any(|answer| answer.has_quorum.unwrap_or(answer.leader.is_some()))
-        {
+        if answers.iter().flatten().any(|answer| answer.has_quorum()) {
             self.quorum.note_report();
         }
         // One that moved as well is reached by what the others know of it, and hears then where this node is.

@@ -66,7 +66,7 @@ pub enum OnMiss {
 pub struct BlobPart {
     /// The blob.
     pub digest: Digest,
-    /// A peer of an older version sends on past the end.
+    /// The bytes that are wanted.
     pub range: Range<u64>,
     /// How the bytes are taken.
     pub flow: Flow,

@@ -119,8 +119,6 @@ impl Cause {
 
     /// Returns the cause followed by advice on fixing it. `for_trust` is the advice for an untrusted certificate, which
     /// depends on how the caller configures its CAs.
-    ///
-    /// These texts become warnings of plans, which are hashed into the plan's ID, so their wording must not change.
     pub fn explain(&self, for_trust: &str) -> String {
         let remedy = match self {
             Cause::UnknownIssuer | Cause::SelfSigned => for_trust,

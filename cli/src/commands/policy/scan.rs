@@ -56,7 +56,7 @@ pub(crate) enum Command {
         /// REPOSITORY:TAG or REPOSITORY@DIGEST.
         image: String,
         /// Fail after this time.
-        #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = values::timeout_ms)]
+        #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = values::wait_ms)]
         timeout: u64,
     },
     /// Show an image's findings, and whether it may be pulled.

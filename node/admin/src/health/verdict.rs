@@ -31,7 +31,7 @@ pub(crate) fn verdict(own: &StatusReply, others: &[StatusReply]) -> HealthVerdic
 fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     let mut all = Vec::from_iter(others.iter().chain([own]));
     all.sort_by_key(|status| status.node_id);
-    let has_quorum = same_cluster(own, others).any(StatusReply::reaches_quorum);
+    let has_quorum = same_cluster(own, others).any(StatusReply::has_quorum);
     let has_responded = |id| same_cluster(own, others).any(|status| status.node_id == id);
     let speaker = &speaker(own, others).clone().confirmed_by(has_responded);
     let mut problems =
@@ -113,7 +113,7 @@ fn stop_check(own: &StatusReply, others: &[StatusReply], is_healthy: bool) -> St
     let checks = statuses.filter_map(|status| {
         let mut check = status.findings.as_ref()?.stop_check.clone()?;
         // A node without a quorum, or one that is catching up, may have an outdated list of members.
-        check.is_permanent &= status.reaches_quorum() && status.applied_index > 0;
+        check.is_permanent &= status.has_quorum() && status.applied_index > 0;
         Some((
             (!check.may_stop, check.is_permanent, authority(status)),
             check,
@@ -161,7 +161,7 @@ pub(crate) fn speaker<'a>(own: &'a StatusReply, others: &'a [StatusReply]) -> &'
 /// Returns a sort key for how reliable a node's view of the cluster is. Leadership and quorum contact rank above the
 /// applied index, because a node with broken network links can have the newest state and still fail to reach its peers.
 fn authority(status: &StatusReply) -> (bool, bool, u64) {
-    let has_quorum = status.reaches_quorum();
+    let has_quorum = status.has_quorum();
     let is_leader = has_quorum && status.leader_id == Some(status.node_id);
     (is_leader, has_quorum, status.applied_index)
 }

@@ -31,9 +31,6 @@ type Target = (NodeId, String, Verdict);
 
 /// Returns warnings about problems with the routes to `region` that an operator must fix. `routes` is the phrase that
 /// names those routes in the warnings.
-///
-/// These texts also appear as warnings in plans. A plan's ID is a hash that covers its warnings, so the wording must
-/// not change.
 fn warnings(routes: &str, region: &str, targets: &[Target]) -> Vec<String> {
     if targets.is_empty() {
         return vec![format!(

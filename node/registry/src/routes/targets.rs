@@ -15,9 +15,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(4);
 const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(120);
 
 /// The reason why downloads are not redirected to a node.
-///
-/// The error texts also appear as warnings in plans. A plan's ID is a hash that covers its warnings, so the wording
-/// must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Obstacle {
     #[error("it is unreachable")]
