@@ -36,6 +36,14 @@ impl Backoff {
         }
     }
 
+    /// Returns `first` doubled once for each of `failures`, but at most `longest`. This delay has no jitter, so a caller
+    /// needs to keep only the count.
+    pub fn doubled(first: Duration, failures: u32, longest: Duration) -> Duration {
+        first
+            .saturating_mul(2_u32.saturating_pow(failures))
+            .min(longest)
+    }
+
     /// The time to wait before the next try.
     pub fn next_delay(&mut self) -> Duration {
         let ceiling = self.ceiling;
@@ -77,6 +85,13 @@ mod tests {
             }
             assert_eq!(ceiling, LONGEST);
         }
+    }
+
+    #[test]
+    fn a_count_of_failures_gives_the_ceiling() {
+        let delays = [0, 1, 4, 5, u32::MAX]
+            .map(|failures| Backoff::doubled(FIRST, failures, LONGEST).as_millis());
+        assert_eq!(delays, [100, 200, 1_600, 2_000, 2_000]);
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub(crate) struct Throttle {
 impl Throttle {
     /// Returns the delay before the next retry, or `None` if there were too many retries or the delay is too long.
     fn next(&mut self, retry_after: Option<Duration>) -> Option<Duration> {
-        let backoff = (WAIT_FIRST * 2_u32.pow(self.waits)).min(WAIT_LONGEST);
+        let backoff = runtime::Backoff::doubled(WAIT_FIRST, self.waits, WAIT_LONGEST);
         self.waits += 1;
         let wait = retry_after.unwrap_or(backoff).max(WAIT_FIRST);
         (self.waits <= WAITS_MAX && wait <= WAIT_LONGEST).then_some(wait)

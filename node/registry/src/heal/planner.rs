@@ -19,9 +19,9 @@ const TAKEOVER: Duration = Duration::from_secs(60);
 /// Half of what each of four copies gets while clients are served, unless an operator chose otherwise.
 const SLOW_BYTES_PER_SECOND: u64 = 4 << 20;
 
-/// Pause after the first failure; doubles with each further one, six times at most (64 minutes).
+/// The pause after the first failure. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_secs(60);
-const DOUBLINGS_MAX: u32 = 6;
+const LONGEST_PAUSE: Duration = Duration::from_mins(64);
 
 /// Blobs remembered. One that is forgotten is merely tried earlier.
 const REMEMBERED: usize = 8_192;
@@ -161,7 +161,8 @@ impl Planner {
 
     pub(super) fn failed(&mut self, digest: &Digest, now: Duration) {
         if let Some(known) = self.known.get_mut(digest) {
-            known.not_before = now + FIRST_PAUSE * (1 << known.failures.min(DOUBLINGS_MAX));
+            known.not_before =
+                now + runtime::Backoff::doubled(FIRST_PAUSE, known.failures, LONGEST_PAUSE);
             known.failures = known.failures.saturating_add(1);
         }
     }

@@ -68,7 +68,7 @@ pub(super) struct Failures {
 
 impl Failures {
     pub(super) fn add(&mut self, retry_delay: Duration) {
-        let delay = retry_delay * (1 << self.attempts.min(6));
+        let delay = runtime::Backoff::doubled(retry_delay, self.attempts, retry_delay * 64);
         self.attempts += 1;
         self.count += 1;
         self.not_before = Some(Instant::now() + delay);

@@ -224,7 +224,7 @@ fn memory_is_bounded() {
 fn backed_off(blob: &Missing, situation: &Situation) -> Planner {
     let mut planner = Planner::default();
     planner.plan(vec![blob.clone()], situation, seconds(0));
-    for _ in 0..=DOUBLINGS_MAX {
+    for _ in 0..=6 {
         planner.failed(&blob.digest, seconds(0));
     }
     planner
