@@ -112,6 +112,7 @@ pub(crate) const ROOMS: &[Room] = &[
         ]),
         ..room("trust", &["input"])
     },
+    room("boxed", &[]),
     room("objects", &["input", "trust"]),
     Room {
         grpc: true,
@@ -187,8 +188,8 @@ pub(crate) const ROOMS: &[Room] = &[
     room(
         "admin",
         &[
-            "input", "oci", "metadata", "runtime", "trust", "proto", "storage", "registry",
-            "access", "airgap", "webhook", "mirror", "policy",
+            "boxed", "input", "oci", "metadata", "runtime", "trust", "proto", "storage",
+            "registry", "access", "airgap", "webhook", "mirror", "policy",
         ],
     ),
     room(

@@ -58,10 +58,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use access::Access;
+use async_trait::async_trait;
 // Put this attribute on each public `async fn`. It boxes the future, so that the code is compiled once here instead of
 // in every calling crate. See design decision 70.
-use async_recursion::async_recursion as boxed;
-use async_trait::async_trait;
+use boxed::boxed;
 use metadata::ids::{LogIndex, NodeId};
 use metadata::log::{self, MetadataLog};
 use metadata::resource::{self, Kind, Stored};

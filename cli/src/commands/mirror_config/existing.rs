@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use toml::{Table, Value};
+use toml_writer::{ToTomlKey as _, ToTomlValue as _, TomlStringBuilder};
 
 use super::files::CA_FILE;
 
@@ -80,11 +81,7 @@ pub(super) fn append(settings: &mut Table, key: &str, values: impl IntoIterator<
 /// Writes a value as TOML on one line.
 pub(super) fn inline(value: &Value) -> String {
     match value {
-        // Format the string as JSON, because a JSON string is also a valid TOML string and always fits on one line. The
-        // only exception is the DEL character, which must be escaped in TOML.
-        Value::String(text) => serde_json::Value::from(text.as_str())
-            .to_string()
-            .replace('\x7f', "\\u007F"),
+        Value::String(text) => TomlStringBuilder::new(text).as_basic().to_toml_value(),
         Value::Array(items) => format!("[{}]", Vec::from_iter(items.iter().map(inline)).join(", ")),
         Value::Table(table) => format!("{{ {} }}", lines(table, "").join(", ")),
         other => other.to_string(),
@@ -94,16 +91,7 @@ pub(super) fn inline(value: &Value) -> String {
 /// Writes each setting as a line `name = value` that starts with `indent`.
 pub(super) fn lines(settings: &Table, indent: &str) -> Vec<String> {
     let line = |(name, value): (&String, &Value)| {
-        let is_bare = |c: char| c.is_ascii_alphanumeric() || "_-".contains(c);
-        if !name.is_empty() && name.chars().all(is_bare) {
-            format!("{indent}{name} = {}", inline(value))
-        } else {
-            format!(
-                "{indent}{} = {}",
-                inline(&name.as_str().into()),
-                inline(value)
-            )
-        }
+        format!("{indent}{} = {}", name.to_toml_key(), inline(value))
     };
     settings.iter().map(line).collect()
 }
