@@ -25,7 +25,7 @@ def pytest_generate_tests(metafunc):
     given = metafunc.config.getoption("endpoint")
     cases = []
     for nodes in [len(given)] if given else (1, 3):
-        marks = [pytest.mark.xdist_group(f"nodes-{nodes}"), *([pytest.mark.smoke] if nodes == 1 else [])]
+        marks = [pytest.mark.xdist_group(f"nodes-{nodes}"), *([pytest.mark.smoke] if nodes == 3 else [])]
         rows = (row for row in TABLE.values() if row.endpoints <= nodes)
         cases += [pytest.param(nodes, row, id=f"{nodes}-{row.id}", marks=marks) for row in rows]
     metafunc.parametrize(("nodes", "row"), cases)

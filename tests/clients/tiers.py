@@ -41,7 +41,6 @@ GATE = (
     "config",
     "guide-requests",
 )
-SMOKE = ("skopeo", "gc", "backup-incremental", "status")
 # These need an election within a deadline of their own.
 OWN_ELECTION_TIMEOUTS = ("witness",)
 
@@ -57,7 +56,6 @@ def all_scenarios() -> dict[str, Scenario]:
 def marks(scenario: Scenario) -> list[str]:
     """Its pytest markers."""
     applies = {
-        "smoke": scenario.name in SMOKE,
         "full": scenario.name not in GATE,
         "thorough": scenario.thorough,
         "alone": scenario.alone,
@@ -72,7 +70,7 @@ def timeout_of(scenario: Scenario) -> int:
 
 def run_and_exit(scenario: Scenario, seconds: float) -> None:
     """Runs it in an environment that is the same in every tier. It needs a process of its own."""
-    if scenario.name in GATE + SMOKE and scenario.name not in OWN_ELECTION_TIMEOUTS:
+    if scenario.name in GATE and scenario.name not in OWN_ELECTION_TIMEOUTS:
         os.environ.update(STABLE_LEADER)
     seed(scenario.name)
     try:

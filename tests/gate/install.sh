@@ -1,38 +1,37 @@
 # shellcheck shell=bash
 # Installs what the tests need. Sourced from the repository's root, after deploy/build/prepare.
 
-NEXTEST_VERSION=0.9.143
 tools=$CARGO_TARGET_DIR/tools
 # Debian keeps haproxy, nginx and named outside a user's PATH.
-export PATH=$tools/python/bin:$tools/cargo/bin:$tools/notation/usr/bin:$PATH:/usr/sbin:/sbin:$tools/conda/bin
+export PATH=$tools/python/bin:$tools/bin:$tools/notation/usr/bin:$PATH:/usr/sbin:/sbin:$tools/conda/bin
 
-install_packages() {
-    local packages=(curl ca-certificates openssl skopeo podman buildah umoci haproxy nginx keepalived bind9
-        bind9-dnsutils iproute2 busybox-static procps libfaketime apache2-utils slapd ldap-utils pebble
-        age zstd xz-utils bzip2 docker-registry chromium fonts-dejavu-core prometheus nftables e2fsprogs)
-    command -v docker >/dev/null || packages+=(docker.io)
+install_for_default() {
+    deploy/build/packages curl ca-certificates skopeo haproxy
+    install_python tests/requirements.txt
+    # This also fails when the installed version is older than .config/nextest.toml requires.
+    cargo nextest show-config version >/dev/null 2>&1 || deploy/build/tools cargo-nextest >/dev/null
+}
+
+install_for_gate() {
+    local packages=(openssl podman buildah umoci nginx keepalived bind9 bind9-dnsutils iproute2 busybox-static procps
+        libfaketime apache2-utils slapd ldap-utils pebble age zstd xz-utils bzip2 docker-registry chromium
+        fonts-dejavu-core prometheus nftables e2fsprogs)
     docker compose version >/dev/null 2>&1 || packages+=(docker-compose)
     deploy/build/packages "${packages[@]}"
-    # A package of its own since Debian 13.
-    command -v docker >/dev/null || deploy/build/packages docker-cli
+    install_python tests/requirements.txt tests/requirements-gate.txt
 }
 
+# Installs the Python packages that the given files list.
 install_python() {
-    local venv=$tools/python
+    local venv=$tools/python list
     deploy/build/packages python3 python3-venv
-    if cmp -s tests/requirements.txt "$venv/requirements.txt"; then return; fi
-    echo "installing tests/requirements.txt"
-    /usr/bin/python3 -m venv --clear "$venv"
-    "$venv/bin/pip" install --quiet --no-compile --disable-pip-version-check --requirement tests/requirements.txt
-    cp tests/requirements.txt "$venv"
-}
-
-install_nextest() {
-    # Also fails when the installed version is older than .config/nextest.toml requires.
-    if cargo nextest show-config version >/dev/null 2>&1; then return; fi
-    echo "building cargo-nextest $NEXTEST_VERSION, once"
-    env -u CARGO_TARGET_DIR CARGO_PROFILE_DEV_DEBUG=false \
-        cargo install --quiet --locked --debug --root "$tools/cargo" "cargo-nextest@$NEXTEST_VERSION"
+    [ -x "$venv/bin/pip" ] || /usr/bin/python3 -m venv --clear "$venv"
+    for list; do
+        if cmp -s "$list" "$venv/${list##*/}"; then continue; fi
+        echo "installing $list"
+        "$venv/bin/pip" install --quiet --no-compile --disable-pip-version-check --requirement "$list"
+        cp "$list" "$venv"
+    done
 }
 
 # Installs the conda-forge packages that file $1 lists, if any.
@@ -78,6 +77,7 @@ unpack_debian() {
 }
 
 install_for_full() {
+    install_for_gate
     install_conda tests/conda-packages.txt
     # Only sid has it.
     unpack_debian notation sid 'usr/bin/notation version' notation
@@ -101,6 +101,8 @@ start_docker() {
         return 1
     fi
     deploy/build/packages docker.io
+    # The client is a package of its own since Debian 13.
+    command -v docker >/dev/null || deploy/build/packages docker-cli
     local home=$CARGO_TARGET_DIR/docker tenths
     mkdir -p "$home"
     export DOCKER_HOST=unix://$home/docker.sock

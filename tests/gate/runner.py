@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import select
 import shutil
 import sys
 import time
@@ -19,6 +20,8 @@ from gate.stages import LEFT_OUT, TIERS, Stage
 ROOT = Path(__file__).resolve().parents[2]
 # Of the start and of the end of a failure's explanation.
 EXCERPT_LINES = 15
+# After this long without output, a stage says that it is still running.
+QUIET_SECONDS = 30
 
 
 @dataclass
@@ -48,14 +51,14 @@ class Tier:
         for stage in chosen:
             shutil.rmtree(self.logs / stage.name, ignore_errors=True)
         tree = source_tree(self.root)
-        for stage in chosen:
+        for number, stage in enumerate(chosen, 1):
             if set(stage.needs).isdisjoint(self.unfinished()):
+                print(f"\n=== {number}/{len(chosen)} {stage.name}: {stage.about}", flush=True)
                 self.run_stage(stage, tree)
 
     def run_stage(self, stage: Stage, tree: str) -> None:
         home = self.logs / stage.name
         home.mkdir(parents=True)
-        print(f"\n=== {stage.name}: {stage.about}", flush=True)
         started = time.monotonic()
         code = execute(stage, home)
         # An edit since the run began may or may not have been built.
@@ -133,23 +136,30 @@ def execute(stage: Stage, home: Path) -> int:
         Popen(command, cwd=ROOT, env=environment, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT) as process,
         (home / "log").open("wb", buffering=0) as log,
     ):
-        while process.stdout and (chunk := os.read(process.stdout.fileno(), 1 << 16)):
-            log.write(chunk)
-            sys.stdout.buffer.write(chunk)
-            sys.stdout.flush()
+        started = time.monotonic()
+        while process.stdout:
+            if not select.select([process.stdout], [], [], QUIET_SECONDS)[0]:
+                print(f"{stage.name} has run for {time.monotonic() - started:.0f} s", flush=True)
+            elif chunk := os.read(process.stdout.fileno(), 1 << 16):
+                log.write(chunk)
+                sys.stdout.buffer.write(chunk)
+                sys.stdout.flush()
+            else:
+                break
     return process.returncode
 
 
 def parser() -> argparse.ArgumentParser:
     made = argparse.ArgumentParser(
         prog="tests/run",
-        description="Installs what is missing and runs one tier of the tests, by default the gate.",
+        description="Installs what is missing and runs one tier of the tests. The default tier has the Rust tests, "
+        "the HTTP behaviours on three nodes and the tutorials.",
         epilog="A test that cannot run fails. See node/docs/testing.md.",
         allow_abbrev=False,
     )
     tiers = made.add_mutually_exclusive_group()
     for tier, about in {
-        "quick": "lints, Rust tests, behaviours on one node and a few scenarios",
+        "gate": "also lints, the simulator, and each feature with real clients; needs docker or root",
         "full": "also the release build, upgrades, all regular scenarios, chaos and soak",
         "thorough": "also the longest scenarios and fault runs, and fuzzing",
     }.items():
@@ -173,13 +183,13 @@ def main() -> int:
     options = arguments.parse_args()
     logs = Path(os.environ.get("CARGO_TARGET_DIR") or Path.home() / ".cache/argosy/target") / "test-logs"
     last = logs / "last-tier"
-    name = options.tier or (last.read_text() if options.failed and last.exists() else "gate")
+    name = options.tier or (last.read_text() if options.failed and last.exists() else "default")
     tier = Tier(TIERS[name], logs / name)
     names = [stage.name for stage in tier.stages]
     only = [one for given in options.only or () for one in given.split(",")]
     for unknown in (one for one in only if one not in names):
         others = [f"; --{other} has it" for other, stages in TIERS.items() if unknown in (one.name for one in stages)]
-        hint = others[0].replace("--gate", "the gate") if others else ""
+        hint = others[0] if others else ""
         arguments.error(f"the tier {name} has no stage {unknown!r}{hint}. Its stages: {', '.join(names)}")
     if options.print_tier:
         print(name)

@@ -31,12 +31,29 @@ def pytest(paths: str, marks: str, workers: int = 0, dist: str = "loadfile") -> 
     return f'pytest --quiet --junitxml "$JUNIT" {paths} -m "{marks}" --numprocesses {workers} --dist {dist}'
 
 
-E2E = "tests/e2e tests/compat tests/gate"
+E2E = "tests/behaviours tests/e2e tests/compat tests/gate"
 TEST_IMAGE = {"ARGOSY_IMAGE": "argosy:test"}
 RELEASE_IMAGE = {"ARGOSY_IMAGE": "argosy:latest"}
 OPTIMISED = {"ARGOSY_BIN_DIR": "$CARGO_TARGET_DIR/tested/optimised"}
 
-FIRST = (
+BUILD = Stage("build", "the development build, and the Rust tests", "build_for_tests unoptimised --tests")
+USES = Stage(
+    "uses",
+    "HTTP behaviours on three nodes, and a tutorial for each use",
+    pytest("tests/behaviours tests/e2e/docs/test_tutorials.py", "smoke", 4, "loadgroup"),
+    ("build",),
+)
+DEFAULT = (BUILD, Stage("rust", "Rust tests", nextest(), ("build",)), USES)
+
+CHECKS = (
+    Stage(
+        "local",
+        "deploy/local/up has no library left to compile",
+        # The two programs record the commit, so cargo compiles their packages again whenever Git has written its index.
+        'said=$(deploy/build/unoptimised 2>&1) || { echo "$said"; exit 1; }; '
+        """! grep -P 'Compiling (?!cli |node )' <<<"$said\"""",
+        ("build",),
+    ),
     Stage("format", "cargo fmt", "cargo fmt --all --check"),
     Stage("lint", "ruff, mypy and shellcheck", "tests/lint"),
     Stage(
@@ -44,15 +61,13 @@ FIRST = (
         "licences, sources and duplicates of crates",
         'tools=$(deploy/build/tools cargo-deny); "$tools/cargo-deny" --locked check licenses sources bans',
     ),
-    Stage("build", "unoptimised binaries with failpoints, and the Rust tests", "build_for_tests unoptimised --tests"),
+    Stage("clippy", "Rust lints", 'cargo clippy "${workspace[@]}" --all-targets --locked --quiet -- --deny warnings'),
 )
-RUST = Stage("rust", "Rust tests", nextest(), ("build",))
-CLIPPY = Stage(
-    "clippy", "Rust lints", 'cargo clippy "${workspace[@]}" --all-targets --locked --quiet -- --deny warnings'
-)
-BEHAVIOURS = Stage(
-    "behaviours", "HTTP behaviours on one node and on three", pytest("tests/behaviours", "", 2, "loadgroup"), ("build",)
-)
+
+
+def tools(tier: str) -> Stage:
+    return Stage("tools", "the other clients and servers", f"source tests/gate/install.sh; install_for_{tier}")
+
 
 SIMULATE = '"$ARGOSY_BIN_DIR/simulate"'
 # One short run, since the gate's build is about five times slower than that of tests/simulate.
@@ -60,22 +75,11 @@ GATE_SEED = "1798957803000"
 # The plan that is left out takes as long as most of the others together, because it waits 15 minutes for repair.
 GATE_PLANS = "tests/simulation/planted/* $(find tests/simulation/mutants -type f ! -name small-blobs-skipped.json)"
 
-QUICK = (
-    *FIRST,
-    RUST,
-    CLIPPY,
-    Stage(
-        "smoke",
-        "behaviours on one node, links and four scenarios",
-        pytest("tests", "smoke", 4, "loadgroup"),
-        ("build",),
-    ),
-)
-
 GATE = (
-    *FIRST,
-    RUST,
-    CLIPPY,
+    *DEFAULT,
+    # This comes after the default tier, so a run on a new machine proves that the tier needs none of these tools.
+    tools("gate"),
+    *CHECKS,
     Stage(
         "simulation",
         "planted faults, mutants and a fixed seed, on virtual time",
@@ -85,7 +89,6 @@ GATE = (
         'wait "$seed"; exit "$replayed"',
         ("build",),
     ),
-    BEHAVIOURS,
     Stage("image", "an image of the test binaries", 'tests/gate/image "$ARGOSY_BIN_DIR" argosy:test', ("build",)),
     Stage(
         "containers",
@@ -94,12 +97,14 @@ GATE = (
         ("build", "image"),
         TEST_IMAGE,
     ),
-    Stage("scenarios", "one scenario for each feature", pytest("tests/clients", "not full", 3, "load"), ("build",)),
+    Stage(
+        "scenarios", "one scenario for each feature", pytest("tests/clients", "not full", 3, "load"), ("build", "tools")
+    ),
     Stage(
         "e2e",
         "features with real clients, and what releases stored",
-        pytest(E2E, "not full", 3),
-        ("build", "image"),
+        pytest(E2E, "not (full or smoke)", 3),
+        ("build", "tools", "image"),
         TEST_IMAGE,
     ),
 )
@@ -107,15 +112,17 @@ GATE = (
 
 def full(marks: str) -> tuple[Stage, ...]:
     """`marks` selects among the tests that the gate leaves out."""
-    builds = ("release-image", "releases", "local", "optimised")
+    builds = ("tools", "release-image", "releases", "local", "optimised")
     loaded = {**RELEASE_IMAGE, **OPTIMISED}
 
     def under_load(name: str, about: str, command: str, needs: tuple[str, ...] = builds) -> Stage:
         return Stage(name, about, command, needs, loaded)
 
     return (
-        *FIRST,
-        CLIPPY,
+        BUILD,
+        USES,
+        tools("full"),
+        *CHECKS,
         Stage(
             "clippy-plain",
             "Rust lints without failpoints",
@@ -126,7 +133,6 @@ def full(marks: str) -> tuple[Stage, ...]:
             "actionlint",
             "PATH=$(deploy/build/tools actionlint):$PATH; actionlint .github/workflows/*.yml",
         ),
-        BEHAVIOURS,
         Stage("release-image", "static release binaries and their image", "deploy/build/image argosy:latest"),
         Stage(
             "image-size",
@@ -143,7 +149,6 @@ def full(marks: str) -> tuple[Stage, ...]:
         ),
         Stage("doctests", "examples in Rust documentation", 'cargo test "${workspace[@]}" --quiet --doc', ("build",)),
         Stage("releases", "binaries of the last release", "tests/previous"),
-        Stage("local", "the binaries of deploy/local/up", "deploy/build/unoptimised"),
         Stage(
             "optimised",
             "binaries that carry enough load to meet races",
@@ -156,13 +161,15 @@ def full(marks: str) -> tuple[Stage, ...]:
             ("optimised",),
         ),
         under_load(
-            "e2e", "features with real clients and packages", pytest(E2E, f"{marks} and not (faults or kubernetes)", 4)
+            "e2e",
+            "features with real clients and packages",
+            pytest(E2E, f"{marks} and not (smoke or faults or kubernetes)", 4),
         ),
         under_load(
             "kubernetes",
             "the chart on three machines",
             pytest(E2E, f"{marks} and kubernetes", 2),
-            ("releases", "optimised"),
+            ("tools", "releases", "optimised"),
         ),
         under_load(
             "scenarios", "scenarios, four at a time", pytest("tests/clients", f"{marks} and not alone", 4, "load")
@@ -172,7 +179,7 @@ def full(marks: str) -> tuple[Stage, ...]:
             "faults",
             "chaos, sabotage, soak and failpoints",
             pytest(E2E, f"{marks} and faults", 2, "loadgroup"),
-            ("optimised",),
+            ("tools", "optimised"),
         ),
     )
 
@@ -180,14 +187,14 @@ def full(marks: str) -> tuple[Stage, ...]:
 FUZZ = Stage("fuzz", "every fuzz target", "timeout --verbose --kill-after 60 40m tests/fuzz/run")
 SEARCH = Stage("search", "new simulated seeds", f"{SIMULATE} --minutes 30", ("optimised",), OPTIMISED)
 TIERS = {
-    "quick": QUICK,
+    "default": DEFAULT,
     "gate": GATE,
     "full": full("not thorough"),
     "thorough": (*full("(full or not full)"), FUZZ, SEARCH),
 }
 # What only later tiers run.
 LEFT_OUT = {
-    "quick": "behaviours on three nodes, containers, simulation, most scenarios, e2e tests (the gate)",
+    "default": "lints, containers, simulation, scenarios, most e2e tests (--gate)",
     "gate": "tests marked full, the release build, large models, doctests, fault runs, stored plans (--full)",
     "full": "tests marked thorough, fuzzing, new simulated seeds (--thorough)",
     "thorough": "benchmarks (tests/bench)",

@@ -11,7 +11,6 @@ from harness.shell import run
 
 HERE = Path(__file__).parent
 PASS, FAILURE = "<testcase/>", "<testcase><failure/></testcase>"
-pytestmark = pytest.mark.smoke
 
 
 @pytest.fixture

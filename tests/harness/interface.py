@@ -3,6 +3,7 @@
 import re
 import tomllib
 from collections.abc import Iterator
+from functools import cache
 
 from .cluster import PROGRAMS, Node, binary
 from .registry import expect
@@ -10,6 +11,7 @@ from .secret import NO_SECRET
 from .shell import run
 
 
+@cache
 def help_pages() -> dict[str, str]:
     """The --help of every command, parents first."""
 

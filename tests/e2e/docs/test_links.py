@@ -7,13 +7,9 @@ from itertools import pairwise
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-import pytest
-from markdown_it import MarkdownIt
-
 from harness.shell import run
 
 ROOT = Path(__file__).resolve().parents[3]
-pytestmark = pytest.mark.smoke
 
 
 def files(*patterns):

@@ -27,7 +27,7 @@ VARYING = {
     "DIGEST": r"\b[0-9a-f]{12,}\b",
     "SIZE": r"\b\d+(?:\.\d+)? (?:[KMGT]i)?B\b|\b\d+ bytes\b",
 }
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.smoke
 
 
 def steps(text):
