@@ -295,7 +295,7 @@ mod tests {
         );
         // The operator reaches only one node, but that one reaches the others.
         let ready = StatusReply {
-            ready: true,
+            has_quorum: Some(true),
             ..reply(1, 1, 9)
         };
         assert!(plan(&[ready]).unwrap_err().contains("node 1 is in contact"));

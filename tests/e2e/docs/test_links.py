@@ -7,6 +7,8 @@ from itertools import pairwise
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
+from markdown_it import MarkdownIt
+
 from harness.shell import run
 
 ROOT = Path(__file__).resolve().parents[3]

@@ -46,6 +46,7 @@ mod tests {
         let status = |node_id, ready| StatusReply {
             node_id,
             ready,
+            has_quorum: Some(ready),
             reason: "behind".to_owned(),
             members: vec![member(1, "hold", None), member(2, "cache", absent_ms)],
             max_edge_absence_ms: limit_ms,

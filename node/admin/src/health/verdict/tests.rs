@@ -7,6 +7,7 @@ fn status(node_id: u64, findings: Findings) -> StatusReply {
         node_id,
         applied_index: node_id,
         ready: true,
+        has_quorum: Some(true),
         members: [1, 2]
             .map(|id| Member {
                 id,
