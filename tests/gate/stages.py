@@ -31,7 +31,8 @@ def pytest(paths: str, marks: str, workers: int = 0, dist: str = "loadfile") -> 
     return f'pytest --quiet --junitxml "$JUNIT" {paths} -m "{marks}" --numprocesses {workers} --dist {dist}'
 
 
-E2E = "tests/behaviours tests/e2e tests/compat tests/gate"
+# The longest files are in tests/compat. Started last, they would leave the other workers idle.
+E2E = "tests/compat tests/behaviours tests/e2e tests/gate"
 TEST_IMAGE = {"ARGOSY_IMAGE": "argosy:test"}
 RELEASE_IMAGE = {"ARGOSY_IMAGE": "argosy:latest"}
 OPTIMISED = {"ARGOSY_BIN_DIR": "$CARGO_TARGET_DIR/tested/optimised"}
@@ -103,7 +104,7 @@ GATE = (
     Stage(
         "e2e",
         "features with real clients, and what releases stored",
-        pytest(E2E, "not (full or smoke)", 3),
+        pytest(E2E, "not (full or smoke)", 4),
         ("build", "tools", "image"),
         TEST_IMAGE,
     ),
