@@ -2,12 +2,15 @@
 //! They run in real time, because the upstream is a server on loopback. `SITE_SEEDS=100..400` runs other sequences.
 
 mod gap;
+mod imagesets;
+mod names;
 mod outages;
 mod public;
 mod site;
 mod steps;
 
 use std::ops::Range;
+use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 
@@ -18,6 +21,30 @@ use crate::oracles::Finding;
 const GATE_SEEDS: Range<u64> = 0..24;
 /// A sequence mostly waits for jobs.
 const AT_ONCE: usize = 12;
+
+/// Polls until a background job has made `holds` true.
+async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
+    for _ in 0..3000 {
+        if holds().await {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    panic!("timed out while waiting until {what}");
+}
+
+/// Waits for the job that deletes spared images. Its pause is a multiple of its last scan's duration, which can be
+/// minutes on a busy machine, so this waits on the paused clock. No request to an upstream may be in progress.
+async fn await_pruning(is_pruned: impl AsyncFn() -> bool) {
+    tokio::time::pause();
+    for _ in 0..1800 {
+        if is_pruned().await {
+            return tokio::time::resume();
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    panic!("the spared image has not been pruned");
+}
 
 /// Returns the steps up to the first finding.
 async fn run(upstream: &str, steps: &[Step]) -> Option<(Finding, Vec<Step>)> {

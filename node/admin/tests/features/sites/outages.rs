@@ -262,6 +262,16 @@ async fn a_maintenance_page_is_an_outage_but_a_refusal_is_not() {
 }
 
 #[tokio::test]
+async fn an_upstream_recovers_after_its_token_endpoint_has_gone() {
+    let site = Site::start("5m").await;
+    let build = site.publish("1");
+    site.public.set_mode(Mode::Challenging);
+    assert_matches!(site.resolve().await, Err(MirrorError::Unavailable(_)));
+    site.public.set_mode(Mode::Up);
+    assert_eq!(site.resolve().await, Ok((build.index.digest, Current)));
+}
+
+#[tokio::test]
 async fn a_tag_that_was_reported_absent_stays_absent_after_a_restart() {
     let mut site = Site::start("0s").await;
     let build = site.publish("1");
