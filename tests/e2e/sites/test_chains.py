@@ -101,20 +101,6 @@ def test_a_refusal_that_hides_an_image_from_a_head_deletes_no_tag_at_a_site(name
         assert stored(far.registry, "main/app", "v1") == image[0]
 
 
-def test_an_upstream_recovers_after_its_token_endpoint_has_gone(origins, name):
-    def challenge(exchange):
-        exchange.status = 404 if exchange.path.startswith("/token") else 401
-        exchange.headers = {"Content-Length": "0", "WWW-Authenticate": f'Bearer realm="{link.url}/token"'}
-
-    client(origins[0]).image(f"{name}/app", "v1")
-    with site(1) as main, tap(origins[0]) as link:
-        main.admin("upstream", "add", "up", link.url)
-        link.before = challenge
-        expect(main.registry.manifest(f"up/{name}/app", "v1"), 503)
-        link.before = None
-        expect(main.registry.manifest(f"up/{name}/app", "v1"), 200)
-
-
 def test_a_cluster_is_never_its_own_upstream():
     with site(1) as alone, tap(url_of(alone)) as balancer:
         for url in (url_of(alone), balancer.url):

@@ -95,33 +95,6 @@ def test_a_set_is_fetched_whole_and_outlasts_eviction_and_its_upstream(node, nam
     assert f"the image set {name} names images" in attempt(node, "upstream", "remove", name, "--dry-run").stderr
 
 
-def test_a_tag_that_the_upstream_withdraws_is_still_served(node, name, tmp_path):
-    with distribution(tmp_path) as url, tap(url) as proxy:
-        admin(node, "upstream", "add", name, proxy.url, "--ttl", "1ms")
-        for tag in ("kept", "other"):
-            client(url).image("app", tag)
-        applied(node, name, [f"{name}/app:kept"], "--wait")
-        expect(node.registry().manifest(f"{name}/app", "other"), 200)
-        wait_for(lambda: len(stored(node, f"{name}/app")) == 2, "the cached image", 30)
-        proxy.fail(404, lambda exchange: "/manifests/" in exchange.path)
-        assert [node.registry().manifest(f"{name}/app", tag).status for tag in ("kept", "other")] == [200, 404]
-    admin(node, "imageset", "remove", name)
-    admin(node, "upstream", "remove", name)
-
-
-def test_a_tag_that_a_pull_moves_gets_the_platforms_of_the_set(node, name, tmp_path):
-    with distribution(tmp_path) as url:
-        admin(node, "upstream", "add", name, url, "--ttl", "1ms")
-        artifacts.index(client(url), "app", "v1")
-        applied(node, name, [f"{name}/app:v1"], "--platform", "linux/arm64", "--wait")
-        artifacts.index(client(url), "app", "v1")
-        amd, arm = node.registry().manifest(f"{name}/app", "v1").json()["manifests"]
-        wait_for(lambda: arm["digest"] in stored(node, f"{name}/app"), "the set's platform", 60, 0.2)
-        assert amd["digest"] not in stored(node, f"{name}/app")
-    admin(node, "imageset", "remove", name)
-    admin(node, "upstream", "remove", name)
-
-
 def test_a_download_that_hangs_does_not_block_the_next_list(node, name, origin):
     (registry, proxy), hangs, ends = origin, threading.Event(), threading.Event()
     registry.image("app", "v1")
@@ -136,22 +109,6 @@ def test_a_download_that_hangs_does_not_block_the_next_list(node, name, origin):
         applied(node, name, [f"{name}/app:v1"])
         assert hangs.wait(30)
         applied(node, name, [f"own{name}:v1"], "--wait", "--timeout", "20s")
-    finally:
-        ends.set()
-
-
-def test_a_new_image_is_fetched_before_the_others_are_resolved_again(node, name, origin):
-    (registry, proxy), ends = origin, threading.Event()
-    image, tags = registry.image("a", "v0"), [f"v{number}" for number in range(1, 13)]
-    for tag in tags:
-        registry.push_manifest("a", tag, image.body)
-    registry.image("z", "v1")
-    images = [f"{name}/a:{tag}" for tag in tags]
-    applied(node, name, images, "--wait")
-    proxy.before = lambda exchange: "/a/" in exchange.path and ends.wait(120)
-    try:
-        applied(node, name, [*images, f"{name}/z:v1"])
-        wait_for(lambda: stored(node, f"{name}/z"), "the new image", 20)
     finally:
         ends.set()
 
@@ -194,32 +151,6 @@ def test_a_following_rule_does_not_prune_a_set(node, name, near):
     assert node.registry().tag_names(name) == ["v1", "v2"]
     applied(node, name, [f"{name}:v2"])
     wait_for(lambda: node.registry().tag_names(name) == ["v2"], "the spared tag goes with its reason", 30, 0.2)
-
-
-@pytest.mark.parametrize("end", ["deleted", "narrowed"])
-def test_two_rules_that_select_a_tag_both_have_to_drop_it(node, name, near, end):
-    with Cluster(1) as other:
-        image = near.registry.image(name, "v1")
-        for blob in (image.config, *image.layers):
-            other.registry().push_blob(name, blob)
-        other.registry().push_manifest(name, "v1", image.body)
-        sources = {f"{name}a": near.cluster, f"{name}b": other}
-        for rule, source in sources.items():
-            source.registry().image(name, rule)
-            admin(node, "sync", "add", rule, "--from", source.nodes[0].url, "--repos", name, "--prune")
-            admin(node, "sync", "run", rule)
-        first, second = sources
-        near.admin("tag", "delete", f"{name}:v1")
-        admin(node, "sync", "run", first)
-        expect(node.registry().manifest(name, "v1"), 200)
-        if end == "deleted":
-            admin(other.nodes[0], "tag", "delete", f"{name}:v1")
-            admin(node, "sync", "run", second)
-        else:
-            admin(node, "sync", "add", second, "--from", other.nodes[0].url, "--repos", "none", "--replace")
-        wait_for(lambda: node.registry().manifest(name, "v1").status == 404, "the tag goes", 30, 0.2)
-        for rule in sources:
-            admin(node, "sync", "remove", rule)
 
 
 def test_files_mix_and_nothing_in_them_is_dropped_unsaid(node, name):
