@@ -20,6 +20,9 @@ secret.provide()
 PATIENCE = 5
 READY_SECONDS = 60
 STOP_SECONDS = 40 * PATIENCE
+# A short-lived state comes soon after its cause, so `wait_for` asks at its full pace for this long.
+EAGER_SECONDS = 1
+LONGEST_BACKOFF_SECONDS = 0.3
 # Settings with which every disk counts as full. Such a node is never ready for pushes.
 FULL_DISK = f"[storage]\nmin_free_bytes = {1 << 60}\n"
 PROGRAMS = ("argosy", "clusterctl")
@@ -40,16 +43,21 @@ def binary(name="argosy"):
 
 
 def wait_for(condition, what, seconds, pause=0.05):
-    """Asks until true; the last error is part of the complaint. `seconds` are those of a usual machine."""
+    """Asks until true; the last error is part of the complaint. `seconds` are those of a usual machine.
+
+    A costly condition, such as one that starts clusterctl, is asked less often in a long wait, because it would take the
+    processor from the nodes that it waits for. A cheap one keeps its `pause`.
+    """
     seconds *= PATIENCE
-    deadline, last = time.monotonic() + seconds, ""
-    while time.monotonic() < deadline:
+    started, last = time.monotonic(), ""
+    while (asked := time.monotonic()) < started + seconds:
         try:
             if condition():
                 return
         except (Broken, OSError, AssertionError) as error:
             last = f" ({error})"
-        time.sleep(pause)
+        backoff = 0 if asked < started + EAGER_SECONDS else 5 * (time.monotonic() - asked)
+        time.sleep(max(pause, min(backoff, LONGEST_BACKOFF_SECONDS)))
     raise AssertionError(f"{what}: not after {seconds} s{last}")
 
 
