@@ -17,7 +17,7 @@ from harness.cluster import binary
 from harness.governance import now
 from harness.logins import add_user, basic, caller, remote
 from harness.probes import admin, attempt
-from harness.registry import OCI_CONFIG, OCI_INDEX, OCI_LAYER, encode, expect, sha256
+from harness.registry import OCI_CONFIG, OCI_INDEX, OCI_LAYER, encode, expect, in_parallel, sha256
 from harness.rest import Api
 from harness.shell import run
 from harness.signatures import public_key
@@ -81,9 +81,10 @@ class Stage:
 
     def state(self):
         """Resources, tags and images, each as {(kind, name): value}."""
-        found = {}
-        for kind in KINDS.split():
-            listed = self.get(f"resources/{kind}")["resources"]
+        found, kinds = {}, KINDS.split()
+        # A follower asks its leader once for all the reads that are waiting, so these cost less together.
+        lists = in_parallel(lambda kind: self.get(f"resources/{kind}")["resources"], kinds, len(kinds))
+        for kind, listed in zip(kinds, lists, strict=True):
             found |= {(kind, one["name"]): one["entry"] for one in listed if self.name in json.dumps(one)}
         listed = attempt(self.node, "-o", "json", "manifest", "list", self.app) if "live" in self.words else None
         for one in json.loads(listed.stdout) if listed and listed.returncode == 0 else []:
