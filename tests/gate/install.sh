@@ -15,7 +15,7 @@ install_for_default() {
 install_for_gate() {
     local packages=(openssl podman buildah umoci nginx keepalived bind9 bind9-dnsutils iproute2 busybox-static procps
         libfaketime apache2-utils slapd ldap-utils pebble age zstd xz-utils bzip2 docker-registry chromium
-        fonts-dejavu-core prometheus nftables e2fsprogs)
+        chromium-headless-shell fonts-dejavu-core prometheus nftables e2fsprogs)
     docker compose version >/dev/null 2>&1 || packages+=(docker-compose)
     deploy/build/packages "${packages[@]}"
     install_python tests/requirements.txt tests/requirements-gate.txt

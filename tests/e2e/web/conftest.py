@@ -6,6 +6,8 @@ from harness.cluster import Cluster
 from harness.logins import add_user
 from harness.probes import admin
 
+# It has the engine of Chromium without its windows, which would double the processor time of each test.
+PROGRAM = "/usr/bin/chromium-headless-shell"
 # No name but loopback resolves, so the browser reaches nothing else. `registry.test` is loopback without its trust.
 CHROMIUM = [
     "--no-sandbox",
@@ -20,7 +22,7 @@ expect.set_options(timeout=60_000)
 @pytest.fixture(scope="package")
 def browser():
     with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path="/usr/bin/chromium", args=CHROMIUM)
+        yield playwright.chromium.launch(executable_path=PROGRAM, args=CHROMIUM)
 
 
 @pytest.fixture
