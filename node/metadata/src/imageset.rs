@@ -92,6 +92,22 @@ pub fn members(view: &dyn MetadataView, set: &str) -> Result<Vec<Stored<SetMembe
     Ok(members)
 }
 
+/// Returns the names of the sets that have member records, including sets that were removed. Reads one member of each.
+pub fn sets_with_members(view: &dyn MetadataView) -> Result<Vec<String>, ViewError> {
+    let mut sets: Vec<String> = Vec::new();
+    loop {
+        // `!` follows the space that ends a set's name, so this skips the other members of that set.
+        let after = sets.last().map(|set| format!("{set}!"));
+        let next = resource::select::<Members, _>(view, after.as_deref(), 1, |member| {
+            Some(member.name.split_once(' ')?.0.to_owned())
+        })?;
+        if next.is_empty() {
+            return Ok(sets);
+        }
+        sets.extend(next);
+    }
+}
+
 /// Returns the local repository that holds an imported set's images for an original name such as
 /// `docker.io/library/nginx`.
 pub fn origin(

@@ -68,7 +68,9 @@ pub(super) fn start(cache: &Arc<Cache>) {
             let mut names = sets.get(view, || {
                 resource::select::<SetVersions, _>(view, None, usize::MAX, |set| Some(set.name))
             })?;
-            // Include sets that were deleted but whose member records still need to be cleaned up.
+            // Include sets that were deleted but whose records still need to be cleaned up. An import writes members
+            // before this job has written a progress record.
+            names.extend(imageset::sets_with_members(view)?);
             names.extend(resource::select::<Progress, _>(
                 view,
                 None,

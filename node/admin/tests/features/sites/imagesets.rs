@@ -1,7 +1,10 @@
 //! What image sets and sync rules fetch and keep within one cluster.
 
+use metadata::command::{ChangeResources, Command};
+use metadata::imageset;
 use oci::{Digest, Tag};
 use proto::admin::ApplyImageSetRequest;
+use proto::resource::SetMember;
 use serde_json::json;
 
 use super::public::{Mode, Public};
@@ -147,4 +150,29 @@ async fn a_tag_of_two_rules_goes_once_the_other_rule_is_narrowed() {
     let second = drop_at_first_source(&site).await;
     add_rule(&site, "second", &second, "none").await;
     await_pruning(async || site.get("app", None, "v1").await.is_none()).await;
+}
+
+#[tokio::test]
+async fn the_members_of_sets_that_were_removed_right_after_their_import_are_cleared() {
+    let site = Site::start().await;
+    let log = &site.world.fixture.images.log;
+    let mut change = ChangeResources::default();
+    for name in [("hq.a", "one"), ("hq.a", "two"), ("hq.a-b", "one")] {
+        let member = SetMember {
+            repository: "app".to_owned(),
+            digest: content::image("app").digest.to_string(),
+            is_imported: true,
+            ..SetMember::default()
+        };
+        let view = log.snapshot();
+        imageset::change_member(&view, name, |_| Ok(Some(member)), &mut change).unwrap();
+    }
+    log.apply(Command::ChangeResources(change)).unwrap();
+    eventually("the members are cleared", async || {
+        let view = log.snapshot();
+        ["hq.a", "hq.a-b"]
+            .iter()
+            .all(|set| imageset::members(&view, set).unwrap().is_empty())
+    })
+    .await;
 }
