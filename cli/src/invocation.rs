@@ -241,6 +241,23 @@ mod tests {
     }
 
     #[test]
+    fn data_is_not_kept_for_six_minutes_by_mistake() {
+        for command in [
+            "audit retention --max-age",
+            "upstream add hub https://hub.test --max-idle",
+        ] {
+            let error = typed(&format!("clusterctl {command} 6m")).expect_err(command);
+            assert!(
+                error.to_string().contains("write 6months or 6min"),
+                "{error}"
+            );
+            for period in ["6min", "6months", "1h30m"] {
+                typed(&format!("clusterctl {command} {period}")).expect(period);
+            }
+        }
+    }
+
+    #[test]
     fn a_likely_guess_gets_the_right_command() {
         for (line, advice) in [
             ("clusterctl team add shop", "grant add user:NAME owner"),

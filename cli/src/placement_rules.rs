@@ -67,7 +67,17 @@ impl RulesFile {
         let text = text.map_err(|error| unusable(&error))?;
         let checked = input::Limits::SMALL.check_toml(&text);
         checked.map_err(|error| unusable(&error))?;
-        let file: RulesFile = toml::from_str(&text).map_err(|error| unusable(&error.message()))?;
+        let file: RulesFile = toml::from_str(&text).map_err(|error| {
+            let before = error
+                .span()
+                .and_then(|span| text.get(..span.start))
+                .unwrap_or_default();
+            unusable(&format!(
+                "line {}: {}",
+                before.split('\n').count(),
+                error.message()
+            ))
+        })?;
         match file.rules.iter().find_map(Rule::empty_key) {
             Some(key) => Err(unusable(&format!("{key} has an empty value"))),
             None => Ok(file),
@@ -126,6 +136,17 @@ mod tests {
         ] {
             std::fs::write(&path, format!("[[rule]]\nrepositories = '*'\n{line}")).unwrap();
             assert_eq!(RulesFile::read(&path).is_ok(), is_read, "{line}");
+        }
+    }
+
+    #[test]
+    fn an_error_names_its_line() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("rules.toml");
+        for line in ["acknowledge = \u{201c}all\u{201d}", "copies = '1'"] {
+            std::fs::write(&path, format!("[[rule]]\r\nrepositories = '*'\r\n{line}")).unwrap();
+            let error = RulesFile::read(&path).err().unwrap().to_string();
+            assert!(error.contains("rules.toml: line 3: "), "{error}");
         }
     }
 

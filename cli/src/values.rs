@@ -33,6 +33,20 @@ pub(crate) fn period_or_zero_ms(text: &str) -> Result<u64, DurationError> {
     input::period(text).and(duration_or_zero_ms(text))
 }
 
+/// Parses a retention period with `parse`. Rejects a period such as `6m`, because the commands that use this show no
+/// plan that could warn about it.
+pub(crate) fn kept_ms(
+    text: &str,
+    parse: fn(&str) -> Result<u64, DurationError>,
+) -> Result<u64, String> {
+    match input::doubtful_minutes(text) {
+        Some(count) => Err(format!(
+            "{count}m may mean months or minutes; write {count}months or {count}min"
+        )),
+        None => parse(text).map_err(|error| error.to_string()),
+    }
+}
+
 /// Parses a time to wait like [`duration_or_zero_ms`], but also accepts a bare number of seconds.
 pub(crate) fn wait_ms(text: &str) -> Result<u64, DurationError> {
     text.parse::<u32>()

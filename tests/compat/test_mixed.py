@@ -6,7 +6,8 @@ import pytest
 
 from compat.content import admin, stopped_cluster
 from faults import whole
-from harness.cluster import wait_for
+from harness.cluster import Cluster, wait_for
+from harness.governance import refused
 from harness.releases import VERSION, binaries
 from operating import clusterctl
 
@@ -71,3 +72,17 @@ def test_each_version_follows_the_other(old):
             second.start()
             second.wait_ready()
         clusterctl(odd, "check")
+
+
+@pytest.mark.full
+def test_an_old_node_is_not_sent_a_rule_that_it_would_misread(tmp_path):
+    cluster = Cluster(1)
+    (node,) = cluster.nodes
+    node.program = binaries() / "argosy"
+    rules = tmp_path / "rules.toml"
+    rules.write_text('[[retention]]\nrepositories = "ci/*"\nkeep_last = 5\npulled_within = "0"\n')
+    with cluster:
+        added = ("retention", "add", "ci/*", "--keep-last", "5", "--pulled-within", "0")
+        for command in (added, ("apply", "-f", rules), ("diff", "-f", rules)):
+            assert "needs feature level 8" in refused(node, *command)
+        assert admin(node, "retention", "list") == []

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
-use crate::values::{duration_ms, period_ms};
+use crate::values::{duration_ms, kept_ms, period_ms};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -25,7 +25,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "COUNT")]
         max_events: Option<u64>,
         /// Keep events for at most this long, such as 400d.
-        #[arg(long, value_name = "DURATION", value_parser = period_ms)]
+        #[arg(long, value_name = "DURATION", value_parser = |text: &str| kept_ms(text, period_ms))]
         max_age: Option<u64>,
     },
 }

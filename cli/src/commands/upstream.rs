@@ -47,7 +47,7 @@ pub(crate) struct Add {
     #[arg(long, value_name = "SIZE", value_parser = values::size_bytes)]
     max_size: Option<u64>,
     /// Evict images that were not pulled for this long; 0 keeps them.
-    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = values::period_or_zero_ms)]
+    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = |text: &str| values::kept_ms(text, values::period_or_zero_ms))]
     max_idle: u64,
     /// Change an existing upstream. It keeps its cache, and the options that you omit.
     #[arg(long)]

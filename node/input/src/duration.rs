@@ -28,6 +28,12 @@ pub fn period(text: &str) -> Result<Duration, DurationError> {
     Ok(parsed)
 }
 
+/// If `text` is a whole number with the unit `m`, returns the number. [`period`] reads it as minutes, although people
+/// who say how long to keep something often mean months.
+pub fn doubtful_minutes(text: &str) -> Option<u64> {
+    text.trim().strip_suffix('m')?.trim().parse().ok()
+}
+
 fn has_capital_m(text: &str) -> bool {
     text.split(|c: char| !c.is_alphabetic())
         .any(|unit| unit == "M")

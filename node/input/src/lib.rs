@@ -21,7 +21,9 @@ mod shell;
 mod text;
 mod toml;
 
-pub use duration::{DurationError, duration, duration_note, period, show_duration};
+pub use duration::{
+    DurationError, doubtful_minutes, duration, duration_note, period, show_duration,
+};
 pub use host::is_loopback;
 pub use limits::{InputError, Limits};
 pub use members::{Members, members};

@@ -122,12 +122,13 @@ impl Credentials {
         let read = |path: &Path| {
             std::fs::read(path)
                 .and_then(|bytes| input::text(&bytes))
+                .map(|text| trimmed_lines(&text))
                 .map_err(|source| TrustError::file(path, source))
         };
         let credentials = Credentials {
             authorities_pem: read(authorities)?,
             certificate_pem: read(certificate)?,
-            key_pem: read_private(key)?,
+            key_pem: trimmed_lines(&read_private(key)?),
             secret: None,
         };
         for (path, text, what) in [
@@ -191,7 +192,7 @@ impl Credentials {
     /// # Errors
     /// It cannot be read, others may read it, or it is not whole.
     pub fn load_bundle(path: &Path) -> Result<Credentials, TrustError> {
-        let text = read_private(path)?;
+        let text = trimmed_lines(&read_private(path)?);
         let (mut keys, mut certificates) = (Vec::new(), Vec::new());
         for block in blocks(&text) {
             match is_a(block, "PRIVATE KEY") {
@@ -298,6 +299,15 @@ fn blocks(text: &str) -> Vec<&str> {
     found
 }
 
+/// Trims each line and drops empty ones, because the PEM parser of rustls refuses indented lines, such as those copied
+/// from YAML.
+fn trimmed_lines(text: &str) -> String {
+    text.split(['\r', '\n'])
+        .filter(|line| !line.is_empty())
+        .flat_map(|line| [line.trim(), "\n"])
+        .collect()
+}
+
 fn is_a(block: &str, what: &str) -> bool {
     block.lines().next().is_some_and(|line| line.contains(what))
 }
@@ -324,6 +334,26 @@ mod tests {
         assert_ne!(first.key_pem, second.key_pem);
         let other = Credentials::issue(&ClusterSecret::generate(), Bearer::Node(1)).unwrap();
         assert_ne!(first.authorities_pem, other.authorities_pem);
+    }
+
+    #[test]
+    fn an_indented_bundle_is_read_like_the_saved_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("identity.pem");
+        let issued = Credentials::issue(&ClusterSecret::generate(), Bearer::Operator).unwrap();
+        issued.save_bundle(&path).unwrap();
+        let saved = std::fs::read_to_string(&path).unwrap();
+        let pem = |one: &Credentials| {
+            [&one.authorities_pem, &one.certificate_pem, &one.key_pem].map(String::clone)
+        };
+        for line_end in ["\n  ", " \r\n\t", "\r"] {
+            std::fs::write(&path, saved.replace('\n', line_end)).unwrap();
+            assert_eq!(
+                pem(&Credentials::load_bundle(&path).unwrap()),
+                pem(&issued),
+                "{line_end:?}"
+            );
+        }
     }
 
     #[test]

@@ -39,7 +39,8 @@ impl SigningKey {
             pem::private_key(text.as_bytes()).map_err(|error| error.in_file(path))
         });
         let is_public = |text: Vec<u8>| {
-            pem::block(&text, "PUBLIC KEY").is_ok() && pem::private_key(&text).is_err()
+            pem::block(&text, "PUBLIC KEY").is_ok_and(|key| key.is_some())
+                && pem::private_key(&text).is_err()
         };
         if der.is_err() && path.is_file() && pem::read(path).is_ok_and(is_public) {
             return Err(TrustError::malformed(

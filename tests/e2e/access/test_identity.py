@@ -167,7 +167,7 @@ def test_a_node_that_cannot_report_its_sources_may_have_any(tmp_path):
         wait_for(lambda: ping(None, gone) == 200, "the cluster is open", 10)
 
 
-def test_a_period_in_capital_m_is_refused():
+def test_a_period_that_may_mean_months_is_refused(tmp_path):
     with Cluster(1) as cluster:
         node = cluster.nodes[0]
         add_robot(node, "ci", "pull")
@@ -178,6 +178,14 @@ def test_a_period_in_capital_m_is_refused():
             ["upstream", "add", "hub", "http://127.0.0.1:1", "--max-idle"],
         ):
             assert "months or minutes" in refused(node, *command, "6M")
+        for entry in (
+            {"retention": [{"repositories": "*", "pushed_within": "6m"}]},
+            {"upstream": [{"name": "hub", "url": "http://127.0.0.1:1", "max_idle": "6m"}]},
+        ):
+            (tmp_path / "rule.json").write_text(json.dumps(entry))
+            assert "write 6months or 6min" in refused(node, "apply", "-f", tmp_path / "rule.json")
+        admin(node, "upstream", "add", "hub", "http://127.0.0.1:1", "--max-idle", "6min")
+        assert "6min" in json.dumps(admin(node, "get", "upstream"))
 
 
 def write_rule(directory, group):

@@ -31,6 +31,7 @@ def who(url=None, token=None):
 def test_a_login_stores_a_token_that_ends_with_it(node, name):
     add_user(node, name, "owner", f"{name}/*")
     assert "is wrong" in log_in(node.url, name, "wrong").stderr
+    assert "ends with a space" in log_in(node.url, name, f"{PASSWORD} ").stderr
     assert log_in(node.url, name).returncode == 0
     first = stored_token()
     assert (stat.S_IMODE(STORE.stat().st_mode), "battery" in STORE.read_text()) == (0o600, False)

@@ -136,3 +136,5 @@ def test_ls_works_wherever_list_does(cluster):
 def test_a_public_key_is_named_as_such(cluster):
     admin(cluster.nodes[0], "snapshot", "keygen", "--out", "near")
     assert "is a public key" in refused(cluster.nodes[0], "snapshot", "export", "--to", "a.tar", "--key", "near.pub")
+    Path("empty").touch(0o600)
+    assert "no PEM private key" in refused(cluster.nodes[0], "snapshot", "export", "--to", "a.tar", "--key", "empty")

@@ -153,7 +153,15 @@ pub(super) fn read_password(is_piped: bool, prompt: &str) -> Result<String, Comm
     if is_piped {
         let bytes = read_input(Path::new("-"), PASSWORD_INPUT_MAX_BYTES)?;
         let text = input::text(&bytes).map_err(|_| usage("the password is not UTF-8"))?;
-        Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+        let password = text.trim_end_matches(['\r', '\n']);
+        // `echo` in cmd.exe writes the space before its redirection too.
+        if password != password.trim() {
+            crate::output::remark(
+                "note",
+                "the password starts or ends with a space, which is a part of it",
+            );
+        }
+        Ok(password.to_owned())
     } else if std::io::stdin().is_terminal() {
         rpassword::prompt_password(prompt).map_err(|error| usage(&error.to_string()))
     } else {

@@ -110,9 +110,9 @@ fn matched_length(prefix: &str, name: &str) -> Option<usize> {
 }
 
 impl Machine {
-    /// Reads the machine's `registries.conf` and its drop-in files. Returns `None` if `registries.conf` is absent, or
-    /// if any of the files cannot be read.
-    fn read(directory: &Path) -> Option<Machine> {
+    /// Reads the machine's `registries.conf` and its drop-in files. Fails with the path of the first file that is absent
+    /// or cannot be read.
+    fn read(directory: &Path) -> Result<Machine, PathBuf> {
         let mut paths = vec![(directory.join("registries.conf"), false)];
         for name in existing::names_in(&directory.join(DROP_INS)) {
             if name.ends_with(".conf") && name != OWN_FILE {
@@ -127,14 +127,15 @@ impl Machine {
             ..Machine::default()
         };
         for (file, is_later) in paths {
-            let text = existing::text(&file)?;
-            for (prefix, mut registry) in registries_in(&text.parse().ok()?) {
+            let text = existing::text(&file).ok_or_else(|| file.clone())?;
+            let table = existing::parse(&text).ok_or_else(|| file.clone())?;
+            for (prefix, mut registry) in registries_in(&table) {
                 (registry.file, registry.is_later) = (file.clone(), is_later);
                 machine.registries.insert(prefix, registry);
             }
             machine.mentions += &format!(" {text}");
         }
-        Some(machine)
+        Ok(machine)
     }
 
     /// Returns the prefix and the table that podman would use for `host` if the generated file did not exist.
@@ -300,6 +301,14 @@ pub(super) fn generate(
         ));
     }
     let (machine, mut generated) = (Machine::read(directory), Generated::default());
+    if let Some(file) = machine.as_ref().err().filter(|file| file.exists()) {
+        generated.warnings.push(format!(
+            "failed to read or parse {}, so the machine's mirrors and other settings are not kept; correct that file, \
+             and run this command again",
+            file.display()
+        ));
+    }
+    let machine = machine.ok();
     let mut tables = Vec::new();
     // Podman rewrites `index.docker.io` to `docker.io` before it looks for a table.
     for mirror in mirrors.iter().filter(|one| one.host != "index.docker.io") {

@@ -229,6 +229,17 @@ fn podman_is_blocked_unless_its_own_files_show_otherwise() {
 }
 
 #[test]
+fn a_file_of_podman_that_cannot_be_read_is_named() {
+    let warnings =
+        Machine::with(&[("registries.conf", "[[registry]")]).configure(Client::Podman, &["a.io"]);
+    assert!(
+        warnings.contains("registries.conf, so the machine's mirrors"),
+        "{warnings}"
+    );
+    assert_eq!(Machine::with(&[]).configure(Client::Podman, &["a.io"]), "");
+}
+
+#[test]
 fn podman_keeps_the_settings_of_the_entry_that_is_replaced() {
     let earlier = "[[registry]]\nprefix = 'a.io'\nlocation = 'proxy/a'\ninsecure = true\nmirror-by-digest-only = true\n[[registry.mirror]]\nlocation = 'old'\n";
     let machine = Machine::with(&[("registries.conf", earlier)]);

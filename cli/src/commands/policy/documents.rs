@@ -127,6 +127,7 @@ impl Files {
 pub(super) async fn apply(endpoints: &Endpoints, format: Format, files: Files) -> Outcome {
     let review = endpoints.review();
     let wanted = files.request(review.dry_run)?;
+    super::levels::check(endpoints, wanted.get_ref()).await?;
     let change = Change {
         call: APPLY,
         review,
@@ -177,6 +178,7 @@ pub(super) async fn diff(endpoints: &Endpoints, format: Format, files: Files) ->
         }
     };
     let wanted = files.request(true)?;
+    super::levels::check(endpoints, wanted.get_ref()).await?;
     let kinds = pruned_kinds(wanted.get_ref());
     if !wanted.get_ref().prune && format == Format::Table {
         output::remark(

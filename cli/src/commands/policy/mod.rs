@@ -3,6 +3,7 @@
 
 pub(crate) mod documents;
 pub(crate) mod explain;
+mod levels;
 pub(crate) mod release;
 pub(crate) mod retention;
 pub(crate) mod rules;
@@ -81,6 +82,7 @@ async fn apply_entry(
         document: json!({ kind: [entry] }).to_string(),
         ..ApplyRequest::default()
     };
+    levels::check(endpoints, &wanted).await?;
     // The request has no deadline, because a new quota makes the node measure the existing content, which can take a
     // long time.
     match plan::submit(endpoints, format, "Policies/Apply", Request::new(wanted)).await {

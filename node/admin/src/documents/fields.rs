@@ -144,6 +144,14 @@ impl Fields {
         self.millis(key, input::period)
     }
 
+    /// Warns if the period after which something is deleted is written like `6m`.
+    pub(super) fn doubtful_period(&self, key: &str) -> Option<crate::plan::Warning> {
+        let count = input::doubtful_minutes(self.0.get(key)?.as_str()?)?;
+        Some(crate::plan::Warning::Harm(format!(
+            "reads {count}m in {key} as minutes, and may delete nearly everything; write {count}months or {count}min"
+        )))
+    }
+
     fn millis(
         &mut self,
         key: &str,

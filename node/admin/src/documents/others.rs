@@ -18,6 +18,7 @@ use webhook::{AllowedHosts, Webhooks};
 use super::fields::{Fields, Parsed, show_size};
 use super::{Described, Handling};
 use crate::Remotes;
+use crate::plan::Warning;
 use crate::snapshot::TrustedKeys;
 use crate::teams::Delegated;
 
@@ -148,8 +149,17 @@ fn with_endpoint(mut entry: Value, key: &str, endpoint: Option<pb::RemoteEndpoin
     entry
 }
 
+/// Writes `30m` as `30min`, so that applying the exported file causes no warning.
+fn unambiguous(period: String) -> String {
+    input::doubtful_minutes(&period).map_or(period, |count| format!("{count}min"))
+}
+
 impl Described for Upstreams {
     const HANDLING: Handling = Handling::Apply;
+
+    fn doubt(fields: &Fields) -> Option<Warning> {
+        fields.doubtful_period("max_idle")
+    }
 
     fn read(fields: &mut Fields) -> Parsed<(String, pb::Upstream)> {
         let url = fields.required("url")?;
@@ -172,7 +182,7 @@ impl Described for Upstreams {
     fn write(name: &str, one: &pb::Upstream) -> Value {
         let (ttl, max_idle, max_size) = (
             show_duration(one.ttl_ms),
-            show_duration(one.max_idle_ms),
+            unambiguous(show_duration(one.max_idle_ms)),
             (one.max_bytes > 0).then(|| show_size(one.max_bytes)),
         );
         let entry = json!({ "name": name, "namespace": one.namespace, "default": one.is_default, "ttl": ttl, "max_idle": max_idle, "max_size": max_size });

@@ -135,12 +135,9 @@ impl Described for Retentions {
     }
 
     fn doubt(fields: &Fields) -> Option<Warning> {
-        ["pushed_within", "pulled_within", "untagged"].into_iter().find_map(|key| {
-            let count: u64 = fields.0.get(key)?.as_str()?.trim().strip_suffix('m')?.trim().parse().ok()?;
-            Some(Warning::Harm(format!(
-                "reads {count}m in {key} as minutes, and may delete nearly everything; write {count}months or {count}min"
-            )))
-        })
+        ["pushed_within", "pulled_within", "untagged"]
+            .into_iter()
+            .find_map(|key| fields.doubtful_period(key))
     }
 
     fn read(fields: &mut Fields) -> Parsed<(String, RetentionRule)> {
