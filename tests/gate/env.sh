@@ -9,8 +9,3 @@ source tests/gate/builds.sh
 # pip installs no bytecode. Unless Python may store it, every process compiles its imports again.
 unset PYTHONDONTWRITEBYTECODE
 export PYTHONPYCACHEPREFIX=$CARGO_TARGET_DIR/pycache
-
-# The machine's certificates are for other servers than those under test.
-forget_certificates() {
-    unset SSL_CERT_FILE SSL_CERT_DIR CURL_CA_BUNDLE REQUESTS_CA_BUNDLE AWS_CA_BUNDLE
-}

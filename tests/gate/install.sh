@@ -103,6 +103,8 @@ start_docker() {
     deploy/build/packages docker.io
     # The client is a package of its own since Debian 13.
     command -v docker >/dev/null || deploy/build/packages docker-cli
+    # Under systemd, the package has started its daemon.
+    if docker version >/dev/null 2>&1; then return; fi
     local home=$CARGO_TARGET_DIR/docker tenths
     mkdir -p "$home"
     export DOCKER_HOST=unix://$home/docker.sock

@@ -131,7 +131,9 @@ def execute(stage: Stage, home: Path) -> int:
         "JUNIT": str(home / "junit.xml"),
         "PYTHONHASHSEED": "0",
     }
-    command = ["bash", "-euo", "pipefail", "-c", f"source tests/gate/builds.sh; {stage.command}"]
+    # Stages that download tools may need the machine's certificates for a mirror.
+    setup = "source tests/gate/builds.sh" + ("; forget_certificates" if stage.has_tests else "")
+    command = ["bash", "-euo", "pipefail", "-c", f"{setup}; {stage.command}"]
     with (
         Popen(command, cwd=ROOT, env=environment, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT) as process,
         (home / "log").open("wb", buffering=0) as log,

@@ -40,7 +40,7 @@ OPTIMISED = {"ARGOSY_BIN_DIR": "$CARGO_TARGET_DIR/tested/optimised"}
 BUILD = Stage("build", "the development build, and the Rust tests", "build_for_tests unoptimised --tests")
 USES = Stage(
     "uses",
-    "HTTP behaviours on three nodes, and a tutorial for each use",
+    "HTTP behaviours on three nodes, and the tutorials",
     pytest("tests/behaviours tests/e2e/docs/test_tutorials.py", "smoke", 4, "loadgroup"),
     ("build",),
 )
@@ -67,7 +67,9 @@ CHECKS = (
 
 
 def tools(tier: str) -> Stage:
-    return Stage("tools", "the other clients and servers", f"source tests/gate/install.sh; install_for_{tier}")
+    return Stage(
+        "tools", "clients and servers that this tier needs", f"source tests/gate/install.sh; install_for_{tier}"
+    )
 
 
 SIMULATE = '"$ARGOSY_BIN_DIR/simulate"'
@@ -78,7 +80,7 @@ GATE_PLANS = "tests/simulation/planted/* $(find tests/simulation/mutants -type f
 
 GATE = (
     *DEFAULT,
-    # This comes after the default tier, so a run on a new machine proves that the tier needs none of these tools.
+    # This follows the default tier, so that on a new machine those tests run without these tools.
     tools("gate"),
     *CHECKS,
     Stage(
@@ -147,6 +149,11 @@ def full(marks: str) -> tuple[Stage, ...]:
             nextest("--run-ignored all"),
             ("build", "release-image"),
             RELEASE_IMAGE,
+        ),
+        Stage(
+            "assertions",
+            "the Rust tests of consensus, with the assertions of openraft",
+            'workspace=(--package consensus --features failpoints "${assertions[@]}"); ' + nextest(),
         ),
         Stage("doctests", "examples in Rust documentation", 'cargo test "${workspace[@]}" --quiet --doc', ("build",)),
         Stage("releases", "binaries of the last release", "tests/previous"),

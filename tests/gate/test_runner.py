@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from gate.runner import Tier
-from gate.stages import TIERS, Stage
+from gate.stages import TIERS, USES, Stage
 from harness.shell import run
 
 HERE = Path(__file__).parent
@@ -88,6 +88,13 @@ def test_builds_come_before_their_tests(tier):
     names = [stage.name for stage in TIERS[tier]]
     assert len(set(names)) == len(names)
     assert [stage.name for at, stage in enumerate(TIERS[tier]) if not set(stage.needs) <= set(names[:at])] == []
+
+
+def test_the_default_tier_collects_every_smoke_test():
+    """The other stages leave these tests out."""
+    marked = run("git", "grep", "--files-with-matches", r"mark\.smoke", "--", "tests/*.py", cwd=HERE.parents[1]).split()
+    assert marked
+    assert [path for path in marked if not path.startswith(tuple(USES.command.split()))] == []
 
 
 def test_an_unknown_stage_is_refused():

@@ -1,7 +1,7 @@
 //! Boxes the future of an `async fn`, so that only its own crate compiles it. See design decision 70.
 //!
-//! The macros of `async-trait` and `async-recursion` add a `where` clause for each reference. rustc shares its proofs
-//! of `Send` only between functions with equal clauses, so it would prove it for every service again and again.
+//! The macros of `async-trait` and `async-recursion` add a `where` clause for each reference. rustc reuses a proof
+//! that a type is `Send` only between functions with equal clauses, so it would repeat the proofs many times.
 
 use proc_macro::TokenStream;
 use quote::{ToTokens as _, quote};

@@ -1,4 +1,4 @@
-"""Every command in the manual's shell blocks exists, with its options. Only `--full` runs the blocks."""
+"""Every command in the manual's shell blocks exists, with its options. This test does not run the commands."""
 
 import re
 import shlex

@@ -18,7 +18,7 @@ GIVEN = [int(seed) for seed in os.environ.get("WALK_SEEDS", "1,2").split(",")]
 
 
 def walk(tmp_path, monkeypatch, seed):
-    # An assertion of openraft would stop a diverged node in the test binaries.
+    # An assertion of openraft would stop a diverged node in the optimised binaries.
     monkeypatch.setenv("ARGOSY_BIN_DIR", os.environ.get("WALK_BIN_DIR") or str(build_directory() / "local/debug"))
     for name, value in {"HEARTBEAT_MS": 300, "ELECTION_MIN_MS": 1200, "ELECTION_MAX_MS": 2400}.items():
         monkeypatch.setenv(f"ARGOSY__RAFT__{name}", str(value))
