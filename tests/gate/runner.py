@@ -2,26 +2,23 @@
 
 import argparse
 import os
-import select
 import shutil
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from subprocess import DEVNULL, PIPE, STDOUT, Popen
 
 if not __package__:
     sys.path[0] = str(Path(__file__).resolve().parents[1])
 
+from gate.process import ROOT, background, execute
 from gate.results import SLOWEST, Result, source_tree
 from gate.stages import LEFT_OUT, TIERS, Stage
 
-ROOT = Path(__file__).resolve().parents[2]
 # Of the start and of the end of a failure's explanation.
 EXCERPT_LINES = 15
-# After this long without output, a stage says that it is still running.
-QUIET_SECONDS = 30
 
 
 @dataclass
@@ -51,12 +48,20 @@ class Tier:
         for stage in chosen:
             shutil.rmtree(self.logs / stage.name, ignore_errors=True)
         tree = source_tree(self.root)
-        for number, stage in enumerate(chosen, 1):
-            if set(stage.needs).isdisjoint(self.unfinished()):
-                print(f"\n=== {number}/{len(chosen)} {stage.name}: {stage.about}", flush=True)
-                self.run_stage(stage, tree)
+        with background() as lane:
+            for number, stage in enumerate(chosen, 1):
+                title = f"{number}/{len(chosen)} {stage.name}: {stage.about}"
+                if stage.in_background:
+                    lane.submit(stage, partial(self.run_stage, stage, f"{title} (background)", tree, lane.execute))
+                else:
+                    for name in stage.needs:
+                        lane.wait_for(name)
+                    self.run_stage(stage, title, tree, execute)
 
-    def run_stage(self, stage: Stage, tree: str) -> None:
+    def run_stage(self, stage: Stage, title: str, tree: str, execute: Callable[[Stage, Path], int]) -> None:
+        if not set(stage.needs).isdisjoint(self.unfinished()):
+            return
+        print(f"\n=== {title}", flush=True)
         home = self.logs / stage.name
         home.mkdir(parents=True)
         started = time.monotonic()
@@ -119,36 +124,6 @@ class Tier:
 
 def describe(result: Result) -> str:
     return f"{result.passed} passed, {len(result.failures)} failed, {result.seconds:.0f} s"
-
-
-def execute(stage: Stage, home: Path) -> int:
-    """Copies the stage's output to its log, and returns its exit code."""
-    variables = {"ARGOSY_BIN_DIR": "$CARGO_TARGET_DIR/tested/unoptimised", **stage.environment}
-    environment = {
-        "ARGOSY_TEST_LOGS": str(home),
-        **os.environ,
-        **{name: os.path.expandvars(value) for name, value in variables.items()},
-        "JUNIT": str(home / "junit.xml"),
-        "PYTHONHASHSEED": "0",
-    }
-    # Stages that download tools may need the machine's certificates for a mirror.
-    setup = "source tests/gate/builds.sh" + ("; forget_certificates" if stage.has_tests else "")
-    command = ["bash", "-euo", "pipefail", "-c", f"{setup}; {stage.command}"]
-    with (
-        Popen(command, cwd=ROOT, env=environment, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT) as process,
-        (home / "log").open("wb", buffering=0) as log,
-    ):
-        started = time.monotonic()
-        while process.stdout:
-            if not select.select([process.stdout], [], [], QUIET_SECONDS)[0]:
-                print(f"{stage.name} has run for {time.monotonic() - started:.0f} s", flush=True)
-            elif chunk := os.read(process.stdout.fileno(), 1 << 16):
-                log.write(chunk)
-                sys.stdout.buffer.write(chunk)
-                sys.stdout.flush()
-            else:
-                break
-    return process.returncode
 
 
 def parser() -> argparse.ArgumentParser:

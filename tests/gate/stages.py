@@ -1,6 +1,6 @@
 """The stages of tests/run, in order, for each tier."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 
 @dataclass(frozen=True)
@@ -12,6 +12,8 @@ class Stage:
     # The builds that it tests. They come earlier in the tier.
     needs: tuple[str, ...] = ()
     environment: dict[str, str] = field(default_factory=dict)
+    # The stage runs beside those that follow it, at the lowest priority. Its result must not depend on real time.
+    in_background: bool = False
 
     @property
     def has_tests(self) -> bool:
@@ -62,7 +64,9 @@ CHECKS = (
         "licences, sources and duplicates of crates",
         'tools=$(deploy/build/tools cargo-deny); "$tools/cargo-deny" --locked check licenses sources bans',
     ),
-    Stage("clippy", "Rust lints", 'cargo clippy "${workspace[@]}" --all-targets --locked --quiet -- --deny warnings'),
+)
+CLIPPY = Stage(
+    "clippy", "Rust lints", 'cargo clippy "${workspace[@]}" --all-targets --locked --quiet -- --deny warnings'
 )
 
 
@@ -83,6 +87,7 @@ GATE = (
     # This follows the default tier, so that on a new machine those tests run without these tools.
     tools("gate"),
     *CHECKS,
+    CLIPPY,
     Stage(
         "simulation",
         "planted faults, mutants and a fixed seed, on virtual time",
@@ -121,58 +126,59 @@ def full(marks: str) -> tuple[Stage, ...]:
     def under_load(name: str, about: str, command: str, needs: tuple[str, ...] = builds) -> Stage:
         return Stage(name, about, command, needs, loaded)
 
+    def in_background(*stages: Stage) -> list[Stage]:
+        return [replace(stage, in_background=True) for stage in stages]
+
     return (
+        *in_background(
+            Stage("release-image", "static release binaries and their image", "deploy/build/image argosy:latest"),
+            Stage(
+                "image-size",
+                "the release image is below 65 MB",
+                'size=$(docker image inspect --format "{{.Size}}" argosy:latest); '
+                'echo "$size bytes"; ((size < 65000000))',
+                ("release-image",),
+            ),
+        ),
         BUILD,
         USES,
         tools("full"),
         *CHECKS,
         Stage(
-            "clippy-plain",
-            "Rust lints without failpoints",
-            "cargo clippy --workspace --all-targets --locked --quiet -- --deny warnings",
-        ),
-        Stage(
             "workflows",
             "actionlint",
             "PATH=$(deploy/build/tools actionlint):$PATH; actionlint .github/workflows/*.yml",
-        ),
-        Stage("release-image", "static release binaries and their image", "deploy/build/image argosy:latest"),
-        Stage(
-            "image-size",
-            "the release image is below 65 MB",
-            'size=$(docker image inspect --format "{{.Size}}" argosy:latest); echo "$size bytes"; ((size < 65000000))',
-            ("release-image",),
-        ),
-        Stage(
-            "rust",
-            "Rust tests, with the large models and containers",
-            nextest("--run-ignored all"),
-            ("build", "release-image"),
-            RELEASE_IMAGE,
         ),
         Stage(
             "assertions",
             "the Rust tests of consensus, with the assertions of openraft",
             'workspace=(--package consensus --features failpoints "${assertions[@]}"); ' + nextest(),
         ),
-        Stage("doctests", "examples in Rust documentation", 'cargo test "${workspace[@]}" --quiet --doc', ("build",)),
         Stage("releases", "binaries of the last release", "tests/previous"),
         Stage(
             "optimised",
             "binaries that carry enough load to meet races",
             'ARGOSY_QUICK_BUILD="" source deploy/build/prepare; build_for_tests optimised "${optimised[@]}"',
         ),
-        under_load(
-            "simulation",
-            "every stored plan and fixed seeds, on virtual time",
-            f"{SIMULATE} --replay tests/simulation/*/*.json; {SIMULATE} --seed {GATE_SEED},$(seq -s , 101 120)",
-            ("optimised",),
+        # These follow the other builds, because cargo lets only one command use the build cache at a time.
+        *in_background(
+            CLIPPY,
+            Stage(
+                "clippy-plain",
+                "Rust lints without failpoints",
+                "cargo clippy --workspace --all-targets --locked --quiet -- --deny warnings",
+            ),
+            Stage(
+                "doctests", "examples in Rust documentation", 'cargo test "${workspace[@]}" --quiet --doc', ("build",)
+            ),
+            under_load(
+                "simulation",
+                "every stored plan and fixed seeds, on virtual time",
+                f"{SIMULATE} --replay tests/simulation/*/*.json; {SIMULATE} --seed {GATE_SEED},$(seq -s , 101 120)",
+                ("optimised",),
+            ),
         ),
-        under_load(
-            "e2e",
-            "features with real clients and packages",
-            pytest(E2E, f"{marks} and not (smoke or faults or kubernetes)", 4),
-        ),
+        # These two mostly wait, and need no release build, so that build can finish beside them.
         under_load(
             "kubernetes",
             "the chart on three machines",
@@ -180,14 +186,26 @@ def full(marks: str) -> tuple[Stage, ...]:
             ("tools", "releases", "optimised"),
         ),
         under_load(
-            "scenarios", "scenarios, four at a time", pytest("tests/clients", f"{marks} and not alone", 4, "load")
-        ),
-        under_load("alone", "scenarios that need the whole machine", pytest("tests/clients", f"{marks} and alone")),
-        under_load(
             "faults",
             "chaos, sabotage, soak and failpoints",
             pytest(E2E, f"{marks} and faults", 2, "loadgroup"),
             ("tools", "optimised"),
+        ),
+        under_load(
+            "scenarios", "scenarios, four at a time", pytest("tests/clients", f"{marks} and not alone", 4, "load")
+        ),
+        under_load("alone", "scenarios that need the whole machine", pytest("tests/clients", f"{marks} and alone")),
+        under_load(
+            "e2e",
+            "features with real clients and packages",
+            pytest(E2E, f"{marks} and not (smoke or faults or kubernetes)", 4),
+        ),
+        Stage(
+            "rust",
+            "Rust tests, with the large models and containers",
+            nextest("--run-ignored all"),
+            ("build", "release-image"),
+            RELEASE_IMAGE,
         ),
     )
 

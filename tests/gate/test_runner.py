@@ -1,5 +1,6 @@
 """tests/run fails when a test does, however that test ends, and resumes where it failed."""
 
+import signal
 import sys
 from pathlib import Path
 
@@ -7,6 +8,7 @@ import pytest
 
 from gate.runner import Tier
 from gate.stages import TIERS, USES, Stage
+from harness.cluster import wait_for
 from harness.shell import run
 
 HERE = Path(__file__).parent
@@ -81,6 +83,40 @@ def test_an_earlier_pass_does_not_stand_for_a_stage_that_could_not_run(attempt, 
     attempt(stages)
     broken.unlink()
     assert attempt(stages, failed=True) == (["build", "test"], "2 passed, 0 failed")
+
+
+def test_a_background_stage_runs_beside_the_next_and_before_those_that_need_it(attempt, tmp_path):
+    mark = tmp_path / "mark"
+    awaits_mark = f"timeout 60 sh -c 'until test -e {mark}; do sleep 0.05; done'"
+    stages = [
+        Stage("slow", "", f"{awaits_mark}; sleep 0.5; chrt --pid $$ | grep SCHED_IDLE", in_background=True),
+        Stage("next", "", f"touch {mark}"),
+        Stage("last", "", "true", ("slow",)),
+    ]
+    ran, total = attempt(stages)
+    assert (ran[-1], total) == ("last", "3 passed, 0 failed")
+
+
+def test_a_background_failure_counts_although_nothing_needs_it(attempt):
+    stages = [Stage("lint", "", "sleep 0.5; false", in_background=True), Stage("test", "", "true")]
+    assert attempt(stages)[1] == "1 passed, 1 failed"
+
+
+def test_an_interrupted_run_stops_its_background_stages(attempt, tmp_path):
+    pid = tmp_path / "pid"
+    stages = [
+        Stage("slow", "", f"sleep 600 & echo $! >{pid}; wait", in_background=True),
+        Stage("queued", "", f"touch {tmp_path / 'queued'}", in_background=True),
+        Stage("interrupts", "", f"timeout 60 sh -c 'until test -s {pid}; do sleep 0.05; done'; kill -INT $PPID"),
+    ]
+    # A shell starts its background jobs with this signal ignored.
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    with pytest.raises(KeyboardInterrupt):
+        attempt(stages)
+    signal.signal(signal.SIGINT, previous)
+    state = ("ps", "--format", "state=", "--pid", pid.read_text().strip())
+    wait_for(lambda: run(*state, check=False).stdout.strip() in ("", "Z"), "the stage ends", 30)
+    assert not (tmp_path / "queued").exists()
 
 
 @pytest.mark.parametrize("tier", TIERS)
