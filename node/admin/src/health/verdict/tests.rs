@@ -208,6 +208,7 @@ fn timeouts_that_differ_are_named_unless_an_edge_has_them() {
 fn another_clusters_quorum_is_not_ours() {
     let own = StatusReply {
         ready: false,
+        has_quorum: Some(false),
         ..status(1, Findings::default())
     };
     let other = StatusReply {
