@@ -79,8 +79,12 @@ def tools(tier: str) -> Stage:
 SIMULATE = '"$ARGOSY_BIN_DIR/simulate"'
 # One short run, since the gate's build is about five times slower than that of tests/simulate.
 GATE_SEED = "1798957803000"
-# The plan that is left out takes as long as most of the others together, because it waits 15 minutes for repair.
-GATE_PLANS = "tests/simulation/planted/* $(find tests/simulation/mutants -type f ! -name small-blobs-skipped.json)"
+GATE_PLANS = (
+    # An update of a library can change which packets pass the link in this plan.
+    "tests/simulation/mended/black-hole-stops-pushes.json tests/simulation/planted/* "
+    # The plan that is left out takes as long as most of the others together, because it waits 15 minutes for repair.
+    "$(find tests/simulation/mutants -type f ! -name small-blobs-skipped.json)"
+)
 
 GATE = (
     *DEFAULT,
@@ -174,7 +178,8 @@ def full(marks: str) -> tuple[Stage, ...]:
             under_load(
                 "simulation",
                 "every stored plan and fixed seeds, on virtual time",
-                f"{SIMULATE} --replay tests/simulation/*/*.json; {SIMULATE} --seed {GATE_SEED},$(seq -s , 101 120)",
+                f"{SIMULATE} --replay tests/simulation/*/*.json && replayed=0 || replayed=$?; "
+                f'{SIMULATE} --seed {GATE_SEED},$(seq -s , 101 120); exit "$replayed"',
                 ("optimised",),
             ),
         ),

@@ -13,7 +13,9 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::GrpcPeers;
+use super::connection::Connection;
 use super::pace::Pace;
+use crate::contact::UNREACHED;
 
 /// The interval between rounds of pings, which measure the round-trip time to each peer.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -114,11 +116,25 @@ impl GrpcPeers {
                 let is_needed = connection.contact().reaches(self.this).is_some();
                 connection.check_link(is_needed);
             }
-            Ok(Err(_)) => connection.failed(),
+            Ok(Err(_)) => self.ping_failed(&connection),
             Err(_) => {
-                connection.failed();
+                self.ping_failed(&connection);
                 tokio::spawn(timeout(LATE_PING_TIMEOUT, ping));
             }
+        }
+    }
+
+    /// Probes a suspect link if the peer still answers Raft. A link that drops large packets also drops TLS handshakes,
+    /// so pings do not resume once their connection has broken, while heartbeats keep passing on theirs.
+    fn ping_failed(&self, connection: &Arc<Connection>) {
+        connection.failed();
+        let raft_silence = self
+            .log
+            .as_ref()
+            .and_then(|log| log.silence(connection.node));
+        let is_alive = raft_silence.is_some_and(|silence| silence < PING_TIMEOUT);
+        if is_alive && connection.contact().silence() >= UNREACHED {
+            connection.check_link(false);
         }
     }
 }

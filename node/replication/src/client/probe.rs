@@ -81,8 +81,8 @@ impl Suspicion {
 }
 
 impl Connection {
-    /// Starts a check of the link if one is due. Call this only after a successful ping, since there is no point in
-    /// probing an unreachable peer.
+    /// Starts a check of the link if one is due. Call this only if the peer is known to be alive, because the probes
+    /// of a dead peer would fail too.
     pub(super) fn check_link(self: &Arc<Self>, is_needed: bool) {
         let Some(check) = self.suspicion().begin(is_needed) else {
             return;
