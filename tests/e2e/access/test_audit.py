@@ -96,30 +96,22 @@ def test_no_secret_is_logged_even_at_trace_level():
             assert secret not in text
 
 
-def test_floods_are_throttled_and_logged_in_clients_go_on(tmp_path):
+def test_a_throttled_client_gets_429_and_others_go_on(tmp_path):
     users = tmp_path / "htpasswd"
     users.write_text("\n".join(run("htpasswd", "-BbnC4", name, PASSWORD) for name in ["ann", "bob"]))
     with Cluster(1, f'[auth]\nhtpasswd_file = "{users}"\n', start=False) as cluster:
         (node,) = cluster.nodes
         node.environment["ARGOSY__HTTP__TRUSTED_PROXIES"] = "127.0.0.0/8"
+        node.environment["ARGOSY__AUTH__REQUESTS_PER_SECOND"] = "1"
         cluster.start()
 
         def login(user, password, client):
             return caller(basic(user, password), node).request("GET", "/v2/", {"X-Forwarded-For": client})
 
-        expect(login("ann", PASSWORD, "192.0.2.1"), 200)
-        for user in [lambda _: "ann", lambda number: f"user{number}"]:
-            flood = in_parallel(
-                lambda number, user=user: login(user(number), f"guess{number}", "192.0.2.1"), range(250)
-            )
-            assert {response.status for response in flood} == {401, 429}
-            assert all(response.header("Retry-After") for response in flood if response.status == 429)
-        expect(login("ann", PASSWORD, "192.0.2.1"), 200)
-        expect(login("bob", PASSWORD, "192.0.2.2"), 200)
-
-        node.environment["ARGOSY__AUTH__REQUESTS_PER_SECOND"] = "1"
-        node.restart()
-        node.wait_ready()
+        flood = in_parallel(lambda number: login("ann", f"guess{number}", "192.0.2.1"), range(60))
+        assert {response.status for response in flood} == {401, 429}
+        assert all(response.header("Retry-After") for response in flood if response.status == 429)
+        expect(login("ann", PASSWORD, "192.0.2.2"), 200)
         wait_for(lambda: ping(basic("ann"), node) == 429, "the rate limit", 20)
         assert ping(basic("bob"), node) == 200
 

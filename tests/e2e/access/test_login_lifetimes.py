@@ -15,7 +15,6 @@ from harness.governance import refused
 from harness.logins import add_user, basic, caller, ping
 from harness.probes import admin, attempt, wait_for_level
 from harness.provider import cookies, own_token, provider
-from harness.shell import run
 
 DAY = 86_400
 
@@ -66,20 +65,6 @@ def test_a_session_follows_its_ldap_entry_and_groups(tmp_path, timed):
             with directory.serving(without):
                 shift(310 * step)
                 becomes(node, session, status)
-
-
-def test_a_session_ends_when_its_htpasswd_hash_changes(tmp_path, timed):
-    (start, shift), file = timed, tmp_path / "htpasswd"
-    lines = [run("htpasswd", "-nbB", *login) for login in (("ann", "one"), ("bob", "one"), ("ann", "two"))]
-    file.write_text("\n".join(lines[:2]))
-    with start(f'[auth]\nhtpasswd_file = "{file}"\nhtpasswd_role = "admin"\n') as cluster:
-        (node,) = cluster.nodes
-        ann, bob = (log_in(node, name, "one") for name in ("ann", "bob"))
-        becomes(node, ann, 200)
-        file.write_text("\n".join(lines[1:]))
-        shift(310)
-        becomes(node, ann, 303)
-        becomes(node, bob, 200)
 
 
 def renew(node):

@@ -4,6 +4,7 @@ mod audit;
 mod backups;
 mod dry_runs;
 mod kinds;
+mod logins;
 mod plans;
 mod tokens;
 mod usage;
@@ -29,8 +30,12 @@ impl Peers for Alone {
 }
 
 fn start(fixture: &Fixture) -> Admin {
+    start_with(fixture, AccessOptions::default())
+}
+
+fn start_with(fixture: &Fixture, options: AccessOptions) -> Admin {
     let (vault, clock) = (fixture.vault.clone(), fixture.work.clock().clone());
-    let access = Access::new(fixture.log(), vault, AccessOptions::default(), clock).unwrap();
+    let access = Access::new(fixture.log(), vault, options, clock).unwrap();
     Admin::start(
         fixture.log(),
         Arc::new(access),
