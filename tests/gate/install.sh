@@ -87,10 +87,14 @@ install_for_full() {
         unpack_debian "docker-$suite" "$suite" 'usr/sbin/dockerd --version && usr/bin/containerd --version' \
             docker.io docker-cli docker-buildx containerd
     done
-    # For the planted vulnerability database.
-    deploy/build/packages golang-github-coreos-bbolt-dev
-    # The tests of the unit boot it in a container.
-    deploy/build/packages systemd
+    # A test cannot install these itself, because it may run in a network that reaches no mirror.
+    local packages=(
+        golang-github-coreos-bbolt-dev                    # for the planted vulnerability database
+        systemd binutils gnupg rpm                        # for building, signing and booting the packages
+        containernetworking-plugins iptables conntrack jq # for the machines of Kubernetes
+        btrfs-progs xfsprogs libnss-myhostname
+    )
+    deploy/build/packages "${packages[@]}"
 }
 
 # Uses the running docker daemon, or starts one that stop_docker ends.

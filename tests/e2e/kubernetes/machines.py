@@ -168,7 +168,6 @@ STORAGE_CLASS = {
 def three_machines(older: Path | None = None) -> Iterator[Site]:
     """Starts a site, and moves this thread into its network. `older` has the binaries of the image `argosy:old`."""
     require_cgroups()
-    run(ROOT / "deploy/build/packages", "containernetworking-plugins", "iptables", "conntrack", "jq")
     with tempfile.TemporaryDirectory(prefix="argosy-kube-") as name:
         # Sites that start at the same time would tag the same images.
         with (build_directory() / "kubernetes-images.lock").open("w") as lock:

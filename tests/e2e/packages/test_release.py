@@ -22,7 +22,6 @@ pytestmark = pytest.mark.full
 
 @pytest.fixture(scope="module")
 def keys(tmp_path_factory):
-    run(ROOT / "deploy/build/packages", "gnupg", "rpm")
     home = tmp_path_factory.mktemp("keys")
     gpg = ("gpg", "--homedir", home, "--batch", "--pinentry-mode", "loopback", "--passphrase", PASSPHRASE)
     try:

@@ -1,7 +1,6 @@
 """The static programs on a host whose nsswitch.conf names modules, as Fedora's does."""
 
 import os
-from pathlib import Path
 
 import pytest
 
@@ -13,7 +12,6 @@ MACHINE = 'hostname machine1; ip link set lo up; mount --bind "$0" /etc/nsswitch
 
 
 def test_the_hosts_own_name_loads_no_module(tmp_path):
-    run(Path(__file__).resolve().parents[3] / "deploy/build/packages", "libnss-myhostname")
     (tmp_path / "nsswitch.conf").write_text("hosts: files myhostname dns\n")
     clusterctl = [build_directory() / "static/bin/clusterctl", "--secret-file", os.environ["CLUSTERCTL_SECRET_FILE"]]
     machine = ["unshare", "--mount", "--net", "--uts", "sh", "-ec", MACHINE, tmp_path / "nsswitch.conf"]

@@ -4,7 +4,6 @@ import contextlib
 import json
 import random
 import shutil
-from pathlib import Path
 
 import pytest
 
@@ -16,7 +15,6 @@ from harness.registry import sha256
 from harness.remotes import client
 from harness.shell import run
 
-ROOT = Path(__file__).resolve().parents[3]
 # Without these capabilities, file permissions apply to root too.
 UNPRIVILEGED = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"]
 
@@ -152,7 +150,6 @@ def test_the_first_start_skips_only_what_is_in_unreadable_directories(origin, tm
 @pytest.mark.full
 def test_an_image_whose_file_fails_a_checksum_of_btrfs_is_skipped(origin, tmp_path):
     layer, image, mounted = (push_three(origin), tmp_path / "disk.img", tmp_path / "mounted")
-    run(ROOT / "deploy/build/packages", "btrfs-progs")
     run("truncate", "--size=200M", image)
     run("mkfs.btrfs", "--rootdir", tmp_path / "storage", image)
     with image.open("r+b") as disk:
