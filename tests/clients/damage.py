@@ -352,7 +352,9 @@ class Case:
             got = registry.blob("team/app", digest)
         except (Broken, OSError):
             return False
-        if got.status >= 500:
+        # A node finds a missing file before it is ready, and then knows that the only copy is lost.
+        is_known_lost = self.damage == "removed" and got.status == 404 and f"{digest} is lost".encode() in got.body
+        if got.status >= 500 or is_known_lost:
             return False
         check(got.status == 200 and got.body == data, f"{self.name}: {digest}: {got.status}, wrong bytes")
         return True
