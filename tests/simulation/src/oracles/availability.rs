@@ -86,7 +86,9 @@ fn serving_groups(cluster: &Cluster, facts: &Facts) -> Vec<Vec<usize>> {
         .members
         .iter()
         .filter(can_lead)
-        .filter_map(|member| member.machine);
+        .filter_map(|member| member.machine)
+        // A node whose blob disk hangs gives up leadership, however good its links are.
+        .filter(|machine| !cluster.machines[*machine].parts().is_hung);
     if groups.len() > 1 && !leaders.any(|machine| facts.is_voter(machine) && reaches_all(machine)) {
         if groups.iter().any(|group| group.iter().any(leads)) {
             groups.retain(|group| group.iter().any(leads));
