@@ -17,12 +17,18 @@ from harness.machines import Apart
 from harness.network import Network
 from harness.probes import readyz, samples
 from harness.registry import Registry, expect
+from harness.shell import run
 from nginx import nginx
 from operating import clusterctl, complete
 from tools import pulled
 
 REPO = "team/app"
 AVAILABLE = '[registry]\nread_level = "available"\n'
+# With these rules a node reaches no peer, while clients and keepalived still reach its machine.
+NO_PEERS = """table inet cut {
+    chain input { type filter hook input priority 0; tcp dport 5100 drop; tcp sport 5100 drop; }
+}
+"""
 
 
 def pushed(cluster):
@@ -123,11 +129,8 @@ def test_keepalived_prefers_a_quorum_and_stays_without_one(tmp_path):
         image, moving = pushed(cluster), Registry(Client([f"http://{MOVING}:{PORT}"], timeout=5))
         with keepalived(machines, tmp_path):
             wait_for(lambda: holder(machines), "a machine has the address", 30)
-            # With another secret it runs, but reaches no peer.
             first = cluster.nodes[holder(machines) - 1]
-            first.environment["ARGOSY__CLUSTER__SECRET_FILE"] = str(tmp_path / "other")
-            clusterctl(first, "certs", "new", "--out", tmp_path / "other")
-            first.restart()
+            run(*first.wrapper, "nft", "--file", "-", stdin=NO_PEERS)
             wait_for(lambda: holder(machines) not in (None, first.id), "the address moves to the quorum", 30)
             for node in cluster.nodes:
                 if node is not first:
