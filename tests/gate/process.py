@@ -5,6 +5,7 @@ import os
 import select
 import signal
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
@@ -69,13 +70,17 @@ class Background:
         self.worker = ThreadPoolExecutor(1)
         self.stages: dict[str, Future[None]] = {}
         self.process: Popen[bytes] | None = None
+        self.is_stopped = False
+        self.lock = threading.Lock()
 
     def submit(self, stage: Stage, work: Callable[[], None]) -> None:
         self.stages[stage.name] = self.worker.submit(work)
 
     def execute(self, stage: Stage, home: Path) -> int:
         """Returns the stage's exit code. Its output goes only to the log."""
-        with (home / "log").open("wb") as log:
+        with (home / "log").open("wb") as log, self.lock:
+            if self.is_stopped:
+                return -signal.SIGTERM
             self.process = start(stage, home, log.fileno())
         return self.process.wait()
 
@@ -85,6 +90,14 @@ class Background:
             while wait([future], QUIET_SECONDS).not_done:
                 print(f"waiting for {name}", flush=True)
             future.result()
+
+    def stop(self) -> None:
+        """Ends the running stage, which the terminal's signals do not reach because it has its own session."""
+        self.worker.shutdown(wait=False, cancel_futures=True)
+        with self.lock:
+            self.is_stopped = True
+            if self.process and self.process.poll() is None:
+                os.killpg(self.process.pid, signal.SIGTERM)
 
 
 @contextlib.contextmanager
@@ -96,7 +109,4 @@ def background() -> Iterator[Background]:
         for name in lane.stages:
             lane.wait_for(name)
     finally:
-        lane.worker.shutdown(wait=False, cancel_futures=True)
-        # The terminal's signals do not reach another session.
-        if lane.process and lane.process.poll() is None:
-            os.killpg(lane.process.pid, signal.SIGTERM)
+        lane.stop()

@@ -3,6 +3,7 @@
 import argparse
 import os
 import shutil
+import signal
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -106,7 +107,7 @@ class Tier:
             print("\n`tests/run --failed` repeats the stages that failed or did not run.")
         if any(result.tree != tree for result in counted.values()):
             print("\nThe source changed during this run.")
-        print(f"\n{sum(result.seconds for result in counted.values()):.0f} s in all; logs in {self.logs}")
+        print(f"\n{sum(result.seconds for result in counted.values()):.0f} s in all stages; logs in {self.logs}")
         print(f"{sum(result.passed for result in counted.values())} passed, {len(failures)} failed")
         return not failures
 
@@ -183,6 +184,10 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    # By default these signals would end the process before it has stopped its background stage.
+    for number in (signal.SIGHUP, signal.SIGTERM):
+        if signal.getsignal(number) == signal.SIG_DFL:
+            signal.signal(number, signal.default_int_handler)
     try:
         sys.exit(main())
     except KeyboardInterrupt:
