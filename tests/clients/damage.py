@@ -352,7 +352,7 @@ class Case:
             got = registry.blob("team/app", digest)
         except (Broken, OSError):
             return False
-        # A node finds a missing file before it is ready, and then knows that the only copy is lost.
+        # A node detects missing files at startup, so it reports a blob whose only copy was removed as lost.
         is_known_lost = self.damage == "removed" and got.status == 404 and f"{digest} is lost".encode() in got.body
         if got.status >= 500 or is_known_lost:
             return False

@@ -12,7 +12,8 @@ class Stage:
     # The builds that it tests. They come earlier in the tier.
     needs: tuple[str, ...] = ()
     environment: dict[str, str] = field(default_factory=dict)
-    # The stage runs beside those that follow it, at the lowest priority. Its result must not depend on real time.
+    # The stage runs beside those that follow it, at the lowest priority. It may get no CPU time for minutes, so it
+    # must have no wall-clock timeouts.
     in_background: bool = False
 
     @property
@@ -80,7 +81,7 @@ SIMULATE = '"$ARGOSY_BIN_DIR/simulate"'
 # One short run, since the gate's build is about five times slower than that of tests/simulate.
 GATE_SEED = "1798957803000"
 GATE_PLANS = (
-    # An update of a library can change which packets pass the link in this plan.
+    # The gate replays this plan because a library update can change packet sizes, and so which packets its link drops.
     "tests/simulation/mended/black-hole-stops-pushes.json tests/simulation/planted/* "
     # The plan that is left out takes as long as most of the others together, because it waits 15 minutes for repair.
     "$(find tests/simulation/mutants -type f ! -name small-blobs-skipped.json)"
@@ -183,7 +184,7 @@ def full(marks: str) -> tuple[Stage, ...]:
                 ("optimised",),
             ),
         ),
-        # These two mostly wait, and need no release build, so that build can finish beside them.
+        # The next two stages mostly wait and do not need the release build, so they run while it finishes.
         under_load(
             "kubernetes",
             "the chart on three machines",

@@ -112,7 +112,8 @@ def test_redirects_leave_a_drained_node(routed):
 
 def test_redirects_leave_a_node_that_hangs(routed):
     cluster, registry, _ = routed
-    # On a busy machine, the preferred edge can miss a ping. It would then take over before the hub notices the hang.
+    # On a busy machine, the preferred edge can miss a ping. The test would then pause the other edge, and redirects
+    # would return to the preferred one before the hub notices the hang.
     wait_for(lambda: all(not node["obstacle"] for node in explain(cluster.nodes[0])["nodes"]), "both edges", 20)
     first, _ = target(cluster, download(registry))
     first.pause()
