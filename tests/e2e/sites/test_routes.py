@@ -114,7 +114,7 @@ def test_redirects_leave_a_node_that_hangs(routed):
     cluster, registry, _ = routed
     # On a busy machine, the preferred edge can miss a ping. The test would then pause the other edge, and redirects
     # would return to the preferred one before the hub notices the hang.
-    wait_for(lambda: all(not node["obstacle"] for node in explain(cluster.nodes[0])["nodes"]), "both edges", 20)
+    wait_for(lambda: "it is unreachable" not in str(explain(cluster.nodes[0])), "both edges are reachable", 20)
     first, _ = target(cluster, download(registry))
     first.pause()
     try:
