@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use consensus::{MemberStatus, Status};
-use metadata::connectivity::Connectivity;
+use metadata::connectivity::{Connectivity, Contacts};
 use metadata::ids::NodeId;
 use metadata::log;
 use metadata::managed::managed;
@@ -41,8 +41,8 @@ pub(crate) struct History {
     voters: (Vec<Vec<NodeId>>, Duration),
     /// For each node, the last time at which the connectivity reports showed it to be alive.
     heard: BTreeMap<NodeId, Duration>,
-    /// The nodes that store blobs and can reach more voters and spares than the leader can. The value is the time since
-    /// which this has been true.
+    /// The nodes that store blobs and are better connected than the leader. The value is the time since which this has
+    /// been true.
     ahead: BTreeMap<NodeId, Duration>,
 }
 
@@ -98,6 +98,21 @@ impl History {
         self.heard
             .retain(|id, _| nodes.iter().any(|node| node.id == *id));
         let (mut ahead, usable) = (BTreeMap::new(), links.both_ways());
+        // Voters count before spares, because a one-way link lets a leader keep a quorum that cannot send it any writes.
+        let voters = BTreeSet::from_iter(
+            nodes
+                .iter()
+                .filter_map(|node| node.is_voter.then_some(node.id)),
+        );
+        let majority = voters.len() / 2 + 1;
+        let reached = |id: NodeId, contacts: &Contacts| {
+            let votes = (&voters & &contacts.reached).len() + usize::from(voters.contains(&id));
+            (votes >= majority, contacts.reached.len())
+        };
+        let unreached = |contacts: &Contacts| {
+            let votes_left = (&voters - &contacts.unreached).len();
+            (votes_left < majority, contacts.unreached.len())
+        };
         for node in nodes {
             if links.is_alive(node.id) {
                 self.heard.insert(node.id, self.watched);
@@ -109,9 +124,9 @@ impl History {
             let Some((own, theirs)) = usable.0.get(&leader).zip(usable.0.get(&node.id)) else {
                 continue;
             };
-            if theirs.unreached.len() > own.unreached.len() {
+            if unreached(theirs) > unreached(own) {
                 node.reach = Reach::Fewer;
-            } else if theirs.reached.len() > own.reached.len()
+            } else if reached(node.id, theirs) > reached(leader, own)
                 && node.profile.blobs == BlobDuty::Hold
             {
                 let since = *self.ahead.get(&node.id).unwrap_or(&self.watched);
@@ -284,6 +299,13 @@ mod tests {
     use super::*;
     use crate::plan::tests::cluster;
 
+    fn contacts(reached: &[u64], unreached: &[u64]) -> Contacts {
+        Contacts {
+            reached: reached.iter().copied().map(NodeId).collect(),
+            unreached: unreached.iter().copied().map(NodeId).collect(),
+        }
+    }
+
     #[test]
     fn only_watched_time_makes_a_node_dead_or_stable() {
         let (mut history, start) = (History::default(), runtime::now());
@@ -306,10 +328,6 @@ mod tests {
 
     #[test]
     fn a_peer_that_reaches_a_node_keeps_it_heard_and_gets_ahead_after_ten_seconds() {
-        let contacts = |reached: &[u64], unreached: &[u64]| metadata::connectivity::Contacts {
-            reached: reached.iter().copied().map(NodeId).collect(),
-            unreached: unreached.iter().copied().map(NodeId).collect(),
-        };
         let links =
             |second| Connectivity([(NodeId(1), contacts(&[2], &[3])), (NodeId(2), second)].into());
         let (cut, dead) = (links(contacts(&[1, 3], &[])), links(contacts(&[1], &[3])));
@@ -330,6 +348,31 @@ mod tests {
             [15, 20].map(|at| look(at, 1, &dead)),
             [same, (Reach::Same, Reach::Same, false)]
         );
+    }
+
+    #[test]
+    fn a_majority_of_the_voters_outweighs_any_number_of_spares() {
+        // Node 1 reaches everybody, but voters 2 and 3 cannot connect to it or to the spares.
+        let links = Connectivity(
+            [
+                (NodeId(1), contacts(&[2, 3, 4, 5], &[])),
+                (NodeId(2), contacts(&[3], &[1, 4, 5])),
+                (NodeId(3), contacts(&[2], &[1, 4, 5])),
+            ]
+            .into(),
+        );
+        for (leader, expected) in [
+            (1, [Reach::Same, Reach::More, Reach::More]),
+            (2, [Reach::Fewer, Reach::Same, Reach::Same]),
+        ] {
+            let (mut history, start) = (History::default(), runtime::now());
+            let mut nodes = cluster("V V V s s").nodes;
+            for seconds in [0, 5, 10] {
+                history.advance(1, start + Duration::from_secs(seconds));
+                history.note_links(&mut nodes, NodeId(leader), &links, STABLE_AFTER);
+            }
+            assert_eq!([0, 1, 2].map(|index| nodes[index].reach), expected);
+        }
     }
 
     #[test]

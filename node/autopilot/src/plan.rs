@@ -53,10 +53,11 @@ impl Health {
     }
 }
 
-/// How many voters and spares a node can reach, compared with the leader. Better connectivity sorts first.
+/// How well a node is connected, compared with the leader. A node that reaches a majority of the voters is better
+/// connected than one that does not. Otherwise, the number of voters and spares decides. Better connectivity sorts first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reach {
-    /// The node stores blobs, and has been able to reach more peers than the leader for at least 10 seconds.
+    /// The node stores blobs, and has been better connected than the leader for at least 10 seconds.
     More,
     #[default]
     Same,
@@ -265,7 +266,7 @@ impl Cluster {
         let rank @ (.., is_elsewhere) = self.leader_rank(leader);
         if self.leader_rank(best) < rank {
             // If the cluster cannot tolerate another failure, an election could stall it. In that case, transfer
-            // leadership only if the new leader reaches more nodes. Also do not transfer just after the voters changed,
+            // leadership only if the new leader is better connected. Also do not transfer just after the voters changed,
             // because another change may follow.
             let is_safe = tolerance(&self.voters()) > Some(0) || best.reach == Reach::More;
             return (!self.is_changing && is_safe).then_some(Action::Transfer(best.id));
