@@ -124,8 +124,9 @@ impl GrpcPeers {
         }
     }
 
-    /// Probes a suspect link if the peer still answers Raft. A link that drops large packets also drops TLS handshakes,
-    /// so pings do not resume once their connection has broken, while heartbeats keep passing on theirs.
+    /// Records a failed ping. The leader also probes a suspect link if the peer answers Raft, but has answered no ping
+    /// for `UNREACHED`. A link that drops large packets also drops TLS handshakes, so pings do not resume once their
+    /// connection has broken, while heartbeats keep passing on theirs.
     fn ping_failed(&self, connection: &Arc<Connection>) {
         connection.failed();
         let raft_silence = self
