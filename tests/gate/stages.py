@@ -77,6 +77,12 @@ def tools(tier: str) -> Stage:
     )
 
 
+def containers(image: str, environment: dict[str, str]) -> Stage:
+    """`image` is the stage that builds the image."""
+    command = nextest("--run-ignored only --filterset 'package(container-tests)'")
+    return Stage("containers", "a cluster of containers", command, ("build", image), environment)
+
+
 SIMULATE = '"$ARGOSY_BIN_DIR/simulate"'
 # One short run, since the gate's build is about five times slower than that of tests/simulate.
 GATE_SEED = "1798957803000"
@@ -103,13 +109,7 @@ GATE = (
         ("build",),
     ),
     Stage("image", "an image of the test binaries", 'tests/gate/image "$ARGOSY_BIN_DIR" argosy:test', ("build",)),
-    Stage(
-        "containers",
-        "a cluster of containers",
-        nextest("--run-ignored only --filterset 'package(container-tests)'"),
-        ("build", "image"),
-        TEST_IMAGE,
-    ),
+    containers("image", TEST_IMAGE),
     Stage(
         "scenarios", "one scenario for each feature", pytest("tests/clients", "not full", 3, "load"), ("build", "tools")
     ),
@@ -146,6 +146,12 @@ def full(marks: str) -> tuple[Stage, ...]:
             ),
         ),
         BUILD,
+        Stage(
+            "rust",
+            "Rust tests, with the large models",
+            nextest("--run-ignored all --filterset 'not package(container-tests)'"),
+            ("build",),
+        ),
         USES,
         tools("full"),
         *CHECKS,
@@ -206,13 +212,7 @@ def full(marks: str) -> tuple[Stage, ...]:
             "features with real clients and packages",
             pytest(E2E, f"{marks} and not (smoke or faults or kubernetes)", 4),
         ),
-        Stage(
-            "rust",
-            "Rust tests, with the large models and containers",
-            nextest("--run-ignored all"),
-            ("build", "release-image"),
-            RELEASE_IMAGE,
-        ),
+        containers("release-image", RELEASE_IMAGE),
     )
 
 
