@@ -66,6 +66,16 @@ pub(crate) fn proxies(config: &Config) -> http::Proxies {
     http::Proxies::new(trusted.cloned().unwrap_or_default())
 }
 
+/// Returns the size of the StatefulSet, or zero outside Kubernetes. It counts the seeds, because a pod that has just
+/// enrolled has dropped its `cluster.members`.
+fn pods(config: &Config) -> usize {
+    if config.is_pod() {
+        config.seeds.len() + 1
+    } else {
+        0
+    }
+}
+
 impl Parts<'_> {
     fn checks(&self) -> Checks {
         let raft = &self.config.raw.raft;
@@ -83,11 +93,7 @@ impl Parts<'_> {
             tls: self.security.tls.clone(),
             disks: self.disks(),
             monitor: self.monitor.clone(),
-            pods: if self.config.is_pod() {
-                self.config.raw.cluster.members.len()
-            } else {
-                0
-            },
+            pods: pods(self.config),
             grpc_address: self.config.grpc_advertise.clone(),
             grpc_listen: self.config.raw.grpc.listen.clone(),
             proxies: self.proxies.clone(),
@@ -314,5 +320,36 @@ pub(crate) fn serve_options(config: &Config) -> ServeOptions {
         header_max_bytes: limits.header_max_bytes,
         header_timeout: Duration::from_millis(limits.header_timeout_ms),
         drain: Duration::from_millis(limits.drain_ms),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::layout::assigned;
+
+    use super::*;
+    use crate::assemble::enroll::identify;
+
+    #[test]
+    fn a_pod_that_has_just_enrolled_knows_how_many_pods_there_are() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, secret, data] =
+            ["argosy.toml", "secret", "data"].map(|name| directory.path().join(name));
+        let text = format!(
+            r#"
+            node = {{ pod_name = "argosy-1", data_dir = {data:?} }}
+            kubernetes.stateful_set = "argosy"
+            grpc.advertise = "b:1"
+            [cluster]
+            enroll = true
+            secret_file = {secret:?}
+            members = [{{ id = 1, grpc = "a:1" }}, {{ id = 2, grpc = "b:1" }}, {{ id = 3, grpc = "c:1" }}]
+            "#
+        );
+        std::fs::write(&file, text).unwrap();
+        let mut config = crate::config::load(Some(&file), [], &[]).unwrap().config;
+        assigned::create(&data, NodeId(1001), false).unwrap();
+        assert!(identify(&mut config).unwrap());
+        assert_eq!((config.raw.node.id, pods(&config)), (1001, 3));
     }
 }
