@@ -370,7 +370,8 @@ impl Registry {
     /// before the damage is recorded would not replace it.
     async fn damaged(self: &Arc<Self>, info: &BlobInfo, error: &BlobError) {
         tracing::warn!(digest = %info.digest, error = %error, "failed to read a local blob");
-        if let Some(inspection) = self.suspect_copy(info.digest) {
+        let is_corrupt = matches!(error, BlobError::Corrupt { .. });
+        if let Some(inspection) = self.suspect(info.digest, is_corrupt) {
             // The inspection goes on by itself when this takes longer.
             drop(tokio::time::timeout(REPORT_WAIT, inspection).await);
         }

@@ -23,11 +23,24 @@ impl Registry {
     /// Has the copy of this node read again and, when it is bad, replaced. Returns at once; `None` when that is being
     /// done already.
     pub fn suspect_copy(self: &Arc<Self>, digest: Digest) -> Option<JoinHandle<()>> {
+        self.suspect(digest, false)
+    }
+
+    /// Like [`Registry::suspect_copy`]. `is_corrupt` says that a pull has just found the copy corrupt.
+    pub(crate) fn suspect(
+        self: &Arc<Self>,
+        digest: Digest,
+        is_corrupt: bool,
+    ) -> Option<JoinHandle<()>> {
         {
             let inspected = &mut self.heal.memory().inspected;
-            if inspected.len() == INSPECTED_MAX || !inspected.insert(digest) {
+            if let Some(was_corrupt) = inspected.get_mut(&digest) {
+                *was_corrupt |= is_corrupt;
+                return None;
+            } else if inspected.len() == INSPECTED_MAX {
                 return None;
             }
+            inspected.insert(digest, is_corrupt);
         }
         let registry = self.clone();
         Some(self.shutdown.spawn("inspect a copy", async move {
@@ -38,7 +51,7 @@ impl Registry {
     }
 
     pub(crate) fn is_inspected(&self, digest: &Digest) -> bool {
-        self.heal.memory().inspected.contains(digest)
+        self.heal.memory().inspected.contains_key(digest)
     }
 
     async fn inspect(&self, digest: &Digest) {
@@ -46,7 +59,17 @@ impl Registry {
             return;
         };
         match self.verify_at_once(digest).await {
-            Ok(verdict) => drop(self.judge(digest, &verdict).await),
+            Ok(verdict) => {
+                // A pull reads from another node instead, and may have replaced the copy before it was verified.
+                let was_corrupt = self.heal.memory().inspected.get(digest) == Some(&true);
+                if was_corrupt
+                    && matches!(verdict, Verified::Sound(_))
+                    && matches!(self.others(digest), Ok((true, _)))
+                {
+                    self.heal.memory().counts.damaged += 1;
+                }
+                self.judge(digest, &verdict).await;
+            }
             Err(error) => tracing::warn!(%digest, error = %error, "failed to verify a copy"),
         }
     }

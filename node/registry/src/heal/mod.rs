@@ -65,7 +65,7 @@ pub(crate) struct Heal {
     scrub_pacer: Pacer,
     /// Set when the jobs start.
     backlogs: OnceLock<Backlogs>,
-    inspections: Semaphore,
+    pub(crate) inspections: Semaphore,
     /// Saves asking the blob store once it has nothing left to offer.
     has_offered: AtomicBool,
     /// Starts the next round of repair without the usual pause.
@@ -86,8 +86,8 @@ struct Memory {
     restoring: BTreeSet<Digest>,
     /// The last repair that failed, until a retry of any blob succeeds or that blob needs none.
     failed_repair: Option<repair::Failure>,
-    /// Copies being looked at because a read failed.
-    inspected: BTreeSet<Digest>,
+    /// The copies that are being verified. The value is true if a pull has found the copy corrupt.
+    inspected: BTreeMap<Digest, bool>,
     /// Whether all manifests were read since the start.
     has_read_manifests: bool,
     /// Manifests whose bytes in the state of this node do not match their digest.

@@ -69,6 +69,26 @@ async fn a_damaged_copy_is_replaced_while_its_reader_goes_on() {
 }
 
 #[tokio::test]
+async fn damage_is_counted_if_a_pull_replaces_the_copy_before_it_is_verified() {
+    let (cluster, blob, digest, _) = damaged(2, 1000).await;
+    let (registry, store) = (cluster.registry(1), &cluster.nodes[0].blobs);
+    let turns = &registry.heal.inspections;
+    let taken = turns.forget_permits(usize::MAX);
+    let inspection = registry.suspect_copy(digest).unwrap();
+    assert_eq!(read(registry, &repository(), &digest).await.unwrap(), blob);
+    eventually("the pull has replaced the copy", || async {
+        let reader = store.open(&digest).await.unwrap().unwrap();
+        reader.verify(0..u64::MAX).await.is_ok()
+    })
+    .await;
+    turns.add_permits(taken);
+    inspection.await.unwrap();
+    // A suspicion that no failed read supports is not counted.
+    registry.suspect_copy(digest).unwrap().await.unwrap();
+    assert_eq!(registry.scrub_status().await.unwrap().counts.damaged, 1);
+}
+
+#[tokio::test]
 async fn without_another_copy_the_stream_ends_before_the_damage() {
     let (cluster, blob, digest, stores) = damaged(1, 5 * 256 * 1024 + 3).await;
     let registry = cluster.registry(1);
