@@ -148,7 +148,7 @@ def full(marks: str) -> tuple[Stage, ...]:
         BUILD,
         Stage(
             "rust",
-            "Rust tests, with the large models",
+            "Rust tests, including the slow ones",
             nextest("--run-ignored all --filterset 'not package(container-tests)'"),
             ("build",),
         ),

@@ -98,7 +98,8 @@ impl History {
         self.heard
             .retain(|id, _| nodes.iter().any(|node| node.id == *id));
         let (mut ahead, usable) = (BTreeMap::new(), links.both_ways());
-        // Voters count before spares, because a one-way link lets a leader keep a quorum that cannot send it any writes.
+        // Compare first whether a node reaches a majority of the voters, and then how many peers it reaches. Over a
+        // one-way link, a leader can keep its quorum although the other voters cannot forward writes to it.
         let voters = BTreeSet::from_iter(
             nodes
                 .iter()

@@ -54,7 +54,8 @@ impl Health {
 }
 
 /// How well a node is connected, compared with the leader. A node that reaches a majority of the voters is better
-/// connected than one that does not. Otherwise, the number of voters and spares decides. Better connectivity sorts first.
+/// connected than one that does not. If both or neither do, the node that reaches more voters and spares is
+/// better connected. Better connectivity sorts first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reach {
     /// The node stores blobs, and has been better connected than the leader for at least 10 seconds.
@@ -275,7 +276,7 @@ impl Cluster {
             format!(
                 "cannot move leadership to the preferred region: no stable voter in region {} is \
                  suitable. The new leader must store blobs, must not be draining or leaving, and \
-                 must reach as many nodes as the current leader",
+                 must be as well connected as the current leader",
                 self.settings.leader_region
             )
         }));

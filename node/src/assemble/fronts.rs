@@ -66,8 +66,8 @@ pub(crate) fn proxies(config: &Config) -> http::Proxies {
     http::Proxies::new(trusted.cloned().unwrap_or_default())
 }
 
-/// Returns the size of the StatefulSet, or zero outside Kubernetes. It counts the seeds, because a pod that has just
-/// enrolled has dropped its `cluster.members`.
+/// Returns the size of the StatefulSet, or zero outside Kubernetes. It counts this pod and the `seeds`, which are
+/// the other configured members, because `identify` clears `cluster.members` on a pod that has just enrolled.
 fn pods(config: &Config) -> usize {
     if config.is_pod() {
         config.seeds.len() + 1

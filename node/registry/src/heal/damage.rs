@@ -60,12 +60,14 @@ impl Registry {
         };
         match self.verify_at_once(digest).await {
             Ok(verdict) => {
-                // A pull reads from another node instead, and may have replaced the copy before it was verified.
+                // A pull that finds the copy corrupt fetches the blob from another node, which may replace the copy
+                // before this verification. The damage counts although the copy is intact by now.
                 let was_corrupt = self.heal.memory().inspected.get(digest) == Some(&true);
                 if was_corrupt
                     && matches!(verdict, Verified::Sound(_))
                     && matches!(self.others(digest), Ok((true, _)))
                 {
+                    tracing::error!(%digest, "local copy was damaged, and a pull has replaced it");
                     self.heal.memory().counts.damaged += 1;
                 }
                 self.judge(digest, &verdict).await;

@@ -86,7 +86,7 @@ struct Memory {
     restoring: BTreeSet<Digest>,
     /// The last repair that failed, until a retry of any blob succeeds or that blob needs none.
     failed_repair: Option<repair::Failure>,
-    /// The copies that are being verified. The value is true if a pull has found the copy corrupt.
+    /// The copies whose verification is queued or running. The value is true if a pull has found the copy corrupt.
     inspected: BTreeMap<Digest, bool>,
     /// Whether all manifests were read since the start.
     has_read_manifests: bool,

@@ -83,7 +83,7 @@ async fn damage_is_counted_if_a_pull_replaces_the_copy_before_it_is_verified() {
     .await;
     turns.add_permits(taken);
     inspection.await.unwrap();
-    // A suspicion that no failed read supports is not counted.
+    // Verifying the intact copy again, without a failed read, does not increase the count.
     registry.suspect_copy(digest).unwrap().await.unwrap();
     assert_eq!(registry.scrub_status().await.unwrap().counts.damaged, 1);
 }
