@@ -247,7 +247,7 @@ def filled(text, words):
 def without_times(text):
     """Removes the values that change between two requests, and the notes about how a name was read."""
     text = re.sub(r'"notes": \[[^]]*]|\d{4}-\d\d-\d\dT[\d:]+Z', "", text)
-    return re.sub(r'"(\w+_ms|latest|next|revision|id|snapshot_id|\w*room_bytes|free_bytes)": ?[^,\n]+', "", text)
+    return re.sub(r'"(\w+_ms|latest|next|\w*revision|id|snapshot_id|\w*room_bytes|free_bytes)": ?[^,\n]+', "", text)
 
 
 def test_every_argument_is_listed(node, root):

@@ -85,8 +85,9 @@ async fn a_wiped_disk_that_knows_nobody_to_ask_is_told_by_those_who_call() {
     assert!(log.is_empty().unwrap(), "it took no entry and gave no vote");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_was_put_back_as_a_whole_is_refused() {
+/// Returns a cluster, a stopped follower whose disk was rolled back to before it acknowledged the tag `t9`, and the term
+/// of its last acknowledgement.
+async fn with_rolled_back_follower() -> (TestCluster, u64, u64) {
     let mut cluster = TestCluster::formed(3).await;
     put(cluster.node(1), "before").await.unwrap();
     let leader = cluster.leader().await;
@@ -114,17 +115,58 @@ async fn a_disk_that_was_put_back_as_a_whole_is_refused() {
     cluster.stop(other).await;
     cluster.start(other).await.unwrap();
     cluster.hold_leader(leader);
-    put(cluster.node(other), "again").await.unwrap();
+    let term = cluster.node(leader).status().term;
+    let index = put(cluster.node(other), "again").await.unwrap();
+    // A follower can apply an entry before the leader has received its acknowledgement.
+    eventually("the leader has the acknowledgement", || {
+        let leader = cluster.node(leader);
+        leader.cluster.peers.acknowledged(NodeId(other), term) >= index.0
+            || leader.status().term > term
+    })
+    .await;
     cluster.stop(other).await;
     cluster.lose_disk(other);
     copy(snapshot.path(), &data);
-    let refused = match cluster.start(other).await {
-        Err(refused) => refused.to_string(),
-        Ok(()) => {
-            let failed = tokio::time::timeout(super::PATIENCE, cluster.node(other).failed());
-            failed.await.unwrap().to_string()
+    (cluster, other, term)
+}
+
+/// Starts the rolled-back node. Returns the reason why it was refused, or `None` if it has caught up.
+async fn refusal_of(cluster: &mut TestCluster, node: u64) -> Option<String> {
+    if let Err(refused) = cluster.start(node).await {
+        return Some(refused.to_string());
+    }
+    tokio::select! {
+        failed = cluster.node(node).failed() => Some(failed.to_string()),
+        () = eventually("caught up", || has_tag(cluster.node(node), "t9")) => None,
+    }
+}
+
+/// A new leader counts no acknowledgement of an earlier term, so it treats the node as a follower that lags.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_that_was_put_back_catches_up_after_an_election() {
+    let (mut cluster, other, _) = with_rolled_back_follower().await;
+    let leader = cluster.leader().await;
+    let third = (1..=3).find(|node| ![leader, other].contains(node));
+    cluster.lead(third.unwrap()).await;
+    assert_eq!(refusal_of(&mut cluster, other).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_that_was_put_back_as_a_whole_is_refused() {
+    // A stall of the machine can cause an election, which leads to the case of the previous test.
+    let mut elections = 0;
+    let (mut cluster, other, refused) = loop {
+        let (mut cluster, other, term) = with_rolled_back_follower().await;
+        if let Some(refused) = refusal_of(&mut cluster, other).await {
+            break (cluster, other, refused);
         }
+        let now = cluster.node(other).status().term;
+        assert!(now > term, "it was accepted in the same term");
+        elections += 1;
+        eprintln!("the term rose from {term} to {now}, so the test starts again");
+        assert!(elections < 5, "the leader changes too often");
     };
+    let leader = cluster.leader().await;
     assert!(
         refused.contains("was rolled back, for example"),
         "{refused}"
