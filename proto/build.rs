@@ -141,7 +141,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Without the feature only messages are generated, so that tonic is not needed to name them.
     let grpc = env::var_os("CARGO_FEATURE_GRPC").is_some();
     let out = PathBuf::from(env::var("OUT_DIR")?);
-    fs::write(out.join("servers.rs"), servers(&files)?)?;
+    let (servers, calls) = unary_calls(&files)?;
+    fs::write(out.join("servers.rs"), servers)?;
+    fs::write(out.join("calls.rs"), calls)?;
     let derive = "#[derive(serde::Serialize, utoipa::ToSchema)]";
     JSON.iter()
         .fold(tonic_prost_build::configure(), |builder, name| {
@@ -180,33 +182,34 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// A constructor in `src/servers.rs` for each administrative service that has no streams.
-fn servers(files: &FileDescriptorSet) -> Result<String, std::fmt::Error> {
+/// Returns the generated parts of `src/servers.rs` and `src/calls.rs`, which cover each unary administrative call.
+fn unary_calls(files: &FileDescriptorSet) -> Result<(String, String), std::fmt::Error> {
     let files = files.file.iter();
     let files = files.filter(|file| file.package() == "argosy.admin.v1");
-    let mut code = String::new();
+    let (mut servers, mut calls) = (String::new(), String::new());
+    let rust_type = |name: &str| name.replace(".argosy.", "crate::").replace('.', "::");
     for service in files.flat_map(|file| &file.service) {
-        let mut methods = service.method.iter();
-        if methods.any(|method| method.client_streaming() || method.server_streaming()) {
-            continue;
-        }
         let name = service.name();
-        let function = snake_case(name);
-        write!(
-            code,
-            "server!({function}, {function}_server, {name}, {name}Server"
-        )?;
-        for method in &service.method {
-            write!(
-                code,
-                ", {:?} => {}",
-                method.name(),
-                snake_case(method.name())
+        let module = snake_case(name);
+        write!(servers, "handlers!({module}, {module}_server, {name}")?;
+        writeln!(calls, "/// The calls of `{name}`.\npub mod {module} {{")?;
+        let methods = service.method.iter();
+        for method in methods.filter(|one| !one.client_streaming() && !one.server_streaming()) {
+            let call = format!("{name}/{}", method.name());
+            let function = snake_case(method.name());
+            write!(servers, ", {call:?} => {function}")?;
+            writeln!(
+                calls,
+                "/// `{call}`\npub const {}: super::Call<{}, {}> = super::call({call:?});",
+                function.to_uppercase(),
+                rust_type(method.input_type()),
+                rust_type(method.output_type()),
             )?;
         }
-        code.push_str(");\n");
+        servers.push_str(");\n");
+        calls.push_str("}\n");
     }
-    Ok(code)
+    Ok((servers, calls))
 }
 
 fn snake_case(name: &str) -> String {

@@ -202,6 +202,10 @@ fn with_login(
     mut logins: Logins,
     invocation: Invocation,
 ) -> Result<Endpoints, CommandError> {
+    // Refuse an operator's command now, because its first calls might succeed and it would then fail halfway.
+    if invocation.needs_operator {
+        return Err(CommandError::Denied(proto::OPERATORS_ONLY.to_owned()));
+    }
     let mut login = logins.servers.remove(origin).unwrap_or_default();
     login.token = token().unwrap_or(login.token);
     Ok(Endpoints::of_server(login.at(origin)?, invocation))

@@ -15,8 +15,9 @@ use proto::admin::events_client::EventsClient;
 use proto::admin::gc_client::GcClient;
 use proto::admin::heal_client::HealClient;
 use proto::admin::placement_client::PlacementClient;
+use proto::admin::remotes_client::RemotesClient;
 use proto::admin::snapshot_client::SnapshotClient;
-use proto::admin::{Member, StatusReply, StatusRequest};
+use proto::admin::{Member, StatusReply, StatusRequest, WhoAmIRequest};
 use proto::blob::blob_service_client::BlobServiceClient;
 use proto::error_code;
 use tokio::time::{Instant, sleep};
@@ -40,7 +41,7 @@ pub(crate) const ELECTION_TIME: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The largest manifest with a batch of others.
-const REPLY_MAX_BYTES: usize = 16 << 20;
+pub(crate) const REPLY_MAX_BYTES: usize = 16 << 20;
 
 /// Why a command did not do what it should.
 #[derive(Debug, thiserror::Error)]
@@ -189,6 +190,13 @@ pub(crate) async fn events(
     endpoints.connection().await.map(EventsClient::new)
 }
 
+/// Returns a client for upstreams and sync rules.
+pub(crate) async fn remotes(
+    endpoints: &Endpoints,
+) -> Result<RemotesClient<Connection>, CommandError> {
+    endpoints.connection().await.map(RemotesClient::new)
+}
+
 /// Self-healing of the first endpoint that answers.
 pub(crate) async fn heal(endpoints: &Endpoints) -> Result<HealClient<Channel>, CommandError> {
     endpoints.channel().await.map(HealClient::new)
@@ -197,8 +205,8 @@ pub(crate) async fn heal(endpoints: &Endpoints) -> Result<HealClient<Channel>, C
 /// Rules of placement, of the first endpoint that answers.
 pub(crate) async fn placement(
     endpoints: &Endpoints,
-) -> Result<PlacementClient<Channel>, CommandError> {
-    endpoints.channel().await.map(PlacementClient::new)
+) -> Result<PlacementClient<Connection>, CommandError> {
+    endpoints.connection().await.map(PlacementClient::new)
 }
 
 /// Backup and restore by the first endpoint that answers.
@@ -236,7 +244,19 @@ pub(crate) async fn status(endpoints: &Endpoints) -> Result<StatusReply, Command
 
 async fn status_of_one(endpoints: &Endpoints) -> Result<StatusReply, CommandError> {
     let asked = request_until(StatusRequest {}, Instant::now() + STATUS_TIME);
-    Ok(connect(endpoints).await?.status(asked).await?.into_inner())
+    let mut client = AdminClient::new(endpoints.connection().await?);
+    Ok(client.status(asked).await?.into_inner())
+}
+
+/// Returns the cluster's active feature level. A login gets 0 from a node of version 0.6.0.
+pub(crate) async fn feature_level(endpoints: &Endpoints) -> Result<u32, CommandError> {
+    if endpoints.server().is_none() {
+        return Ok(status(endpoints).await?.feature_level);
+    }
+    // Use `WhoAmI`, because `Status` needs the role auditor or admin.
+    let mut client = access(endpoints).await?;
+    let caller = client.who_am_i(request(WhoAmIRequest {})).await?;
+    Ok(caller.into_inner().feature_level)
 }
 
 /// The leader, as the first node that answers knows it.
@@ -355,7 +375,7 @@ pub(crate) async fn insist_through_election<T>(
     endpoints: &Endpoints,
     attempt: impl AsyncFnMut() -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
-    // A login may not ask for the status.
+    // Most logins may not ask for the status.
     if endpoints.server().is_none() {
         status(endpoints).await?;
     }

@@ -2,14 +2,16 @@
 
 use std::io::IsTerminal as _;
 
+use proto::calls::Call;
+
 use crate::client::{CommandError, Endpoints};
 use crate::confirm::confirm;
 use crate::output::{Format, printable};
 use crate::plan::{self, Wire};
 
 /// A gRPC call that deletes from one repository.
-pub(crate) struct Deletion<'a> {
-    pub(crate) call: &'a str,
+pub(crate) struct Deletion<'a, Q, R> {
+    pub(crate) call: Call<Q, R>,
     pub(crate) repository: &'a str,
     /// True if the command names exactly what it deletes, so that only harm needs a confirmation.
     pub(crate) is_confirmed: bool,
@@ -17,14 +19,14 @@ pub(crate) struct Deletion<'a> {
     pub(crate) lists_effects: bool,
 }
 
-impl Deletion<'_> {
+impl<Q: Wire, R: Wire> Deletion<'_, Q, R> {
     /// Sends the request. On a terminal, first shows what would be deleted and asks for confirmation, unless `--yes`,
     /// `--dry-run` or `--plan` was given. Asks again if the repository has changed in the meantime.
-    pub(crate) async fn submit<R: Wire>(
+    pub(crate) async fn submit(
         &self,
         endpoints: &Endpoints,
         format: Format,
-        wanted: &impl Wire,
+        wanted: &Q,
     ) -> Result<R, CommandError> {
         let (mut review, call) = (endpoints.review().clone(), self.call);
         // The request has no deadline, because a large repository takes a long time to delete: each manifest needs its own

@@ -137,6 +137,16 @@ pub(crate) fn is_typed(matches: &ArgMatches, flag: &str) -> bool {
     matches.value_source(flag) == Some(ValueSource::CommandLine)
 }
 
+/// Returns the command that was typed, such as `member add`, and its arguments.
+pub(crate) fn leaf(mut matches: &ArgMatches) -> (String, &ArgMatches) {
+    let mut path = Vec::new();
+    while let Some((name, inner)) = matches.subcommand() {
+        path.push(name);
+        matches = inner;
+    }
+    (path.join(" "), matches)
+}
+
 /// A way to print commands for the same cluster that can be typed as they are printed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Invocation {
@@ -147,6 +157,8 @@ pub(crate) struct Invocation {
     /// Where the certificate comes from, if from a secret.
     pub(crate) secret_file: Option<std::path::PathBuf>,
     pub(crate) review: Review,
+    /// True if a login is never enough for the command.
+    pub(crate) needs_operator: bool,
 }
 
 impl Invocation {
@@ -169,6 +181,7 @@ impl Invocation {
             flags,
             secret_file: None,
             review: Review::of(matches),
+            needs_operator: proto::operations::needs_operator(&leaf(matches).0),
             has_default_endpoints: matches.value_source("endpoints")
                 == Some(ValueSource::DefaultValue),
         }

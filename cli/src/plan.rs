@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use prost::Message;
 use proto::admin::plans_client::PlansClient;
 use proto::admin::{Effect, Plan, PlannedCall};
+use proto::calls::Call;
 use serde_json::{Value, json};
 use tonic::{Request, Response};
 
@@ -24,13 +25,13 @@ const SCANS_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub(crate) trait Wire: Message + Clone + Default + 'static {}
 impl<M: Message + Clone + Default + 'static> Wire for M {}
 
-/// Sends the gRPC call named by `call`, such as `Content/DeleteTag`. In a dry run, prints the plan and returns
+/// Sends a gRPC call. In a dry run, prints the plan and returns
 /// `CommandError::DryRun`, which ends the command.
-pub(crate) async fn submit<R: Wire>(
+pub(crate) async fn submit<Q: Wire, R: Wire>(
     endpoints: &Endpoints,
     format: Format,
-    call: &str,
-    request: Request<impl Wire>,
+    call: Call<Q, R>,
+    request: Request<Q>,
 ) -> Result<Response<R>, CommandError> {
     let change = Change {
         call,
@@ -43,11 +44,11 @@ pub(crate) async fn submit<R: Wire>(
 
 /// Like [`submit`], but for calls that have their own `dry_run` field and return a response in a dry run too. Returns
 /// the response and, in a dry run, the plan.
-pub(crate) async fn submit_or_try<R: Wire>(
+pub(crate) async fn submit_or_try<Q: Wire, R: Wire>(
     endpoints: &Endpoints,
     format: Format,
-    call: &str,
-    request: Request<impl Wire>,
+    call: Call<Q, R>,
+    request: Request<Q>,
 ) -> Result<(R, Option<Plan>), CommandError> {
     let change = Change {
         call,
@@ -76,19 +77,19 @@ pub(crate) async fn await_scans<T>(
 }
 
 /// A gRPC call that changes the cluster, with the user's `--dry-run`, `--strict` and `--plan` options.
-pub(crate) struct Change<'c> {
-    pub(crate) call: &'c str,
+pub(crate) struct Change<'c, Q, R> {
+    pub(crate) call: Call<Q, R>,
     pub(crate) review: &'c Review,
 }
 
-impl Change<'_> {
+impl<Q: Wire, R: Wire> Change<'_, Q, R> {
     /// Sends the change and returns the response and the plan. If the node only planned the change, prints the plan and
     /// returns an error.
-    pub(crate) async fn make<R: Wire>(
+    pub(crate) async fn make(
         &self,
         endpoints: &Endpoints,
         format: Format,
-        request: Request<impl Wire>,
+        request: Request<Q>,
     ) -> Result<(R, Option<Plan>), CommandError> {
         let (metadata, extensions, message) = request.into_parts();
         let request = || Request::from_parts(metadata.clone(), extensions.clone(), message.clone());
@@ -129,10 +130,10 @@ impl Change<'_> {
 
     /// Sends the change and returns the response, the plan and the reason for a refusal. The response is `None` if the
     /// node only planned the change. The reason is empty if the change was not refused.
-    pub(crate) async fn send<R: Wire>(
+    pub(crate) async fn send(
         &self,
         endpoints: &Endpoints,
-        request: Request<impl Wire>,
+        request: Request<Q>,
     ) -> Result<(Option<R>, Option<Plan>, String), CommandError> {
         let Review {
             dry_run,
@@ -142,7 +143,7 @@ impl Change<'_> {
             given_options,
         } = self.review.clone();
         let wrapped = request.map(|message| PlannedCall {
-            call: self.call.to_owned(),
+            call: self.call.name.to_owned(),
             request: message.encode_to_vec().into(),
             dry_run,
             strict,

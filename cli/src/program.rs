@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use clap::Command;
+use proto::operations::needs_operator;
 
 use crate::{examples, review};
 
@@ -80,9 +81,12 @@ const TASKS: [(&str, &[&str]); 8] = [
     ),
 ];
 
+const NEEDS_OPERATOR_LINE: &str =
+    "This command needs an operator's credentials; a login is not enough.";
 const GLOBAL_OPTIONS_LINE: &str = "Global options such as --endpoints, --server and --output also apply; see `clusterctl --help`.";
 
-/// Groups the top-level commands by task, and adds the examples and the plan options to the subcommands.
+/// Groups the top-level commands by task, and adds to each subcommand its example, its plan options and whether it needs
+/// an operator.
 pub(crate) fn complete(program: Command) -> Command {
     let mut listing = String::new();
     for (task, names) in TASKS {
@@ -112,8 +116,11 @@ pub(crate) fn complete(program: Command) -> Command {
 
 fn complete_at(mut command: Command, parents: &str) -> Command {
     let path = format!("{parents}{}", command.get_name());
-    if let Some(example) = examples::of(&path) {
-        command = command.after_help(format!("Example:\n  {example}"));
+    let example = examples::of(&path).map(|example| format!("Example:\n  {example}"));
+    let access = needs_operator(&path).then(|| NEEDS_OPERATOR_LINE.to_owned());
+    let paragraphs = Vec::from_iter(example.into_iter().chain(access));
+    if !paragraphs.is_empty() {
+        command = command.after_help(paragraphs.join("\n\n"));
     }
     review::with_flags(command, &path)
         .mut_subcommands(|inner| complete_at(inner, &format!("{path} ")))
@@ -159,6 +166,21 @@ mod tests {
         let line = format!("clusterctl {command} --help");
         let parsed = for_help(crate::program()).try_get_matches_from(line.split_whitespace());
         parsed.unwrap_err().to_string()
+    }
+
+    #[test]
+    fn help_says_which_commands_need_an_operator() {
+        for (command, is_needed) in [
+            ("member add", true),
+            ("backup schedule set", true),
+            ("certs status", true),
+            ("member list", false),
+            ("backup schedule status", false),
+            ("snapshot keygen", false),
+        ] {
+            let help = help_of(command);
+            assert_eq!(help.contains(NEEDS_OPERATOR_LINE), is_needed, "{help}");
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueP
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use proto::operations::Operation;
 
-use crate::invocation::is_typed;
+use crate::invocation::{is_typed, leaf};
 
 /// The commands that apply a file. They replace whole resources, so they tell the node of no options.
 const WITH_FILES: [&str; 1] = ["apply"];
@@ -52,13 +52,8 @@ pub(crate) struct Review {
 
 impl Review {
     /// Reads the options from the command line. Returns the defaults if the command does not support plans.
-    pub(crate) fn of(mut matches: &ArgMatches) -> Review {
-        let mut path = Vec::new();
-        while let Some((name, inner)) = matches.subcommand() {
-            path.push(name);
-            matches = inner;
-        }
-        let path = path.join(" ");
+    pub(crate) fn of(matches: &ArgMatches) -> Review {
+        let (path, matches) = leaf(matches);
         if !has_plan(&path) {
             return Review::default();
         }

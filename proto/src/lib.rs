@@ -74,6 +74,7 @@ schema! {
     admin, "argosy.admin.v1.rs"
 }
 
+pub mod calls;
 mod edges;
 pub mod operations;
 mod plan;
@@ -85,6 +86,9 @@ pub use edges::SILENT_EDGE_CONNECT_TIMEOUT;
 
 /// Where the registry's port serves calls of `clusterctl` as gRPC-Web.
 pub const GRPC_WEB_PREFIX: &str = "/api/grpc";
+
+/// The header of a gRPC-Web call that holds the ID of the node to which the call must be relayed.
+pub const RELAY_HEADER: &str = "argosy-relay-to";
 
 /// Why a login is refused a command.
 pub const OPERATORS_ONLY: &str =

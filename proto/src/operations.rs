@@ -4,15 +4,14 @@
 //! Tests in `rpc`, `web` and `cli` fail unless each call, route and command is listed here exactly once.
 
 use Planning::{Adds, Deletes, NoPlan};
-use Role::{Account, Admin, Maintain, Operator, Owner, Pull, Push};
+use Role::{Account, Admin, Auditor, Maintain, Observer, Operator, Owner, Pull, Push};
 
 /// One row of [`OPERATIONS`].
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
     /// The name of the gRPC call, in the form that [`admin_path`](crate::admin_path) takes.
     pub call: &'static str,
-    /// The role that the gRPC call requires. The REST routes accept logged-in users even if the call is only for
-    /// operators.
+    /// The role that the gRPC call requires. The REST routes leave the check to their services.
     pub role: Role,
     /// Whether the operation supports plans and dry runs. The value applies equally to its gRPC call, its REST routes
     /// and its `clusterctl` commands.
@@ -25,20 +24,26 @@ pub struct Operation {
 
 /// The lowest role that a logged-in user needs for a call.
 ///
-/// The server itself only enforces [`Role::Operator`]. Any other call must be unary, and its handler must pass the
-/// caller to a service that checks the permissions.
+/// The table of calls checks this role before it runs a handler. For a role on a repository, it checks that the caller
+/// has the role somewhere, and the service then checks the repository that the request names. A call that is open to
+/// logins must be unary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Any account may make the call.
     Account,
-    /// The call needs the `pull` role on the repository.
+    /// Any account may make the call, which shows only the repositories that the account may pull.
     Pull,
     /// The call needs the `push` role on the repository.
     Push,
     /// The call needs the `maintain` role on the repository.
     Maintain,
-    /// The call needs the `owner` role on the namespace.
+    /// The call needs the `owner` role on the namespace. The table also admits auditors, and each service decides what
+    /// they may read.
     Owner,
+    /// Like [`Role::Auditor`], but everybody may make the call while authentication is off.
+    Observer,
+    /// The call needs the `auditor` or `admin` role on `*`.
+    Auditor,
     /// The call needs the `admin` role on `*`.
     Admin,
     /// The call needs a certificate issued by the cluster. A login is not enough.
@@ -85,6 +90,17 @@ impl Operation {
     }
 }
 
+/// Returns true if a login is never enough for a command, such as `member add`.
+pub fn needs_operator(command: &str) -> bool {
+    match command {
+        // These commands read the operator's own certificate.
+        "certs operator" | "certs status" => true,
+        // This command calls a node only if it has `--load` or `--repair`.
+        "backup verify" => false,
+        _ => Operation::of_command(command).is_some_and(|one| !one.is_open()),
+    }
+}
+
 const fn row(
     call: &'static str,
     role: Role,
@@ -105,26 +121,26 @@ const fn row(
 #[rustfmt::skip]
 pub const OPERATIONS: &[Operation] = &[
     row("Access/AddGrants",           Owner,    Adds,    &["add_grant"],           &["grant add"]),
-    row("Access/AddMembers",          Operator, Adds,    &["add_membership"],      &["group add"]),
+    row("Access/AddMembers",          Admin,    Adds,    &["add_membership"],      &["group add"]),
     row("Access/AddRobot",            Owner,    Adds,    &["add_robot"],           &["robot add"]),
     row("Access/AwaitRevision",       Operator, NoPlan,  &[],                      &[]),
-    row("Access/BindUser",            Operator, NoPlan,  &[],                      &["user bind"]),
-    row("Access/CanI",                Operator, NoPlan,  &[],                      &["auth can-i"]),
-    row("Access/CreateToken",         Owner,    NoPlan,  &["create_token"],        &["token create"]),
-    row("Access/GetAuth",             Operator, NoPlan,  &[],                      &["auth status"]),
-    row("Access/ImportUsers",         Operator, NoPlan,  &[],                      &["user import"]),
-    row("Access/List",                Admin,    NoPlan,  &["list_grants", "list_memberships", "list_robots", "list_tokens", "list_users"], &[
+    row("Access/BindUser",            Admin,    NoPlan,  &[],                      &["user bind"]),
+    row("Access/CanI",                Admin,    NoPlan,  &[],                      &["auth can-i"]),
+    row("Access/CreateToken",         Account,  NoPlan,  &["create_token"],        &["token create"]),
+    row("Access/GetAuth",             Admin,    NoPlan,  &[],                      &["auth status"]),
+    row("Access/ImportUsers",         Admin,    NoPlan,  &[],                      &["user import"]),
+    row("Access/List",                Account,  NoPlan,  &["list_grants", "list_memberships", "list_robots", "list_tokens", "list_users"], &[
         "grant list", "group list", "robot list", "token list", "user list",
     ]),
     row("Access/ListRepositoryAccess", Owner,   NoPlan,  &["list_repository_access"], &[]),
     row("Access/Login",               Account,  NoPlan,  &[],                      &["login"]),
     row("Access/Logout",              Account,  NoPlan,  &[],                      &["logout"]),
-    row("Access/PutUser",             Operator, NoPlan,  &["add_user", "set_password"], &["user add", "user passwd"]),
+    row("Access/PutUser",             Admin,    NoPlan,  &["add_user", "set_password"], &["user add", "user passwd"]),
     row("Access/RemoveAccount",       Owner,    Deletes, &["remove_robot", "remove_user"], &["robot remove", "user remove"]),
     row("Access/RemoveGrants",        Owner,    Deletes, &["remove_grant"],        &["grant remove"]),
-    row("Access/RemoveMembers",       Operator, Deletes, &["remove_membership"],   &["group remove"]),
-    row("Access/RevokeToken",         Owner,    Deletes, &["revoke_token"],        &["token revoke"]),
-    row("Access/RotateTokenKey",      Operator, NoPlan,  &[],                      &["auth rotate-key"]),
+    row("Access/RemoveMembers",       Admin,    Deletes, &["remove_membership"],   &["group remove"]),
+    row("Access/RevokeToken",         Account,  Deletes, &["revoke_token"],        &["token revoke"]),
+    row("Access/RotateTokenKey",      Admin,    NoPlan,  &[],                      &["auth rotate-key"]),
     row("Access/SetAuth",             Operator, NoPlan,  &[],                      &["auth disable", "auth enable"]),
     row("Access/WhoAmI",              Account,  NoPlan,  &["get_caller"],          &["whoami"]),
     row("Admin/AddMember",            Operator, NoPlan,  &[],                      &["member add", "member replace"]),
@@ -135,18 +151,18 @@ pub const OPERATIONS: &[Operation] = &[
     row("Admin/IssueJoinToken",       Operator, NoPlan,  &[],                      &[]),
     row("Admin/RemoveMember",         Operator, NoPlan,  &[],                      &["member remove"]),
     row("Admin/ReplaceSecret",        Operator, NoPlan,  &[],                      &["certs rotate"]),
-    row("Admin/Status",               Operator, NoPlan,  &["get_cluster"],         &["certs status", "edge list", "member list", "status"]),
+    row("Admin/Status",               Auditor,  NoPlan,  &["get_cluster"],         &["certs status", "edge list", "member list", "status"]),
     row("Admin/TransferLeader",       Operator, NoPlan,  &[],                      &["leader transfer"]),
     row("Audit/List",                 Owner,    NoPlan,  &["list_audit_events"],   &["audit list"]),
     row("Audit/Retention",            Operator, NoPlan,  &[],                      &["audit retention"]),
-    row("Audit/Verify",               Operator, NoPlan,  &[],                      &["audit verify"]),
+    row("Audit/Verify",               Admin,    NoPlan,  &[],                      &["audit verify"]),
     row("Autopilot/Configure",        Operator, NoPlan,  &[],                      &["autopilot disable", "autopilot enable"]),
-    row("Autopilot/Status",           Operator, NoPlan,  &[],                      &["autopilot status"]),
+    row("Autopilot/Status",           Admin,    NoPlan,  &[],                      &["autopilot status"]),
     row("Backup/AdoptSecrets",        Operator, NoPlan,  &[],                      &[]),
     row("Backup/CheckState",          Operator, NoPlan,  &[],                      &["backup verify"]),
     row("Backup/CloseHold",           Operator, NoPlan,  &[],                      &[]),
     row("Backup/DeferBlobs",          Operator, NoPlan,  &[],                      &[]),
-    row("Backup/GetSchedule",         Operator, NoPlan,  &[],                      &["backup schedule status"]),
+    row("Backup/GetSchedule",         Admin,    NoPlan,  &[],                      &["backup schedule status"]),
     row("Backup/LocateBlobs",         Operator, NoPlan,  &[],                      &[]),
     row("Backup/NoteAbsent",          Operator, NoPlan,  &[],                      &[]),
     row("Backup/OpenHold",            Operator, NoPlan,  &[],                      &[]),
@@ -162,7 +178,7 @@ pub const OPERATIONS: &[Operation] = &[
     row("Bucket/Claim",               Operator, NoPlan,  &[],                      &["bucket claim"]),
     row("Bucket/Leave",               Operator, NoPlan,  &[],                      &["bucket leave"]),
     row("Bucket/Restore",             Operator, NoPlan,  &[],                      &["bucket restore"]),
-    row("Bucket/Status",              Operator, NoPlan,  &[],                      &["bucket status"]),
+    row("Bucket/Status",              Admin,    NoPlan,  &[],                      &["bucket status"]),
     row("Bucket/Sweep",               Operator, NoPlan,  &[],                      &[]),
     row("Content/DeleteManifest",     Maintain, Deletes, &["delete_image"],        &["manifest delete"]),
     row("Content/DeleteRepository",   Maintain, Deletes, &["delete_repository"],   &["repo delete"]),
@@ -184,26 +200,27 @@ pub const OPERATIONS: &[Operation] = &[
     row("Enrollment/Admit",           Operator, NoPlan,  &[],                      &[]),
     row("Enrollment/AssignId",        Operator, NoPlan,  &[],                      &[]),
     row("Enrollment/Authority",       Operator, NoPlan,  &[],                      &["certs ca"]),
+    row("Enrollment/GetAuthority",    Admin,    NoPlan,  &[],                      &[]),
     row("Enrollment/Identify",        Operator, NoPlan,  &[],                      &[]),
     row("Enrollment/Invite",          Operator, NoPlan,  &[],                      &["member token"]),
     row("Events/AddWebhook",          Owner,    Adds,    &["add_webhook"],         &["webhook add"]),
-    row("Events/Feed",                Operator, NoPlan,  &["list_events"],         &["events"]),
+    row("Events/Feed",                Auditor,  NoPlan,  &["list_events"],         &["events"]),
     row("Events/ListWebhooks",        Owner,    NoPlan,  &["list_webhooks"],       &["webhook list"]),
     row("Events/RemoveWebhook",       Owner,    Deletes, &["remove_webhook"],      &["webhook remove"]),
     row("Events/Resume",              Operator, NoPlan,  &[],                      &["backup schedule resume", "webhook resume"]),
     row("Events/TestWebhook",         Owner,    NoPlan,  &["test_webhook"],        &["webhook test"]),
     row("Gc/DeletedManifests",        Maintain, NoPlan,  &["list_deleted_images"], &["manifest list-deleted"]),
-    row("Gc/DryRun",                  Operator, NoPlan,  &["dry_run_gc"],          &["gc dry-run"]),
-    row("Gc/Explain",                 Operator, NoPlan,  &["explain_gc"],          &["gc explain"]),
+    row("Gc/DryRun",                  Admin,    NoPlan,  &["dry_run_gc"],          &["gc dry-run"]),
+    row("Gc/Explain",                 Admin,    NoPlan,  &["explain_gc"],          &["gc explain"]),
     row("Gc/FreeSpace",               Operator, NoPlan,  &[],                      &[]),
     row("Gc/ListUses",                Operator, NoPlan,  &[],                      &[]),
-    row("Gc/Pause",                   Operator, NoPlan,  &["pause_gc"],            &["gc pause"]),
+    row("Gc/Pause",                   Admin,    NoPlan,  &["pause_gc"],            &["gc pause"]),
     row("Gc/RestoreManifest",         Maintain, Adds,    &["restore_image"],       &["manifest restore"]),
-    row("Gc/RestoreTag",              Maintain, Adds,    &["roll_back_tag"],       &["tag restore"]),
-    row("Gc/Resume",                  Operator, NoPlan,  &["resume_gc"],           &["gc resume"]),
-    row("Gc/Run",                     Operator, NoPlan,  &["run_gc"],              &["gc run"]),
+    row("Gc/RestoreTag",              Push,     Adds,    &["roll_back_tag"],       &["tag restore"]),
+    row("Gc/Resume",                  Admin,    NoPlan,  &["resume_gc"],           &["gc resume"]),
+    row("Gc/Run",                     Admin,    NoPlan,  &["run_gc"],              &["gc run"]),
     row("Gc/RunNow",                  Operator, NoPlan,  &[],                      &[]),
-    row("Gc/Status",                  Operator, NoPlan,  &["get_gc"],              &["gc status"]),
+    row("Gc/Status",                  Admin,    NoPlan,  &["get_gc"],              &["gc status"]),
     row("Gc/TagHistory",              Pull,     NoPlan,  &["get_tag_history"],     &["tag history"]),
     row("Heal/CountOutside",          Operator, NoPlan,  &[],                      &["recover"]),
     row("Heal/ListLost",              Operator, NoPlan,  &[],                      &[]),
@@ -213,12 +230,12 @@ pub const OPERATIONS: &[Operation] = &[
     row("Heal/RepairStatus",          Operator, NoPlan,  &[],                      &["repair status"]),
     row("Heal/ScrubStatus",           Operator, NoPlan,  &[],                      &["scrub status"]),
     row("Heal/StartScrub",            Operator, NoPlan,  &[],                      &["scrub start"]),
-    row("Health/Check",               Admin,    NoPlan,  &["get_health"],          &["health", "job list"]),
+    row("Health/Check",               Observer, NoPlan,  &["get_health"],          &["health", "job list"]),
     row("Health/ListRequests",        Admin,    NoPlan,  &["list_requests"],       &["requests"]),
-    row("Placement/Explain",          Operator, NoPlan,  &[],                      &["placement explain"]),
+    row("Placement/Explain",          Admin,    NoPlan,  &[],                      &["placement explain"]),
     row("Placement/Goal",             Operator, NoPlan,  &[],                      &["placement goal"]),
     row("Placement/SetRules",         Operator, NoPlan,  &[],                      &["placement set"]),
-    row("Placement/Status",           Operator, NoPlan,  &[],                      &["placement rules", "placement status"]),
+    row("Placement/Status",           Admin,    NoPlan,  &[],                      &["placement rules", "placement status"]),
     row("Plans/Run",                  Account,  NoPlan,  &[],                      &["diff"]),
     row("Policies/Apply",             Owner,    Deletes, &["apply_resources"],     &[
         "apply", "auth password-policy", "edge set", "immutable add", "quota set", "retention add", "robot disable", "route add",
@@ -241,36 +258,36 @@ pub const OPERATIONS: &[Operation] = &[
         "signature remove", "user enable", "user unbind", "user unlock", "webhook disallow",
     ]),
     row("Policies/RequestScan",       Maintain, NoPlan,  &["request_scan"],        &["scan run"]),
-    row("Policies/ResumeRetention",   Operator, NoPlan,  &[],                      &["retention resume"]),
+    row("Policies/ResumeRetention",   Admin,    NoPlan,  &[],                      &["retention resume"]),
     row("Policies/Retain",            Owner,    Deletes, &["run_retention"],       &["retention run"]),
     row("Policies/Rewind",            Owner,    Deletes, &["rewind"],              &["release rewind"]),
-    row("Policies/RollBackRelease",   Maintain, Deletes, &["roll_back_release"],   &["release rollback"]),
+    row("Policies/RollBackRelease",   Push,     Deletes, &["roll_back_release"],   &["release rollback"]),
     row("Policies/Unblock",           Owner,    Deletes, &["unblock_image"],       &["manifest unblock"]),
-    row("Remotes/AddSync",            Operator, Adds,    &[],                      &["sync add"]),
-    row("Remotes/AddUpstream",        Operator, Adds,    &[],                      &["upstream add"]),
-    row("Remotes/DismissSkipped",     Operator, NoPlan,  &[],                      &["skipped dismiss"]),
-    row("Remotes/ListSkipped",        Operator, NoPlan,  &[],                      &["skipped list"]),
-    row("Remotes/ListSyncs",          Operator, NoPlan,  &[],                      &["sync status"]),
-    row("Remotes/ListUpstreams",      Operator, NoPlan,  &[],                      &["upstream list"]),
-    row("Remotes/RemoveSync",         Operator, Deletes, &[],                      &["sync remove"]),
-    row("Remotes/RemoveUpstream",     Operator, Deletes, &[],                      &["upstream remove"]),
+    row("Remotes/AddSync",            Admin,    Adds,    &[],                      &["sync add"]),
+    row("Remotes/AddUpstream",        Admin,    Adds,    &[],                      &["upstream add"]),
+    row("Remotes/DismissSkipped",     Admin,    NoPlan,  &[],                      &["skipped dismiss"]),
+    row("Remotes/ListSkipped",        Admin,    NoPlan,  &[],                      &["skipped list"]),
+    row("Remotes/ListSyncs",          Admin,    NoPlan,  &[],                      &["sync status"]),
+    row("Remotes/ListUpstreams",      Admin,    NoPlan,  &[],                      &["upstream list"]),
+    row("Remotes/RemoveSync",         Admin,    Deletes, &[],                      &["sync remove"]),
+    row("Remotes/RemoveUpstream",     Admin,    Deletes, &[],                      &["upstream remove"]),
     row("Remotes/ReportSkipped",      Operator, NoPlan,  &[],                      &[]),
-    row("Remotes/RunSync",            Operator, NoPlan,  &[],                      &["sync run"]),
-    row("Remotes/VerifySync",         Operator, NoPlan,  &[],                      &["sync verify"]),
+    row("Remotes/RunSync",            Admin,    NoPlan,  &[],                      &["sync run"]),
+    row("Remotes/VerifySync",         Admin,    NoPlan,  &[],                      &["sync verify"]),
     row("Sites/ApplyImageSet",        Owner,    Deletes, &[],                      &["imageset apply"]),
-    row("Sites/ExplainRoute",         Operator, NoPlan,  &[],                      &["route explain"]),
+    row("Sites/ExplainRoute",         Admin,    NoPlan,  &[],                      &["route explain"]),
     row("Sites/ListImageSets",        Owner,    NoPlan,  &[],                      &["imageset list", "imageset status"]),
-    row("Sites/ListMirrors",          Operator, NoPlan,  &[],                      &["mirror-config"]),
-    row("Snapshot/DistrustKey",       Operator, Deletes, &[],                      &["snapshot trust remove"]),
+    row("Sites/ListMirrors",          Admin,    NoPlan,  &[],                      &["mirror-config"]),
+    row("Snapshot/DistrustKey",       Admin,    Deletes, &[],                      &["snapshot trust remove"]),
     row("Snapshot/Export",            Operator, NoPlan,  &[],                      &["snapshot export"]),
     row("Snapshot/FinishExport",      Operator, NoPlan,  &[],                      &[]),
     row("Snapshot/Import",            Operator, NoPlan,  &[],                      &["import", "snapshot import"]),
-    row("Snapshot/ListSnapshots",     Operator, NoPlan,  &["list_snapshots"],      &["snapshot list"]),
+    row("Snapshot/ListSnapshots",     Admin,    NoPlan,  &["list_snapshots"],      &["snapshot list"]),
     row("Snapshot/StageBlob",         Operator, NoPlan,  &[],                      &[]),
-    row("Snapshot/TrustKey",          Operator, Adds,    &[],                      &["snapshot trust add"]),
+    row("Snapshot/TrustKey",          Admin,    Adds,    &[],                      &["snapshot trust add"]),
     row("Upgrade/Finalize",           Operator, NoPlan,  &[],                      &["upgrade finalize"]),
     row("Upgrade/Hold",               Operator, NoPlan,  &[],                      &["upgrade hold"]),
-    row("Upgrade/Status",             Operator, NoPlan,  &[],                      &["upgrade status"]),
+    row("Upgrade/Status",             Admin,    NoPlan,  &[],                      &["upgrade status"]),
 ];
 
 /// The `clusterctl` commands that make no gRPC call.

@@ -184,7 +184,7 @@ impl Endpoints {
     /// [`Endpoints::channel`].
     pub(crate) async fn connection(&self) -> Result<Connection, CommandError> {
         match self.server() {
-            Some(server) => Ok(server.connection()),
+            Some(server) => Ok(server.connection(self.relay.as_ref().map(|(id, _)| *id))),
             None => Ok(Connection::new(self.channel().await?.map_err(Into::into))),
         }
     }
@@ -222,8 +222,12 @@ impl Endpoints {
     }
 
     /// Returns these endpoints with the addresses of the other members appended, except for unreachable edge nodes.
+    /// With a login, returns the endpoints unchanged.
     pub(crate) async fn with_members(&self) -> Result<Endpoints, CommandError> {
         let mut all = self.clone();
+        if self.server().is_some() {
+            return Ok(all);
+        }
         let members = status(self)
             .await?
             .members

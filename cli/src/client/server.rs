@@ -103,9 +103,10 @@ impl Server {
         })
     }
 
-    pub(super) fn connection(&self) -> Connection {
+    /// Returns a connection. If `relay_to` is set, the node that receives a call relays it to the member with that ID.
+    pub(super) fn connection(&self, relay_to: Option<u64>) -> Connection {
         let server = self.clone();
-        let post = tower::service_fn(move |request| server.clone().post(request));
+        let post = tower::service_fn(move |request| server.clone().post(request, relay_to));
         let calls = GrpcWebClientLayer::new()
             .layer(post)
             .map_response(|response| response.map(Body::new));
@@ -115,6 +116,7 @@ impl Server {
     async fn post(
         self,
         request: http::Request<GrpcWebCall<Body>>,
+        relay_to: Option<u64>,
     ) -> Result<http::Response<Full<Bytes>>, Status> {
         let (parts, body) = request.into_parts();
         let url = format!(
@@ -130,6 +132,9 @@ impl Server {
             .body(body.collect().await?.to_bytes());
         if let Some(value) = &self.authorization {
             post = post.header(AUTHORIZATION, value);
+        }
+        if let Some(id) = relay_to {
+            post = post.header(proto::RELAY_HEADER, id);
         }
         if parts.headers.contains_key("grpc-timeout") {
             post = post.timeout(REPLY_TIMEOUT);

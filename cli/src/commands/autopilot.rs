@@ -74,7 +74,7 @@ pub(crate) async fn run(
 }
 
 pub(super) async fn status(endpoints: &Endpoints) -> Result<AutopilotStatus, CommandError> {
-    Ok(AutopilotClient::new(endpoints.channel().await?)
+    Ok(AutopilotClient::new(endpoints.connection().await?)
         .status(request(AutopilotStatusRequest {}))
         .await?
         .into_inner())

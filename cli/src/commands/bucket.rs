@@ -67,7 +67,7 @@ pub(crate) async fn run(
     format: Format,
     command: Command,
 ) -> Result<(), CommandError> {
-    let mut client = BucketClient::new(endpoints.channel().await?);
+    let mut client = BucketClient::new(endpoints.connection().await?);
     let status = match command {
         Command::Status => return show_status(endpoints, format).await,
         Command::Restore {
@@ -136,7 +136,7 @@ async fn show_status(endpoints: &Endpoints, format: Format) -> Result<(), Comman
 }
 
 pub(super) async fn status(endpoints: &Endpoints) -> Result<BucketStatus, CommandError> {
-    let mut client = BucketClient::new(endpoints.channel().await?);
+    let mut client = BucketClient::new(endpoints.connection().await?);
     let status = client.status(request(BucketStatusRequest {})).await?;
     Ok(status.into_inner())
 }

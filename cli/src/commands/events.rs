@@ -20,7 +20,7 @@ pub(crate) struct Arguments {
     /// only new events.
     #[arg(long, value_name = "SEQUENCE", value_parser = sequence)]
     since: Option<u64>,
-    /// Wait for further events, and continue on another node if one fails.
+    /// Wait for further events. With an operator's credentials, continue on another node if one fails.
     #[arg(long, short)]
     follow: bool,
     /// Only these actions, such as manifest.push or '*.delete'.
@@ -81,6 +81,10 @@ pub(crate) async fn run(
                 feed.events.iter().for_each(|event| print(format, event));
                 if !follow && feed.next == feed.latest {
                     return Ok(());
+                }
+                // A node does not let a login wait for the next event.
+                if feed.next == feed.latest && endpoints.server().is_some() {
+                    tokio::time::sleep(RETRY).await;
                 }
                 (wanted.since, wanted.wait_ms, is_failing) = (Some(feed.next), WAIT_MS, false);
             }

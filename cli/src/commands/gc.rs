@@ -37,8 +37,8 @@ pub(crate) enum Command {
     /// Pause garbage collection on all nodes until `gc resume`.
     Pause {
         /// Reason to show in `gc status`.
-        #[arg(long, default_value = "paused by an operator")]
-        reason: String,
+        #[arg(long)]
+        reason: Option<String>,
     },
     /// Resume garbage collection.
     Resume,
@@ -60,6 +60,8 @@ pub(crate) async fn run(
         Command::Run(arguments) => round::run(endpoints, format, arguments).await,
         Command::DryRun { limit } => dry_run(endpoints, format, limit).await,
         Command::Pause { reason } => {
+            let who = endpoints.server().map_or("operator", |_| "administrator");
+            let reason = reason.unwrap_or_else(|| format!("paused by an {who}"));
             let request = client::request(GcPauseRequest { reason });
             client::gc(endpoints).await?.pause(request).await?;
             say(format, "garbage collection is paused");

@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use input::counted;
 use proto::admin::sites_client::SitesClient;
 use proto::admin::{ApplyImageSetRequest, ApplyReply, ImageSetStatus, ListImageSetsRequest};
+use proto::calls;
 use serde_json::json;
 use tonic::{Request, Response};
 
@@ -168,7 +169,7 @@ async fn apply(
     let reply: ApplyReply = plan::submit(
         endpoints,
         format,
-        "Sites/ApplyImageSet",
+        calls::sites::APPLY_IMAGE_SET,
         Request::new(wanted),
     )
     .await?

@@ -7,6 +7,7 @@ use proto::admin::{
     DeleteUntaggedRequest, DeletedManifest, DeletedManifestsRequest, ListManifestsRequest,
     ListedManifest, RestoreManifestReply, RestoreManifestRequest, UnblockRequest,
 };
+use proto::calls;
 use serde_json::{Value, json};
 
 use super::access::change;
@@ -130,14 +131,14 @@ pub(crate) async fn run(
         Command::Block { image, reason } => {
             let done = format!("blocked {image}; `manifest unblock` undoes it");
             let wanted = client::request(BlockRequest { image, reason });
-            change(endpoints, format, "Policies/Block", wanted, &done).await
+            change(endpoints, format, calls::policies::BLOCK, wanted, &done).await
         }
         Command::Unblock { image } => {
             let (done, wanted) = (format!("unblocked {image}"), UnblockRequest { image });
             change(
                 endpoints,
                 format,
-                "Policies/Unblock",
+                calls::policies::UNBLOCK,
                 client::request(wanted),
                 &done,
             )
@@ -161,7 +162,7 @@ async fn restore(
         digest: digest.clone(),
     });
     let RestoreManifestReply { tags } =
-        plan::submit(endpoints, format, "Gc/RestoreManifest", request)
+        plan::submit(endpoints, format, calls::gc::RESTORE_MANIFEST, request)
             .await?
             .into_inner();
     match format {
@@ -184,7 +185,7 @@ async fn delete(
     let done: DeleteManifestReply = plan::submit(
         endpoints,
         format,
-        "Content/DeleteManifest",
+        calls::content::DELETE_MANIFEST,
         client::request(wanted),
     )
     .await?
@@ -213,14 +214,14 @@ async fn delete_untagged(
 ) -> Result<(), CommandError> {
     // No deadline: each manifest is a log entry.
     // A node of version 0.6.0 would ignore the field, and delete the images that are in use.
-    if wanted.spares_in_use && client::status(endpoints).await?.feature_level < 8 {
+    if wanted.spares_in_use && client::feature_level(endpoints).await? < 8 {
         return Err(CommandError::Refused(
             "--spare-in-use needs feature level 8; upgrade every node".to_owned(),
         ));
     }
     let wanted = tonic::Request::new(wanted);
     let done: DeleteUntaggedReply =
-        plan::submit(endpoints, format, "Content/DeleteUntagged", wanted)
+        plan::submit(endpoints, format, calls::content::DELETE_UNTAGGED, wanted)
             .await?
             .into_inner();
     if format == Format::Json {
@@ -234,7 +235,7 @@ async fn delete_untagged(
     if done.deleted_manifests > 0 {
         println!(
             "`manifest restore` can bring the deleted manifests back for a limited time, which \
-             `gc status` shows; `gc run --now` frees the space at once"
+             `gc status` shows; an operator's `gc run --now` frees the space at once"
         );
     }
     if done.skipped_manifests > 0 {

@@ -18,7 +18,7 @@ use clap::Args;
 use oci::DOCKER_HUB;
 use proto::admin::enrollment_client::EnrollmentClient;
 use proto::admin::sites_client::SitesClient;
-use proto::admin::{AuthorityRequest, ListMirrorsRequest, Mirror, Mirrors};
+use proto::admin::{AuthorityRequest, GetAuthorityRequest, ListMirrorsRequest, Mirror, Mirrors};
 use serde_json::json;
 
 use self::files::{Client, Content, Generated, Target};
@@ -204,10 +204,14 @@ fn explain_fallback(client: Client, listed: &Mirrors, can_fall_back: bool) {
 }
 
 async fn authority(endpoints: &Endpoints) -> Result<String, CommandError> {
-    match EnrollmentClient::new(endpoints.channel().await?)
-        .authority(request(AuthorityRequest::default()))
-        .await
-    {
+    let mut client = EnrollmentClient::new(endpoints.connection().await?);
+    // Operators call `Authority`, because nodes of version 0.6.0 lack `GetAuthority`.
+    let reply = if endpoints.server().is_some() {
+        client.get_authority(request(GetAuthorityRequest {})).await
+    } else {
+        client.authority(request(AuthorityRequest::default())).await
+    };
+    match reply {
         Ok(reply) => Ok(reply.into_inner().certificate_pem),
         // The cluster has no built-in CA, so there is no CA certificate to give to clients.
         Err(status) if status.code() == tonic::Code::NotFound => Ok(String::new()),
@@ -220,7 +224,7 @@ pub(crate) async fn run(
     format: Format,
     arguments: Arguments,
 ) -> Result<(), CommandError> {
-    let listed = SitesClient::new(endpoints.channel().await?)
+    let listed = SitesClient::new(endpoints.connection().await?)
         .list_mirrors(request(ListMirrorsRequest {}))
         .await?
         .into_inner();

@@ -11,9 +11,8 @@ use proto::admin::{
     PlacementStatusReply, PlacementStatusRequest, RepositoryPlacement, SetPlacementRulesRequest,
 };
 use serde_json::{Value, json};
-use tonic::transport::Channel;
 
-use crate::client::{self, CommandError, Endpoints};
+use crate::client::{self, CommandError, Connection, Endpoints};
 use crate::output::{self, Format};
 use crate::placement_rules::RulesFile;
 
@@ -82,7 +81,7 @@ pub(crate) async fn run(
 
 /// The rules, and how they are fulfilled.
 pub(super) async fn status(
-    client: &mut PlacementClient<Channel>,
+    client: &mut PlacementClient<Connection>,
 ) -> Result<PlacementStatusReply, CommandError> {
     let reply = client.status(client::request(PlacementStatusRequest {}));
     Ok(reply.await?.into_inner())
@@ -101,7 +100,7 @@ pub(super) async fn await_recount(endpoints: &Endpoints) -> Result<usize, Comman
 }
 
 async fn goal(
-    client: &mut PlacementClient<Channel>,
+    client: &mut PlacementClient<Connection>,
     wanted: Option<String>,
     format: Format,
 ) -> Result<(), CommandError> {
@@ -126,7 +125,10 @@ async fn goal(
     Ok(())
 }
 
-async fn rules(client: &mut PlacementClient<Channel>, format: Format) -> Result<(), CommandError> {
+async fn rules(
+    client: &mut PlacementClient<Connection>,
+    format: Format,
+) -> Result<(), CommandError> {
     let file = RulesFile::of(status(client).await?);
     match format {
         Format::Json => println!("{:#}", json!(file)),
@@ -137,7 +139,7 @@ async fn rules(client: &mut PlacementClient<Channel>, format: Format) -> Result<
 
 async fn set(
     endpoints: &Endpoints,
-    client: &mut PlacementClient<Channel>,
+    client: &mut PlacementClient<Connection>,
     file: RulesFile,
     (dry_run, yes): (bool, bool),
     format: Format,
@@ -211,7 +213,7 @@ async fn nodes_behind(endpoints: &Endpoints, revision: u64) -> Result<Vec<u64>, 
 }
 
 async fn explain(
-    client: &mut PlacementClient<Channel>,
+    client: &mut PlacementClient<Connection>,
     what: String,
     format: Format,
 ) -> Result<(), CommandError> {

@@ -25,6 +25,7 @@ pub(super) struct Connection {
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
     /// An HTTP proxy, instead of the nodes' HTTPS_PROXY. It is stored encrypted.
+    /// This needs an operator's credentials.
     #[arg(
         long,
         value_name = "URL",

@@ -6,6 +6,7 @@ use proto::admin::{
     DeleteRepositoryReply, ListRepositoriesRequest, Repository, RepositoryRequest,
     SetDescriptionRequest,
 };
+use proto::calls;
 use serde_json::json;
 
 use crate::client::{self, CommandError, Endpoints, request};
@@ -72,7 +73,7 @@ pub(crate) async fn run(
         Command::Delete { repository: name } => {
             let wanted = RepositoryRequest { name };
             let deletion = Deletion {
-                call: "Content/DeleteRepository",
+                call: calls::content::DELETE_REPOSITORY,
                 repository: &wanted.name,
                 is_confirmed: false,
                 lists_effects: false,

@@ -80,7 +80,7 @@ pub(crate) async fn run(
             let wanted = request(ExplainRouteRequest {
                 address: address.to_string(),
             });
-            let route = SitesClient::new(endpoints.channel().await?)
+            let route = SitesClient::new(endpoints.connection().await?)
                 .explain_route(wanted)
                 .await?
                 .into_inner();

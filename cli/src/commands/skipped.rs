@@ -5,13 +5,12 @@ use std::path::Path;
 use airgap::{PrefixMap, Selection};
 use archive::foreign::Skipped;
 use clap::Subcommand;
-use proto::admin::remotes_client::RemotesClient;
 use proto::admin::{ListRemotesRequest, RemoteName, SkippedImages};
 use proto::resource::SkippedImage;
 use serde_json::json;
 
 use super::access::report;
-use crate::client::{CommandError, Endpoints, request};
+use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
 
 /// The maximum number of skipped images that are reported by name. A node would not store more than this.
@@ -37,7 +36,7 @@ pub(crate) async fn run(
         return list(endpoints, format).await;
     };
     let done = format!("dismissed the skipped images of {source}");
-    let mut remotes = RemotesClient::new(endpoints.channel().await?);
+    let mut remotes = client::remotes(endpoints).await?;
     report(
         format,
         remotes
@@ -50,8 +49,9 @@ pub(crate) async fn run(
 
 /// Fetches the skipped images, grouped by source.
 async fn sources(endpoints: &Endpoints) -> Result<Vec<SkippedImages>, CommandError> {
-    let mut remotes =
-        RemotesClient::new(endpoints.channel().await?).max_decoding_message_size(64 << 20);
+    let mut remotes = client::remotes(endpoints)
+        .await?
+        .max_decoding_message_size(64 << 20);
     let listed = remotes.list_skipped(request(ListRemotesRequest {})).await?;
     Ok(listed.into_inner().sources)
 }
@@ -136,7 +136,7 @@ pub(crate) async fn record(
         images: skipped.iter().take(REPORTED_MAX).map(image).collect(),
         ..SkippedImages::default()
     };
-    let mut remotes = RemotesClient::new(endpoints.channel().await?);
+    let mut remotes = client::remotes(endpoints).await?;
     remotes.report_skipped(request(images)).await?;
     Ok(())
 }

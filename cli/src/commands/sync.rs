@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args, Subcommand};
-use proto::admin::remotes_client::RemotesClient;
 use proto::admin::{AddSyncRequest, ListRemotesRequest, RemoteName, SyncStatus};
+use proto::calls;
 use proto::resource::{SyncRule, SyncRun};
 use serde_json::json;
 
 use super::access::change;
 use super::remote::Connection;
-use crate::client::{CommandError, Endpoints, request};
+use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
 use crate::platforms::PlatformFlag;
 use crate::values;
@@ -120,11 +120,10 @@ pub(crate) async fn run(
     format: Format,
     command: Command,
 ) -> Result<(), CommandError> {
-    let remotes = async || endpoints.channel().await.map(RemotesClient::new);
     match command {
         Command::Add(add) => add_rule(endpoints, format, *add).await?,
         Command::Run { name, no_wait } => {
-            let run = remotes()
+            let run = client::remotes(endpoints)
                 .await?
                 .run_sync(request(RemoteName { name: name.clone() }))
                 .await?
@@ -172,7 +171,7 @@ pub(crate) async fn run(
             change(
                 endpoints,
                 format,
-                "Remotes/RemoveSync",
+                calls::remotes::REMOVE_SYNC,
                 request(RemoteName { name }),
                 &done,
             )
@@ -184,9 +183,7 @@ pub(crate) async fn run(
 
 async fn add_rule(endpoints: &Endpoints, format: Format, add: Add) -> Result<(), CommandError> {
     // A node of version 0.6.0 would store the rule but silently drop these options.
-    if (add.overwrite || add.ignore_residency)
-        && crate::client::status(endpoints).await?.feature_level < 8
-    {
+    if (add.overwrite || add.ignore_residency) && client::feature_level(endpoints).await? < 8 {
         return Err(CommandError::Refused(
             "--overwrite and --ignore-residency need feature level 8; upgrade every node"
                 .to_owned(),
@@ -228,7 +225,14 @@ async fn add_rule(endpoints: &Endpoints, format: Format, add: Add) -> Result<(),
         proxy,
         replace: add.replace,
     };
-    change(endpoints, format, "Remotes/AddSync", request(add), &done).await?;
+    change(
+        endpoints,
+        format,
+        calls::remotes::ADD_SYNC,
+        request(add),
+        &done,
+    )
+    .await?;
     Ok(())
 }
 
@@ -236,7 +240,7 @@ async fn statuses(
     endpoints: &Endpoints,
     name: Option<&str>,
 ) -> Result<Vec<SyncStatus>, CommandError> {
-    let mut remotes = RemotesClient::new(endpoints.channel().await?);
+    let mut remotes = client::remotes(endpoints).await?;
     let mut rules = remotes
         .list_syncs(request(ListRemotesRequest {}))
         .await?
@@ -347,7 +351,8 @@ fn print_failures(label: &str, run: &SyncRun) {
 
 async fn verify(endpoints: &Endpoints, format: Format, name: String) -> Result<(), CommandError> {
     // This request has no deadline, because the node has to read every manifest.
-    let run = RemotesClient::new(endpoints.channel().await?)
+    let run = client::remotes(endpoints)
+        .await?
         .verify_sync(RemoteName { name })
         .await?
         .into_inner();

@@ -5,7 +5,7 @@ use proto::admin::{
     CopyTagRequest, DeleteTagReply, DeleteTagRequest, ListTagsRequest, ListedTag, RestoreTagReply,
     RestoreTagRequest, TagEvent, TagHistoryRequest, TagState,
 };
-use proto::resource::ReleasedTag;
+use proto::calls;
 use serde_json::{Value, json};
 
 use crate::client::{self, CommandError, Endpoints};
@@ -145,9 +145,10 @@ async fn restore(
     let RestoreTagRequest {
         repository, tag, ..
     } = wanted;
-    let restored: RestoreTagReply = plan::submit(endpoints, format, "Gc/RestoreTag", request)
-        .await?
-        .into_inner();
+    let restored: RestoreTagReply =
+        plan::submit(endpoints, format, calls::gc::RESTORE_TAG, request)
+            .await?
+            .into_inner();
     match format {
         Format::Json => println!(
             "{:#}",
@@ -250,7 +251,7 @@ async fn copy(
     };
     let send = async || {
         let request = client::request(wanted.clone());
-        plan::submit::<ReleasedTag>(endpoints, format, "Policies/CopyTag", request).await
+        plan::submit(endpoints, format, calls::policies::COPY_TAG, request).await
     };
     let copied = plan::await_scans(send).await?.into_inner();
     let (tag, digest) = (
@@ -274,7 +275,7 @@ async fn delete(
     let DeleteTagRequest { repository, tag } = &wanted;
     let is_pattern = tag.contains('*');
     let deletion = Deletion {
-        call: "Content/DeleteTag",
+        call: calls::content::DELETE_TAG,
         repository,
         is_confirmed: !is_pattern,
         lists_effects: true,

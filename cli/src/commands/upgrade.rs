@@ -41,7 +41,7 @@ pub(crate) async fn run(
 }
 
 async fn call(node: &Endpoints, command: Command) -> Result<UpgradeStatus, CommandError> {
-    let mut client = UpgradeClient::new(node.channel().await?);
+    let mut client = UpgradeClient::new(node.connection().await?);
     let request = client::request(UpgradeRequest {});
     let reply = match command {
         Command::Hold => client.hold(request).await,

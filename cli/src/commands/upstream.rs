@@ -2,14 +2,14 @@
 
 use clap::{Args, Subcommand};
 use input::counted;
-use proto::admin::remotes_client::RemotesClient;
 use proto::admin::{AddUpstreamRequest, ListRemotesRequest, RemoteName, UpstreamStatus};
+use proto::calls;
 use proto::resource::Upstream;
 use serde_json::json;
 
 use super::access::change;
 use super::remote::Connection;
-use crate::client::{CommandError, Endpoints, request};
+use crate::client::{self, CommandError, Endpoints, request};
 use crate::output::{self, Format};
 use crate::values;
 
@@ -87,14 +87,15 @@ pub(crate) async fn run(
             change(
                 endpoints,
                 format,
-                "Remotes/AddUpstream",
+                calls::remotes::ADD_UPSTREAM,
                 request(add),
                 &done,
             )
             .await?;
         }
         Command::List => {
-            let listed = RemotesClient::new(endpoints.channel().await?)
+            let listed = client::remotes(endpoints)
+                .await?
                 .list_upstreams(request(ListRemotesRequest {}))
                 .await?
                 .into_inner()
@@ -110,7 +111,7 @@ pub(crate) async fn run(
             change(
                 endpoints,
                 format,
-                "Remotes/RemoveUpstream",
+                calls::remotes::REMOVE_UPSTREAM,
                 tonic::Request::new(RemoteName { name }),
                 &done,
             )

@@ -7,6 +7,7 @@ use proto::admin::{
     AddWebhookReply, AddWebhookRequest, ListWebhooksRequest, RemoveWebhookRequest, ResumeRequest,
     TestWebhookRequest, WebhookStatus,
 };
+use proto::calls;
 use serde_json::json;
 
 use super::access::{change, report};
@@ -127,7 +128,7 @@ pub(crate) async fn run(
             change(
                 endpoints,
                 format,
-                "Events/RemoveWebhook",
+                calls::events::REMOVE_WEBHOOK,
                 request(RemoveWebhookRequest { name }),
                 &done,
             )
@@ -142,7 +143,7 @@ async fn add(endpoints: &Endpoints, format: Format, add: Add) -> Result<(), Comm
     let added = plan::submit(
         endpoints,
         format,
-        "Events/AddWebhook",
+        calls::events::ADD_WEBHOOK,
         request(add.into_request()?),
     );
     let AddWebhookReply { secret } = added.await?.into_inner();

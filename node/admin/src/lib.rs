@@ -43,6 +43,7 @@ mod retention_pause;
 mod routes;
 mod secrets;
 mod self_service;
+mod services;
 mod skipped;
 pub mod snapshot;
 mod teams;
@@ -81,6 +82,7 @@ pub use plan::{Held, Review, ReviewOptions, Reviewed};
 pub use preview::Preview;
 pub use principal::Principal;
 pub use remotes::Remotes;
+pub use services::Services;
 pub use teams::name_prefix;
 pub use tokens::{CreatedToken, ListedToken};
 

@@ -25,6 +25,7 @@ impl Principal {
             is_admin: self.authorize().is_ok(),
             owns: self.teams(),
             is_auditor: self.is_auditor(),
+            ..WhoAmIReply::default()
         })
     }
 }

@@ -4,6 +4,7 @@ use access::{Person, Role, Session};
 use metadata::pattern::RepositoryPattern;
 use metadata::view::MetadataView;
 use oci::{RepositoryName, Tag};
+use proto::operations::Role as CallRole;
 
 use crate::{AdminError, Result};
 
@@ -39,6 +40,22 @@ impl Principal {
                 Err(AdminError::Denied(self.name().to_owned()))
             }
             Principal::Operator | Principal::Client(_) | Principal::Cluster => Ok(()),
+        }
+    }
+
+    /// Returns an error unless the principal has the role that a gRPC call requires. For a role on a repository, any
+    /// repository is enough, because only the service knows which one the request names.
+    pub fn require_call(&self, role: CallRole) -> Result<()> {
+        match role {
+            CallRole::Account | CallRole::Pull => Ok(()),
+            CallRole::Push => self.require_somewhere(Role::Push),
+            CallRole::Maintain => self.require_somewhere(Role::Maintain),
+            CallRole::Owner => self.visibility().map(drop),
+            CallRole::Observer => self.require_map(),
+            CallRole::Auditor => self.authorize_reading(),
+            CallRole::Admin => self.authorize(),
+            CallRole::Operator if matches!(self, Principal::Operator) => Ok(()),
+            CallRole::Operator => Err(AdminError::Forbidden(proto::OPERATORS_ONLY.to_owned())),
         }
     }
 
@@ -102,7 +119,7 @@ impl Principal {
             None => Ok(()),
             Some(session) if session.is_anonymous() => Err(AdminError::LoginRequired),
             Some(_) => Err(AdminError::Forbidden(format!(
-                "{} needs the role {role} on a repository",
+                "{} needs the role {role}, and has it on no repository; `clusterctl whoami` lists your roles",
                 self.name()
             ))),
         }

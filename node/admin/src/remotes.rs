@@ -140,6 +140,19 @@ fn refuse_two_way_overwrite(rule: &SyncRule, rules: &BTreeMap<String, SyncRule>)
     })
 }
 
+/// Fails unless the principal may connect to a remote registry through `proxy`. A proxy can receive a stored password or
+/// the credentials of a node's helper, which an administrator must not learn.
+fn authorize_connection(principal: &Principal, proxy: &str) -> Result<()> {
+    principal.authorize()?;
+    if proxy.is_empty() || principal.session().is_none() {
+        return Ok(());
+    }
+    Err(AdminError::Forbidden(
+        "--proxy needs an operator's credentials, because a proxy can read the registry's password"
+            .to_owned(),
+    ))
+}
+
 fn own_upstream(url: &str) -> AdminError {
     AdminError::Precondition(format!(
         "{url} is this cluster, which cannot be its own upstream; give the address of the other \
@@ -306,7 +319,7 @@ impl Remotes {
         principal: &Principal,
         request: AddUpstreamRequest,
     ) -> Result<Change> {
-        principal.authorize()?;
+        authorize_connection(principal, &request.proxy)?;
         let (name, mut upstream) = (
             request.name.to_lowercase(),
             request.upstream.unwrap_or_default(),

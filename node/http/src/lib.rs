@@ -121,7 +121,6 @@ pub struct Front {
     mirror: OnceLock<Arc<mirror::cache::Cache>>,
     policies: OnceLock<Arc<policy::Policies>>,
     pending: OnceLock<Pending>,
-    calls: OnceLock<rpc::WebCalls>,
     /// With this node's ID.
     requests: OnceLock<(RecentRequests, HeaderValue)>,
     outcomes: OnceLock<Outcomes>,
@@ -134,7 +133,7 @@ pub struct Site {
     /// Origins whose pages may call `/v2/` and `/api/`, or `*`.
     pub cors_origins: Vec<String>,
     /// Behind `/api/` and `/ui/`; `None`: neither is served.
-    pub web: Option<WebServices>,
+    pub web: Option<(WebServices, rpc::WebCalls)>,
     /// `/v2/` is also served under this path; empty: none.
     pub prefix: String,
 }
@@ -185,22 +184,18 @@ impl Front {
             mirror: OnceLock::new(),
             policies: OnceLock::new(),
             pending: OnceLock::new(),
-            calls: OnceLock::new(),
             requests: OnceLock::new(),
             outcomes: OnceLock::new(),
         })
     }
 
-    /// Lets upstreams serve what is not here and policies refuse pulls, holds clients back during a takeover, and
-    /// serves the calls of `clusterctl login`.
+    /// Lets upstreams serve what is not here and policies refuse pulls, and holds clients back during a takeover.
     pub fn attach(
         &self,
         cache: Arc<mirror::cache::Cache>,
         policies: Arc<policy::Policies>,
         pending: Pending,
-        calls: rpc::WebCalls,
     ) {
-        self.calls.get_or_init(|| calls);
         self.mirror.get_or_init(|| cache);
         self.policies.get_or_init(|| policies);
         self.pending.get_or_init(|| pending);
@@ -238,7 +233,7 @@ impl Front {
             .get_or_init(|| cors::Cors::new(&site.cors_origins));
         let web = site
             .web
-            .map(|services| web::Web::new(self.clone(), services));
+            .map(|(services, calls)| web::Web::new(self.clone(), services, calls));
         let dispatch = async move |front: State<Arc<Front>>, request: Request<Body>| match web {
             Some(web) if web.serves(request.uri().path()) => Box::pin(web.serve(request)).await,
             _ => distribution(front, request).await,

@@ -36,12 +36,15 @@ const OWN_TURNS: usize = 6;
 const WAITERS: usize = 256;
 const BODY_MAX_BYTES: u32 = 64 << 10;
 const HEALTH_CALL: &str = "/api/grpc/argosy.admin.v1.Health/Check";
+const STATUS_CALL: &str = "/api/grpc/argosy.admin.v1.Admin/Status";
+const AUTOPILOT_CALL: &str = "/api/grpc/argosy.admin.v1.Autopilot/Status";
 const REQUESTS_CALL: &str = "/api/grpc/argosy.admin.v1.Health/ListRequests";
 
 pub(super) struct Web {
     front: Arc<Front>,
     services: Arc<WebServices>,
     routes: Routes,
+    calls: rpc::WebCalls,
     turns: Semaphore,
     own_turns: PerCaller,
     /// The thread pool for ordinary requests. Long polls and requests that work without a quorum run in `light`.
@@ -51,12 +54,17 @@ pub(super) struct Web {
     polls: Semaphore,
 }
 
+fn is_call(parts: &Parts) -> bool {
+    parts.uri.path().starts_with(proto::GRPC_WEB_PREFIX)
+}
+
 impl Web {
-    pub(super) fn new(front: Arc<Front>, services: WebServices) -> Arc<Web> {
+    pub(super) fn new(front: Arc<Front>, services: WebServices, calls: rpc::WebCalls) -> Arc<Web> {
         Arc::new(Web {
             front,
             services: Arc::new(services),
             routes: Routes::default(),
+            calls,
             turns: Semaphore::new(TURNS),
             own_turns: PerCaller::new(OWN_TURNS),
             heavy: Pool::new(4, 2),
@@ -112,6 +120,8 @@ impl Web {
                     | "/api/v1/requests"
                     | HEALTH_CALL
                     | REQUESTS_CALL
+                    | STATUS_CALL
+                    | AUTOPILOT_CALL
             ),
         );
         let needs_quorum = !(is_map
@@ -137,11 +147,15 @@ impl Web {
         };
         let turn = tokio::time::timeout_at(head.caller.deadline.into(), turn).await;
         let _turn = turn.map_err(|_| registry::RegistryError::Overloaded)?;
+        let body = body.unwrap_or_default();
+        // A relayed call only waits for another node. It runs outside the thread pools, so that calls to dead members do
+        // not delay the others.
+        if is_call(&head.parts) && head.parts.headers.contains_key(proto::RELAY_HEADER) {
+            return Box::pin(self.route(&head.parts, body, call)).await;
+        }
         let (web, parts, mut routed) = (self.clone(), head.parts.clone(), call.clone());
         let work = async move {
-            let outcome = web
-                .route(&parts, body.unwrap_or_default(), &mut routed)
-                .await;
+            let outcome = web.route(&parts, body, &mut routed).await;
             (outcome, routed)
         };
         let threads = if takes_turns {
@@ -174,15 +188,10 @@ impl Web {
         body: Bytes,
         call: &mut Call,
     ) -> Result<Response, HttpError> {
-        let Some(calls) = self
-            .front
-            .calls
-            .get()
-            .filter(|_| parts.uri.path().starts_with(proto::GRPC_WEB_PREFIX))
-        else {
+        if !is_call(parts) {
             return self.routes.handle(parts, body, call).await;
-        };
-        let (mut response, denial) = calls.serve(parts, body, call.who().clone()).await;
+        }
+        let (mut response, denial) = self.calls.serve(parts, body, call.who().clone()).await;
         if let Some(reason) = denial {
             // The HTTP status of a gRPC-Web call is 200 even if the call is refused.
             response.extensions_mut().insert(Refusal {

@@ -5,37 +5,33 @@ use std::sync::Arc;
 use admin::Admin;
 use consensus::RaftNode;
 use metadata::ids::LogIndex;
-use metadata::log::MetadataLog as _;
+use metadata::log::{self, MetadataLog as _};
+use metadata::query;
 use proto::admin as wire;
-use proto::admin::access_server::{Access, AccessServer};
-use proto::servers;
+use proto::admin::access_server::Access;
+use proto::servers::{self, Handlers};
 use tonic::{Request, Response};
 
 use super::caller::open;
 use super::peers::CONFIRM_TIMEOUT;
 use super::reply::{OPERATOR, Reply, changed, reply};
-use super::status::of_admin;
+use super::status::{of_admin, of_view};
 
 pub(super) struct AccessService {
     admin: Admin,
     raft: Arc<RaftNode>,
 }
 
-pub(super) fn service(
-    admin: Admin,
-    raft: Arc<RaftNode>,
-) -> servers::Server<AccessServer<AccessService>> {
-    servers::access(AccessService { admin, raft })
+pub(super) fn service(admin: Admin, raft: Arc<RaftNode>) -> Handlers {
+    servers::access(Arc::new(AccessService { admin, raft }))
 }
 
 #[tonic::async_trait]
 impl Access for AccessService {
     async fn get_auth(&self, request: Request<wire::GetAuthRequest>) -> Reply<wire::AuthStatus> {
-        let all = if request.get_ref().of_cluster {
-            self.admin
-                .cluster_sources(OPERATOR)
-                .await
-                .map_err(of_admin)?
+        let (admin, who, wanted) = open(&self.admin, request)?;
+        let all = if wanted.of_cluster {
+            admin.cluster_sources(&who).await.map_err(of_admin)?
         } else {
             admin::ClusterSources::default()
         };
@@ -43,7 +39,7 @@ impl Access for AccessService {
             source: source.name().to_owned(),
             nodes: nodes.iter().map(|node| node.0).collect(),
         });
-        let status = self.admin.auth_status(OPERATOR).await.map_err(of_admin)?;
+        let status = admin.auth_status(&who).await.map_err(of_admin)?;
         Ok(Response::new(wire::AuthStatus {
             enabled: status.is_enabled,
             sources: status.sources.into_iter().map(str::to_owned).collect(),
@@ -72,17 +68,14 @@ impl Access for AccessService {
         &self,
         request: Request<wire::RotateTokenKeyRequest>,
     ) -> Reply<wire::AccessChange> {
-        changed(
-            self.admin
-                .rotate_token_key(OPERATOR, request.get_ref().revoke)
-                .await,
-        )
+        let (admin, who, wanted) = open(&self.admin, request)?;
+        changed(admin.rotate_token_key(&who, wanted.revoke).await)
     }
 
     async fn can_i(&self, request: Request<wire::CanIRequest>) -> Reply<wire::CanIReply> {
-        let asked = request.get_ref();
-        let decision = self.admin.can_i(
-            OPERATOR,
+        let (admin, who, asked) = open(&self.admin, request)?;
+        let decision = admin.can_i(
+            &who,
             &asked.subject,
             &asked.groups,
             &asked.action,
@@ -96,15 +89,11 @@ impl Access for AccessService {
     }
 
     async fn put_user(&self, request: Request<wire::PutUserRequest>) -> Reply<wire::AccessChange> {
-        let user = request.into_inner();
+        let (admin, who, user) = open(&self.admin, request)?;
         changed(if user.exists {
-            self.admin
-                .set_password(OPERATOR, &user.name, user.password)
-                .await
+            admin.set_password(&who, &user.name, user.password).await
         } else {
-            self.admin
-                .add_user(OPERATOR, &user.name, user.password)
-                .await
+            admin.add_user(&who, &user.name, user.password).await
         })
     }
 
@@ -112,23 +101,16 @@ impl Access for AccessService {
         &self,
         request: Request<wire::ImportUsersRequest>,
     ) -> Reply<wire::AccessChange> {
-        changed(
-            self.admin
-                .import_users(OPERATOR, &request.get_ref().htpasswd)
-                .await,
-        )
+        let (admin, who, wanted) = open(&self.admin, request)?;
+        changed(admin.import_users(&who, &wanted.htpasswd).await)
     }
 
     async fn bind_user(
         &self,
         request: Request<wire::BindUserRequest>,
     ) -> Reply<wire::AccessChange> {
-        let wanted = request.into_inner();
-        changed(
-            self.admin
-                .bind_user(OPERATOR, &wanted.name, wanted.subject)
-                .await,
-        )
+        let (admin, who, wanted) = open(&self.admin, request)?;
+        changed(admin.bind_user(&who, &wanted.name, wanted.subject).await)
     }
 
     async fn add_robot(
@@ -226,7 +208,11 @@ impl Access for AccessService {
 
     async fn who_am_i(&self, request: Request<wire::WhoAmIRequest>) -> Reply<wire::WhoAmIReply> {
         let (_, who, _) = open(&self.admin, request)?;
-        reply(who.describe())
+        let cluster = log::read(&*self.raft, query::cluster).map_err(|error| of_view(&error))?;
+        reply(who.describe().map(|caller| wire::WhoAmIReply {
+            feature_level: cluster.map_or(0, |cluster| cluster.feature_level),
+            ..caller
+        }))
     }
 
     async fn login(&self, request: Request<wire::LoginRequest>) -> Reply<wire::LoginReply> {

@@ -1,12 +1,13 @@
 //! The gRPC adapter for the audit log.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use admin::{Admin, EventFilter};
 use metadata::event::EventRetention;
 use proto::admin as wire;
-use proto::admin::audit_server::{Audit, AuditServer};
-use proto::servers;
+use proto::admin::audit_server::Audit;
+use proto::servers::{self, Handlers};
 use tonic::{Request, Response};
 
 use super::caller::open;
@@ -38,8 +39,8 @@ impl Auditor {
 
 pub(super) struct AuditService(Admin);
 
-pub(super) fn service(admin: Admin) -> servers::Server<AuditServer<AuditService>> {
-    servers::audit(AuditService(admin))
+pub(super) fn service(admin: Admin) -> Handlers {
+    servers::audit(Arc::new(AuditService(admin)))
 }
 
 #[tonic::async_trait]
@@ -72,14 +73,10 @@ impl Audit for AuditService {
         &self,
         request: Request<wire::VerifyEventsRequest>,
     ) -> Reply<wire::VerifyEventsReply> {
-        let wanted = request.into_inner();
+        let (admin, who, wanted) = open(&self.0, request)?;
         let anchor = (wanted.anchor_sequence > 0)
             .then(|| (wanted.anchor_sequence, wanted.anchor_hash.into()));
-        let verified = self
-            .0
-            .verify_events(OPERATOR, anchor)
-            .await
-            .map_err(of_admin)?;
+        let verified = admin.verify_events(&who, anchor).await.map_err(of_admin)?;
         Ok(Response::new(wire::VerifyEventsReply {
             chain: Some(verified.chain),
             fault: verified

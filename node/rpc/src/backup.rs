@@ -11,7 +11,7 @@ use metadata::ids::TicketId;
 use metadata::query;
 use oci::Digest;
 use proto::admin as wire;
-use proto::admin::backup_server::{Backup, BackupServer};
+use proto::admin::backup_server::Backup;
 use proto::admin::read_state_reply::Part;
 use proto::admin::restore_blob_request::Part as BlobPart;
 use proto::admin::restore_state_request::Part as RestorePart;
@@ -23,6 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::audit::Auditor;
+use super::caller::open;
 use super::fill;
 use super::reply::{Reply, reply};
 use super::status;
@@ -40,6 +41,7 @@ const RESTORED_AT_ONCE: usize = 64;
 
 /// The service of this node.
 pub struct BackupFront {
+    admin: Admin,
     registry: Arc<Registry>,
     raft: Arc<RaftNode>,
     restored: Semaphore,
@@ -50,8 +52,9 @@ pub struct BackupFront {
 
 impl BackupFront {
     /// A service over the registry of this node.
-    pub fn new(registry: Arc<Registry>, raft: Arc<RaftNode>) -> BackupFront {
+    pub fn new(admin: Admin, registry: Arc<Registry>, raft: Arc<RaftNode>) -> BackupFront {
         BackupFront {
+            admin,
             registry,
             raft,
             restored: Semaphore::new(RESTORED_AT_ONCE),
@@ -75,16 +78,11 @@ impl BackupFront {
         }
     }
 
-    fn sealed_secrets(&self, admin: &Admin) -> Result<wire::SealedSecrets, Status> {
+    fn sealed_secrets(&self) -> Result<wire::SealedSecrets, Status> {
         Ok(wire::SealedSecrets {
             authority: (self.authority)().unwrap_or_default(),
-            ..admin.sealed_secrets().map_err(status::of_admin)?
+            ..self.admin.sealed_secrets().map_err(status::of_admin)?
         })
-    }
-
-    /// To be mounted on the gRPC front.
-    pub fn into_service(self) -> BackupServer<BackupFront> {
-        BackupServer::new(self)
     }
 
     fn turn(&self) -> Result<SemaphorePermit<'_>, Status> {
@@ -95,12 +93,6 @@ impl BackupFront {
 
 fn failed(error: GcError) -> Status {
     status::of_gc(&error)
-}
-
-fn administration<T>(request: &Request<T>) -> Result<Admin, Status> {
-    Auditor::of(request)
-        .0
-        .ok_or_else(|| Status::internal("this server does not provide the administration service"))
 }
 
 fn not_restored(error: RestoreError) -> Status {
@@ -140,7 +132,7 @@ impl Backup for BackupFront {
         request: Request<wire::SetScheduleRequest>,
     ) -> Reply<wire::BackupScheduleStatus> {
         reply(
-            administration(&request)?
+            self.admin
                 .set_backup_schedule(&Principal::Operator, request.get_ref())
                 .await,
         )
@@ -150,11 +142,8 @@ impl Backup for BackupFront {
         &self,
         request: Request<wire::GetScheduleRequest>,
     ) -> Reply<wire::BackupScheduleStatus> {
-        reply(
-            administration(&request)?
-                .backup_schedule(&Principal::Operator)
-                .await,
-        )
+        let (admin, who, _) = open(&self.admin, request)?;
+        reply(admin.backup_schedule(&who).await)
     }
 
     async fn adopt_secrets(
@@ -165,7 +154,7 @@ impl Backup for BackupFront {
             .filter(|text| !text.is_empty())
             .map(trust::ClusterSecret::parse);
         let old = old.transpose().map_err(Status::invalid_argument)?;
-        let admin = administration(&request)?;
+        let admin = &self.admin;
         let unreadable = admin
             .adopt_secrets(&Principal::Operator, old.as_ref())
             .await
@@ -210,12 +199,11 @@ impl Backup for BackupFront {
         request: Request<wire::ReadStateRequest>,
     ) -> Result<Response<Self::ReadStateStream>, Status> {
         Auditor::of(&request).record("backup.start", "", "").await;
-        let admin = administration(&request)?;
         let hold = TicketId::from_u64(request.into_inner().hold);
         let cut = self.raft.checkpoint(runtime::now() + CUT_TIME).await;
         let cut = cut.map_err(|error| status::of_log(&error, error.to_string()))?;
         let mut header = header(&*cut, hold)?;
-        header.secrets = Some(self.sealed_secrets(&admin)?);
+        header.secrets = Some(self.sealed_secrets()?);
         let mut size_bytes = 0;
         let parts = ReceiverStream::new(export_backup(cut)).map(move |part| match part {
             Ok(StatePart::Data(bytes)) => {
@@ -250,7 +238,7 @@ impl Backup for BackupFront {
         &self,
         request: Request<wire::PrepareRestoreRequest>,
     ) -> Result<Response<wire::PrepareRestoreReply>, Status> {
-        let key_ids = self.sealed_secrets(&administration(&request)?)?.key_ids;
+        let key_ids = self.sealed_secrets()?.key_ids;
         let id = Some(request.into_inner().backup_id).filter(|id| !id.is_empty());
         let cluster = match id.map(backup_id).transpose()? {
             Some(id) => self.raft.prepare_restore(&id).map_err(not_restored)?,
@@ -288,7 +276,7 @@ impl Backup for BackupFront {
         &self,
         request: Request<Streaming<wire::RestoreStateRequest>>,
     ) -> Result<Response<wire::RestoreStateReply>, Status> {
-        let (auditor, admin) = (Auditor::of(&request), administration(&request)?);
+        let (auditor, admin) = (Auditor::of(&request), self.admin.clone());
         let mut parts = request.into_inner();
         let (id, rules) = receive_start(&mut parts).await?;
         let rules = rules.into_iter().map(crate::placement::rule);

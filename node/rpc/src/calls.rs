@@ -1,21 +1,75 @@
-//! Looks up in [`proto::operations`] which gRPC methods support plans, and which are open to logged-in users.
+//! The table of unary administrative calls. gRPC, gRPC-Web and `Plans/Run` all run their calls through it, and it checks
+//! the role that [`proto::operations`] lists for each call, so that a handler cannot forget to.
+
+use std::collections::HashMap;
+use std::sync::Arc;
 
 use admin::Principal;
-use proto::operations::Operation;
-use tonic::Status;
+use bytes::Bytes;
+use proto::operations::{Operation, Role};
+use proto::servers::{Encoded, Handlers, Outcome};
+use tonic::body::Body;
+use tonic::server::Grpc;
+use tonic::{Request, Status};
 
-pub(crate) fn is_planned(call: &str) -> bool {
-    Operation::of_call(call).is_some_and(Operation::has_plan)
+use crate::caller::Caller;
+use crate::reply::Reply;
+use crate::status::of_admin;
+
+/// The handlers of a node's unary administrative calls, by the name of the call.
+#[derive(Clone)]
+pub struct Calls(Arc<HashMap<&'static str, Handlers>>);
+
+impl Calls {
+    pub(crate) fn of(services: &[Handlers]) -> Calls {
+        let rows = services.iter().flat_map(|handlers| {
+            let calls = handlers.calls.iter();
+            calls.map(move |call| (*call, handlers.clone()))
+        });
+        Calls(Arc::new(rows.collect()))
+    }
+
+    /// Returns the names of all calls, such as `Content/DeleteTag`.
+    pub fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.0.keys().copied()
+    }
+
+    /// Runs a call if its caller has the call's role.
+    pub(crate) async fn run(&self, call: &str, request: Request<Bytes>) -> Reply<Bytes> {
+        admit(&Caller::of(&request)?.principal, call)?;
+        let row = self.0.get_key_value(call);
+        let (call, handlers) = row.ok_or_else(|| Status::unimplemented(""))?;
+        handlers.run(call, request).await
+    }
+
+    /// Serves a gRPC request for `call`.
+    pub async fn serve(
+        self,
+        call: &'static str,
+        request: http::Request<Body>,
+    ) -> http::Response<Body> {
+        let handler = move |request| -> Outcome {
+            let calls = self.clone();
+            Box::pin(async move { calls.run(call, request).await })
+        };
+        unary(Box::new(handler), request).await
+    }
 }
 
-/// Fails unless the principal is an operator or the method is open to logged-in users.
+/// Reads the one message of a gRPC request, passes it to `handler`, and frames the reply. The handler is boxed so that
+/// tonic's framing code is compiled only once.
+pub(crate) async fn unary(
+    handler: Box<dyn Fn(Request<Bytes>) -> Outcome + Send + Sync>,
+    request: http::Request<Body>,
+) -> http::Response<Body> {
+    let service = tower::service_fn(handler);
+    Grpc::new(Encoded).unary(service, request).await
+}
+
+/// Fails unless the principal has the role that the call requires. A call that is not listed is for operators only.
 pub(crate) fn admit(principal: &Principal, call: &str) -> Result<(), Status> {
-    if matches!(principal, Principal::Operator)
-        || Operation::of_call(call).is_some_and(Operation::is_open)
-    {
-        return Ok(());
-    }
-    Err(Status::permission_denied(proto::OPERATORS_ONLY))
+    let role = Operation::of_call(call).map_or(Role::Operator, |one| one.role);
+    principal.require_call(role).map_err(of_admin)
 }
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! The gRPC adapter for repositories and tags.
 
+use std::sync::Arc;
+
 use admin::catalog::{Catalog, Query, TagOrder};
 use proto::admin as wire;
-use proto::admin::content_server::{Content, ContentServer};
-use proto::servers;
+use proto::admin::content_server::Content;
+use proto::servers::{self, Handlers};
 use tonic::Request;
 
 use super::caller::open;
@@ -13,8 +15,8 @@ const PAGE: usize = 500;
 
 pub(super) struct ContentService(Catalog);
 
-pub(super) fn service(catalog: Catalog) -> servers::Server<ContentServer<ContentService>> {
-    servers::content(ContentService(catalog))
+pub(super) fn service(catalog: Catalog) -> Handlers {
+    servers::content(Arc::new(ContentService(catalog)))
 }
 
 #[tonic::async_trait]

@@ -6,10 +6,10 @@ use std::time::Duration;
 use metadata::ids::LogIndex;
 use mirror::cache::Cache;
 use oci::{Digest, Platforms, Reference, RepositoryName};
-use proto::admin::edge_server::{Edge, EdgeServer};
+use proto::admin::edge_server::Edge;
 use proto::admin::warm_reply::State;
 use proto::admin::{EdgeCache, WarmImage, WarmReply};
-use proto::servers;
+use proto::servers::{self, Handlers};
 use registry::{Caller, Freshness, Registry, RegistryError, WarmState};
 use tonic::{Request, Response, Status};
 
@@ -24,14 +24,11 @@ pub(super) struct EdgeService {
     upstreams: Arc<Cache>,
 }
 
-pub(super) fn service(
-    registry: Arc<Registry>,
-    upstreams: Arc<Cache>,
-) -> servers::Server<EdgeServer<EdgeService>> {
-    servers::edge(EdgeService {
+pub(super) fn service(registry: Arc<Registry>, upstreams: Arc<Cache>) -> Handlers {
+    servers::edge(Arc::new(EdgeService {
         registry,
         upstreams,
-    })
+    }))
 }
 
 /// Returns the statistics of this node's blob cache, or `None` if it has no cache.

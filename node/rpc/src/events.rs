@@ -1,11 +1,12 @@
 //! The gRPC adapter for the event feed and webhooks.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use admin::{Admin, EventFilter};
+use admin::{Admin, EventFilter, Principal};
 use proto::admin as wire;
-use proto::admin::events_server::{Events, EventsServer};
-use proto::servers;
+use proto::admin::events_server::Events;
+use proto::servers::{self, Handlers};
 use tonic::Request;
 
 use super::caller::open;
@@ -15,38 +16,25 @@ const PAGE: usize = 200;
 
 pub(super) struct EventsService(Admin);
 
-pub(super) fn service(admin: Admin) -> servers::Server<EventsServer<EventsService>> {
-    servers::events(EventsService(admin))
+pub(super) fn service(admin: Admin) -> Handlers {
+    servers::events(Arc::new(EventsService(admin)))
 }
 
 #[tonic::async_trait]
 impl Events for EventsService {
     async fn feed(&self, request: Request<wire::FeedRequest>) -> Reply<wire::EventFeed> {
-        let wire::FeedRequest {
-            since,
-            wait_ms,
-            action,
-            target,
-        } = request.into_inner();
-        if let Some(since) = since {
-            self.0
-                .wait_for_event(since, Duration::from_millis(wait_ms))
-                .await;
+        let (admin, who, wanted) = open(&self.0, request)?;
+        // A login never waits, because its rights could be revoked in the meantime. `clusterctl` polls instead.
+        if let (Principal::Operator, Some(since)) = (&who, wanted.since) {
+            let wait = Duration::from_millis(wanted.wait_ms);
+            admin.wait_for_event(since, wait).await;
         }
-        reply(
-            self.0
-                .feed(
-                    OPERATOR,
-                    &EventFilter {
-                        action,
-                        target,
-                        ..EventFilter::default()
-                    },
-                    since,
-                    PAGE,
-                )
-                .await,
-        )
+        let filter = EventFilter {
+            action: wanted.action,
+            target: wanted.target,
+            ..EventFilter::default()
+        };
+        reply(admin.feed(&who, &filter, wanted.since, PAGE).await)
     }
 
     async fn add_webhook(

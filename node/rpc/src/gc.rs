@@ -6,22 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admin::catalog::Catalog;
-use admin::gc::replies::{candidate, round_reply, status_reply};
-use consensus::RaftNode;
-use metadata::entry::OPERATOR;
+use admin::gc::GarbageCollection;
 use oci::{Digest, RepositoryName};
 use proto::admin as wire;
 use proto::admin::gc_client::GcClient;
 use proto::admin::gc_server::Gc;
+use proto::servers::{self, Handlers};
 use registry::Registry;
 use registry::gc::GcError;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
-use trust::Dialer;
 
 use super::audit::Auditor;
-use super::caller::open;
-use super::explain::explain_reply;
+use super::caller::{Caller, open};
 use super::reply::{Reply, reply};
 use super::{Members, status, was_forwarded};
 
@@ -33,42 +30,34 @@ const AUDITED: &str = "argosy-audited";
 /// The default and maximum number of items in one page of a list.
 const PAGE: usize = 1_000;
 
-/// This node's gRPC service for garbage collection.
-pub struct GcFront {
+struct GcFront {
+    gc: GarbageCollection,
     registry: Arc<Registry>,
     members: Members,
     catalog: Catalog,
 }
 
-impl GcFront {
-    /// Creates the service for this node's registry.
-    pub fn new(
-        registry: Arc<Registry>,
-        catalog: Catalog,
-        raft: Arc<RaftNode>,
-        dialer: Dialer,
-    ) -> GcFront {
-        GcFront {
-            registry,
-            members: Members::new(raft, dialer),
-            catalog,
-        }
-    }
+pub(super) fn service(
+    services: &admin::Services,
+    registry: Arc<Registry>,
+    members: Members,
+) -> Handlers {
+    servers::gc(Arc::new(GcFront {
+        gc: services.gc.clone(),
+        registry,
+        members,
+        catalog: services.catalog.clone(),
+    }))
 }
 
-/// Forwards a request for a garbage collection round to the leader, so that an operator can send it to any node.
-pub async fn run_on_leader(
-    members: &Members,
-    is_audited: bool,
-) -> Result<Response<wire::GcRunReply>, Status> {
+/// Asks the leader to run a round of garbage collection. The caller writes the audit event.
+pub async fn run_on_leader(members: &Members) -> Reply<wire::GcRunReply> {
     let (channel, mut request) = members
         .forward(None, wire::GcRunRequest::default(), ROUND_TIME)
         .await?;
-    if is_audited {
-        request
-            .metadata_mut()
-            .insert(AUDITED, MetadataValue::from_static("1"));
-    }
+    request
+        .metadata_mut()
+        .insert(AUDITED, MetadataValue::from_static("1"));
     GcClient::new(channel).run(request).await
 }
 
@@ -95,38 +84,24 @@ fn after(position: &[u8]) -> Option<&[u8]> {
     Some(position).filter(|position| !position.is_empty())
 }
 
-pub(super) fn texts<T: ToString>(items: &[T]) -> Vec<String> {
-    items.iter().map(ToString::to_string).collect()
-}
-
 #[tonic::async_trait]
 impl Gc for GcFront {
-    async fn status(
-        &self,
-        _request: Request<wire::GcStatusRequest>,
-    ) -> Result<Response<wire::GcStatusReply>, Status> {
-        let status = self.registry.gc_status().await.map_err(failed)?;
-        Ok(Response::new(status_reply(status)))
+    async fn status(&self, request: Request<wire::GcStatusRequest>) -> Reply<wire::GcStatusReply> {
+        reply(self.gc.status(&Caller::of(&request)?.principal).await)
     }
 
-    async fn run(
-        &self,
-        request: Request<wire::GcRunRequest>,
-    ) -> Result<Response<wire::GcRunReply>, Status> {
-        let was_passed_on = was_forwarded(&request);
-        match self.registry.gc_run().await {
-            Ok(round) => {
-                if !request.metadata().contains_key(AUDITED) {
-                    Auditor::of(&request).record("gc.run", "", "").await;
-                }
-                Ok(Response::new(wire::GcRunReply {
-                    round: Some(round_reply(round)),
-                    node_id: self.members.raft.status().node.0,
-                }))
-            }
-            Err(GcError::NotLeader) if !was_passed_on => run_on_leader(&self.members, false).await,
-            Err(error) => Err(failed(error)),
-        }
+    async fn run(&self, request: Request<wire::GcRunRequest>) -> Reply<wire::GcRunReply> {
+        let who = Caller::of(&request)?.principal;
+        let round = if was_forwarded(&request) {
+            let is_audited = request.metadata().contains_key(AUDITED);
+            self.gc.run_forwarded(&who, is_audited).await
+        } else {
+            self.gc.run(&who).await
+        };
+        reply(round.map(|round| wire::GcRunReply {
+            round: Some(round),
+            node_id: self.members.raft.leader().map_or(0, |leader| leader.0),
+        }))
     }
 
     async fn run_now(
@@ -160,48 +135,29 @@ impl Gc for GcFront {
         freed.map(Response::new).map_err(failed)
     }
 
-    async fn dry_run(
-        &self,
-        request: Request<wire::GcDryRunRequest>,
-    ) -> Result<Response<wire::GcDryRunReply>, Status> {
-        let wanted = request.into_inner();
-        let position = after(&wanted.after);
-        let listed = self.registry.gc_candidates(position, page(wanted.limit));
-        let listed = listed.await.map_err(failed)?;
-        Ok(Response::new(wire::GcDryRunReply {
-            candidates: listed.items.into_iter().map(candidate).collect(),
-            next: listed.next.unwrap_or_default().into(),
-            now_ms: listed.now.0,
-        }))
+    async fn dry_run(&self, request: Request<wire::GcDryRunRequest>) -> Reply<wire::GcDryRunReply> {
+        let (who, wanted) = (Caller::of(&request)?.principal, request.get_ref());
+        let (position, limit) = (after(&wanted.after), page(wanted.limit));
+        reply(self.gc.candidates(&who, position, limit).await)
     }
 
-    async fn pause(
-        &self,
-        request: Request<wire::GcPauseRequest>,
-    ) -> Result<Response<wire::GcPauseReply>, Status> {
-        let reason = request.into_inner().reason;
-        let paused = self.registry.gc_pause(&reason, OPERATOR).await;
-        paused.map_err(failed)?;
-        Ok(Response::new(wire::GcPauseReply {}))
+    async fn pause(&self, request: Request<wire::GcPauseRequest>) -> Reply<wire::GcPauseReply> {
+        let who = Caller::of(&request)?.principal;
+        let paused = self.gc.pause(&who, &request.get_ref().reason).await;
+        reply(paused.map(|()| wire::GcPauseReply {}))
     }
 
-    async fn resume(
-        &self,
-        _request: Request<wire::GcResumeRequest>,
-    ) -> Result<Response<wire::GcResumeReply>, Status> {
-        let resumed = self.registry.gc_resume(OPERATOR).await;
-        resumed.map_err(failed)?;
-        Ok(Response::new(wire::GcResumeReply {}))
+    async fn resume(&self, request: Request<wire::GcResumeRequest>) -> Reply<wire::GcResumeReply> {
+        let resumed = self.gc.resume(&Caller::of(&request)?.principal).await;
+        reply(resumed.map(|()| wire::GcResumeReply {}))
     }
 
     async fn explain(
         &self,
         request: Request<wire::GcExplainRequest>,
-    ) -> Result<Response<wire::GcExplainReply>, Status> {
-        let digest = digest(&request.into_inner().digest)?;
-        let explanation = self.registry.gc_explain(&digest).await.map_err(failed)?;
-        let local = self.registry.local_copy(&digest).await.map_err(failed)?;
-        Ok(Response::new(explain_reply(explanation, local)))
+    ) -> Reply<wire::GcExplainReply> {
+        let who = Caller::of(&request)?.principal;
+        reply(self.gc.explain(&who, &request.get_ref().digest).await)
     }
 
     async fn tag_history(

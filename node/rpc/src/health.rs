@@ -1,9 +1,11 @@
 //! The gRPC adapter for the cluster's health check and the list of recent requests.
 
+use std::sync::Arc;
+
 use admin::cluster::Cluster;
-use proto::admin::health_server::{Health, HealthServer};
+use proto::admin::health_server::Health;
 use proto::admin::{HealthRequest, HealthVerdict, ListRequestsRequest, RequestList};
-use proto::servers;
+use proto::servers::{self, Handlers};
 use tonic::Request;
 
 use super::caller::Caller;
@@ -11,8 +13,8 @@ use super::reply::{Reply, reply};
 
 pub(super) struct HealthService(Cluster);
 
-pub(super) fn service(cluster: Cluster) -> servers::Server<HealthServer<HealthService>> {
-    servers::health(HealthService(cluster))
+pub(super) fn service(cluster: Cluster) -> Handlers {
+    servers::health(Arc::new(HealthService(cluster)))
 }
 
 #[tonic::async_trait]

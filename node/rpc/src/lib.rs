@@ -1,7 +1,7 @@
 //! The gRPC adapters for administration, which translate `clusterctl` requests into calls to the services.
 //!
-//! The methods that [`proto::operations`] lists as open run with their caller's permissions. All other methods run as
-//! the operator, so the server must allow only operators and nodes to call them.
+//! Unary calls go through [`Calls`], which checks the caller's role. Streaming calls run as the operator, so the server
+//! must allow only operators and nodes to make them.
 //!
 //! This crate must not depend on listeners, configuration or certificate files.
 
@@ -13,7 +13,6 @@ mod calls;
 mod content;
 mod edge;
 mod events;
-mod explain;
 mod fill;
 mod gc;
 mod heal;
@@ -23,6 +22,7 @@ mod peers;
 mod placement;
 mod plans;
 mod policies;
+mod relay;
 mod remotes;
 mod reply;
 mod sites;
@@ -35,71 +35,68 @@ mod web;
 
 use std::sync::Arc;
 
-use consensus::RaftNode;
-use proto::servers;
+use proto::admin::backup_server::BackupServer;
+use proto::servers::{self, Handlers};
 use registry::Registry;
 use tonic::service::Routes;
 
 pub use audit::Auditor;
 pub use backup::BackupFront;
+pub use calls::Calls;
 pub use edge::cache as edge_cache;
-pub use gc::{GcFront, run_on_leader as collect_on_leader};
+pub use gc::run_on_leader as collect_on_leader;
 pub use heal::{HealFront, STALLED, disk_name, health_name, milliseconds, state_name};
 pub use members::{Members, OPERATOR_HEADER, refusal, unreachable, was_forwarded};
 pub use placement::PlacementFront;
-pub use plans::PREFIX_BYTES;
 pub use reply::{Reply, reply};
-pub use web::{WebAdapters, WebCalls};
+pub use web::WebCalls;
 
 /// The services that the gRPC adapters delegate to.
 pub struct Adapters {
-    /// This node's Raft instance.
-    pub raft: Arc<RaftNode>,
-    /// The registry, which is used to warm the cache of an edge node.
+    /// The services that the REST API and the web UI use too.
+    pub services: Arc<admin::Services>,
+    /// The client for the other members.
+    pub members: Members,
+    /// The registry, which is used to warm the cache of an edge node, and to free space at once.
     pub registry: Arc<Registry>,
     /// The pull-through cache, which fetches an upstream image before an edge node is warmed with it.
     pub cache: Arc<mirror::cache::Cache>,
-    /// The service for accounts, permissions, events and the audit log.
-    pub admin: admin::Admin,
-    /// The service for repositories and tags.
-    pub catalog: admin::catalog::Catalog,
-    /// The service that reports the cluster's health.
-    pub cluster: admin::cluster::Cluster,
-    /// The service for air-gap snapshots.
-    pub snapshots: admin::snapshot::Snapshots,
-    /// The service for upstreams and sync rules.
-    pub remotes: admin::Remotes,
-    /// The service for resource documents, policies and releases.
-    pub governance: admin::Governance,
-    /// The service for garbage collection.
-    pub gc: GcFront,
     /// The service for blob repair and scrubbing.
     pub heal: HealFront,
     /// The service for placement rules.
     pub placement: PlacementFront,
     /// The service for backup and restore.
     pub backup: BackupFront,
+    /// The handlers of the services that the node's binary implements, such as membership.
+    pub others: Vec<Handlers>,
 }
 
 impl Adapters {
-    /// Builds the routes of all services. This function is deliberately not generic, so that tonic's code for the
-    /// services is compiled in this crate.
-    pub fn into_routes(self) -> Routes {
-        let routes = Routes::new(snapshot::service(self.snapshots, self.raft.clone()))
-            .add_service(edge::service(self.registry, self.cache))
-            .add_service(access::service(self.admin.clone(), self.raft))
-            .add_service(health::service(self.cluster))
-            .add_service(audit::service(self.admin.clone()))
-            .add_service(upgrade::service(self.admin.clone()))
-            .add_service(events::service(self.admin))
-            .add_service(sites::service(self.governance.clone()))
-            .add_service(policies::service(self.governance))
-            .add_service(remotes::service(self.remotes))
-            .add_service(servers::gc(self.gc))
-            .add_service(content::service(self.catalog))
-            .add_service(servers::heal(self.heal))
-            .add_service(servers::placement(self.placement))
-            .add_service(self.backup.into_service());
-        plans::around(routes)
+    /// Returns the table of unary calls, and the routes of the streaming calls. This function is deliberately not
+    /// generic, so that tonic's code for the services is compiled in this crate.
+    pub fn build(self) -> (Calls, Routes) {
+        let (services, raft) = (&*self.services, self.members.raft.clone());
+        let snapshot = snapshot::SnapshotService::new(services.snapshots.clone(), raft.clone());
+        let (backup, mut all) = (Arc::new(self.backup), self.others);
+        all.extend([
+            access::service(services.admin.clone(), raft),
+            audit::service(services.admin.clone()),
+            content::service(services.catalog.clone()),
+            edge::service(self.registry.clone(), self.cache),
+            events::service(services.admin.clone()),
+            gc::service(services, self.registry, self.members),
+            health::service(services.cluster.clone()),
+            policies::service(services.governance.clone()),
+            remotes::service(services.remotes.clone()),
+            sites::service(services.governance.clone()),
+            upgrade::service(services.admin.clone()),
+            servers::backup(backup.clone()),
+            servers::heal(Arc::new(self.heal)),
+            servers::placement(Arc::new(self.placement)),
+            servers::snapshot(snapshot.clone()),
+        ]);
+        all.push(plans::service(Calls::of(&all)));
+        let streams = Routes::new(snapshot.streams()).add_service(BackupServer::from_arc(backup));
+        (Calls::of(&all), streams)
     }
 }

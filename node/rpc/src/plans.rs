@@ -1,56 +1,25 @@
 //! The gRPC adapter for the `Plans` service. That service runs another gRPC call with review options, such as dry run,
 //! and returns a plan that lists the call's changes.
 
+use std::sync::Arc;
+
 use admin::{Held, Review, ReviewOptions};
-use bytes::{BufMut as _, Bytes, BytesMut};
-use http_body_util::{BodyExt as _, Full};
 use proto::admin::plans_server::Plans;
 use proto::admin::{PlannedCall, PlannedReply};
-use proto::servers;
-use tonic::service::Routes;
-use tonic::{Code, Request, Response, Status};
-use tower::ServiceExt as _;
+use proto::operations::Operation;
+use proto::servers::{self, Handlers};
+use tonic::{Request, Response, Status};
 
 use crate::caller::Caller;
-use crate::calls;
+use crate::calls::{self, Calls};
 use crate::reply::Reply;
 use crate::status::of_admin;
 
-/// The size of the header before each gRPC message: a one-byte compression flag and a four-byte length.
-pub const PREFIX_BYTES: usize = 5;
+struct PlansService(Calls);
 
-struct PlansService(Routes);
-
-/// Adds the `Plans` service to `routes`. That service dispatches its calls to the same routes.
-pub(super) fn around(routes: Routes) -> Routes {
-    routes
-        .clone()
-        .add_service(servers::plans(PlansService(routes.prepare())))
-}
-
-impl PlansService {
-    async fn dispatch(&self, call: &str, message: Bytes, caller: Caller) -> Result<Bytes, Status> {
-        let mut frame = BytesMut::zeroed(1);
-        frame.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
-        frame.put(message);
-        let request = http::Request::post(proto::admin_path(call))
-            .extension(caller)
-            .body(Full::new(frame.freeze()));
-        let Ok(response) = self
-            .0
-            .clone()
-            .oneshot(request.map_err(|error| Status::internal(error.to_string()))?)
-            .await;
-        if let Some(status) =
-            Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok)
-        {
-            return Err(status);
-        }
-        let body = response.into_body().collect().await?.to_bytes();
-        (body.len() >= PREFIX_BYTES)
-            .then(|| body.slice(PREFIX_BYTES..))
-            .ok_or_else(|| Status::internal("the call has no reply"))
-    }
+/// Returns the `Plans` service, which runs the given calls.
+pub(super) fn service(calls: Calls) -> Handlers {
+    servers::plans(Arc::new(PlansService(calls)))
 }
 
 #[tonic::async_trait]
@@ -67,7 +36,7 @@ impl Plans for PlansService {
             given_options,
         } = request.into_inner();
         calls::admit(&principal, &call)?;
-        if !calls::is_planned(&call) {
+        if !Operation::of_call(&call).is_some_and(Operation::has_plan) {
             return Err(Status::invalid_argument(
                 "this call cannot preview its changes, so it does not support a dry run, strict mode or a plan ID",
             ));
@@ -80,11 +49,13 @@ impl Plans for PlansService {
             given_options,
             ..ReviewOptions::default()
         });
-        let caller = Caller {
+        let mut request = Request::new(request);
+        request.extensions_mut().insert(Caller {
             principal,
             review: review.clone(),
-        };
-        let outcome = review.guard(self.dispatch(&call, request, caller)).await;
+        });
+        let outcome = review.guard(self.0.run(&call, request)).await;
+        let outcome = outcome.map(Response::into_inner);
         if outcome.is_ok() {
             review.require_plan().map_err(of_admin)?;
         }

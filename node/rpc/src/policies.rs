@@ -1,18 +1,20 @@
 //! The gRPC adapter for documents, policies and releases.
 
+use std::sync::Arc;
+
 use admin::Governance;
 use proto::admin as wire;
-use proto::admin::policies_server::{Policies, PoliciesServer};
-use proto::servers;
+use proto::admin::policies_server::Policies;
+use proto::servers::{self, Handlers};
 use tonic::Request;
 
 use super::caller::open;
-use super::reply::{OPERATOR, Reply, changed, reply};
+use super::reply::{Reply, changed, reply};
 
 pub(super) struct PoliciesService(Governance);
 
-pub(super) fn service(governance: Governance) -> servers::Server<PoliciesServer<PoliciesService>> {
-    servers::policies(PoliciesService(governance))
+pub(super) fn service(governance: Governance) -> Handlers {
+    servers::policies(Arc::new(PoliciesService(governance)))
 }
 
 #[tonic::async_trait]
@@ -47,9 +49,10 @@ impl Policies for PoliciesService {
 
     async fn resume_retention(
         &self,
-        _: Request<wire::ResumeRetentionRequest>,
+        request: Request<wire::ResumeRetentionRequest>,
     ) -> Reply<wire::AccessChange> {
-        reply(self.0.resume_retention(OPERATOR).await)
+        let (governance, who, _) = open(&self.0, request)?;
+        reply(governance.resume_retention(&who).await)
     }
 
     async fn request_scan(

@@ -1,18 +1,20 @@
 //! The gRPC adapter for upstreams and sync rules.
 
+use std::sync::Arc;
+
 use admin::Remotes;
 use proto::admin as wire;
-use proto::admin::remotes_server::{self, RemotesServer};
-use proto::servers;
+use proto::admin::remotes_server;
+use proto::servers::{self, Handlers};
 use tonic::Request;
 
 use super::caller::open;
-use super::reply::{OPERATOR, Reply, changed, reply};
+use super::reply::{Reply, changed, reply};
 
 pub(super) struct RemotesService(Remotes);
 
-pub(super) fn service(remotes: Remotes) -> servers::Server<RemotesServer<RemotesService>> {
-    servers::remotes(RemotesService(remotes))
+pub(super) fn service(remotes: Remotes) -> Handlers {
+    servers::remotes(Arc::new(RemotesService(remotes)))
 }
 
 #[tonic::async_trait]
@@ -35,11 +37,12 @@ impl remotes_server::Remotes for RemotesService {
 
     async fn list_upstreams(
         &self,
-        _: Request<wire::ListRemotesRequest>,
+        request: Request<wire::ListRemotesRequest>,
     ) -> Reply<wire::ListUpstreamsReply> {
+        let (remotes, who, _) = open(&self.0, request)?;
         reply(
-            self.0
-                .upstreams(OPERATOR)
+            remotes
+                .upstreams(&who)
                 .await
                 .map(|upstreams| wire::ListUpstreamsReply { upstreams }),
         )
@@ -56,9 +59,10 @@ impl remotes_server::Remotes for RemotesService {
     }
 
     async fn run_sync(&self, request: Request<wire::RemoteName>) -> Reply<wire::RunSyncReply> {
+        let (remotes, who, wanted) = open(&self.0, request)?;
         reply(
-            self.0
-                .run_sync(OPERATOR, &request.get_ref().name)
+            remotes
+                .run_sync(&who, &wanted.name)
                 .await
                 .map(|run| wire::RunSyncReply { run }),
         )
@@ -68,16 +72,18 @@ impl remotes_server::Remotes for RemotesService {
         &self,
         request: Request<wire::RemoteName>,
     ) -> Reply<proto::resource::SyncRun> {
-        reply(self.0.verify_sync(OPERATOR, &request.get_ref().name).await)
+        let (remotes, who, wanted) = open(&self.0, request)?;
+        reply(remotes.verify_sync(&who, &wanted.name).await)
     }
 
     async fn list_skipped(
         &self,
-        _: Request<wire::ListRemotesRequest>,
+        request: Request<wire::ListRemotesRequest>,
     ) -> Reply<wire::ListSkippedReply> {
+        let (remotes, who, _) = open(&self.0, request)?;
         reply(
-            self.0
-                .skipped(OPERATOR)
+            remotes
+                .skipped(&who)
                 .await
                 .map(|sources| wire::ListSkippedReply { sources }),
         )
@@ -87,27 +93,26 @@ impl remotes_server::Remotes for RemotesService {
         &self,
         request: Request<wire::SkippedImages>,
     ) -> Reply<wire::AccessChange> {
-        changed(self.0.report_skipped(OPERATOR, request.into_inner()).await)
+        let (remotes, who, wanted) = open(&self.0, request)?;
+        changed(remotes.report_skipped(&who, wanted).await)
     }
 
     async fn dismiss_skipped(
         &self,
         request: Request<wire::RemoteName>,
     ) -> Reply<wire::AccessChange> {
-        changed(
-            self.0
-                .dismiss_skipped(OPERATOR, &request.get_ref().name)
-                .await,
-        )
+        let (remotes, who, wanted) = open(&self.0, request)?;
+        changed(remotes.dismiss_skipped(&who, &wanted.name).await)
     }
 
     async fn list_syncs(
         &self,
-        _: Request<wire::ListRemotesRequest>,
+        request: Request<wire::ListRemotesRequest>,
     ) -> Reply<wire::ListSyncsReply> {
+        let (remotes, who, _) = open(&self.0, request)?;
         reply(
-            self.0
-                .syncs(OPERATOR)
+            remotes
+                .syncs(&who)
                 .await
                 .map(|rules| wire::ListSyncsReply { rules }),
         )

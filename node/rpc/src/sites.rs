@@ -1,9 +1,11 @@
 //! The gRPC adapter for image sets, mirrors and routes.
 
+use std::sync::Arc;
+
 use admin::Governance;
 use proto::admin as wire;
-use proto::admin::sites_server::{Sites, SitesServer};
-use proto::servers;
+use proto::admin::sites_server::Sites;
+use proto::servers::{self, Handlers};
 use tonic::Request;
 
 use crate::caller::open;
@@ -11,8 +13,8 @@ use crate::reply::{Reply, reply};
 
 pub(super) struct SitesService(Governance);
 
-pub(super) fn service(governance: Governance) -> servers::Server<SitesServer<SitesService>> {
-    servers::sites(SitesService(governance))
+pub(super) fn service(governance: Governance) -> Handlers {
+    servers::sites(Arc::new(SitesService(governance)))
 }
 
 #[tonic::async_trait]

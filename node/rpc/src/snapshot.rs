@@ -41,12 +41,14 @@ pub(super) struct SnapshotService {
     raft: Arc<RaftNode>,
 }
 
-pub(super) fn service(
-    snapshots: Snapshots,
-    raft: Arc<RaftNode>,
-) -> SnapshotServer<SnapshotService> {
-    SnapshotServer::new(SnapshotService { snapshots, raft })
-        .max_decoding_message_size(MESSAGE_MAX_BYTES)
+impl SnapshotService {
+    pub(super) fn new(snapshots: Snapshots, raft: Arc<RaftNode>) -> Arc<SnapshotService> {
+        Arc::new(SnapshotService { snapshots, raft })
+    }
+
+    pub(super) fn streams(self: Arc<Self>) -> SnapshotServer<SnapshotService> {
+        SnapshotServer::from_arc(self).max_decoding_message_size(MESSAGE_MAX_BYTES)
+    }
 }
 
 fn invalid(error: impl ToString) -> Status {
@@ -173,9 +175,10 @@ impl Snapshot for SnapshotService {
 
     async fn list_snapshots(
         &self,
-        _request: Request<wire::ListSnapshotsRequest>,
+        request: Request<wire::ListSnapshotsRequest>,
     ) -> Reply<wire::ListSnapshotsReply> {
-        let (exported, imported) = self.snapshots.list(OPERATOR).await.map_err(of_admin)?;
+        let (snapshots, who, _) = open(&self.snapshots, request)?;
+        let (exported, imported) = snapshots.list(&who).await.map_err(of_admin)?;
         Ok(Response::new(wire::ListSnapshotsReply {
             exported,
             imported,

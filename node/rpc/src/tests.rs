@@ -1,15 +1,19 @@
-//! [`proto::servers`] against the servers that tonic generates.
+//! The table of calls, with handlers that check no role.
 
+use std::sync::Arc;
+
+use admin::{Principal, Review};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
 use prost::Message as _;
 use proto::admin::health_server::{Health, HealthServer};
 use proto::admin::{HealthRequest, HealthVerdict, ListRequestsRequest, RequestList};
-use tonic::service::Routes;
+use tonic::body::Body;
 use tonic::{Code, Request, Response, Status};
 use tower::ServiceExt as _;
 
-use crate::Reply;
+use crate::caller::Caller;
+use crate::{Calls, Reply};
 
 struct Echo;
 
@@ -36,38 +40,69 @@ fn frame(message: &[u8]) -> Vec<u8> {
     [&[0][..], &length.to_be_bytes(), message].concat()
 }
 
-/// The headers with the trailers, and the body.
-async fn call(routes: Routes, method: &str, body: &[u8]) -> (http::HeaderMap, Bytes) {
-    let request = http::Request::post(proto::admin_path(&format!("Health/{method}")))
+fn request(call: &str, body: &[u8], principal: Principal) -> http::Request<Body> {
+    let review = Review::default();
+    let request = http::Request::post(proto::admin_path(call))
         .header("sent", "value")
         .extension("extension")
-        .body(Full::new(Bytes::copy_from_slice(body)));
-    let Ok(response) = routes.oneshot(request.unwrap()).await;
+        .extension(Caller { principal, review })
+        .body(Body::new(Full::new(Bytes::copy_from_slice(body))));
+    request.unwrap()
+}
+
+/// Returns the status code, the headers together with the trailers, and the body.
+async fn read(response: http::Response<Body>) -> (Code, http::HeaderMap, Bytes) {
     let (parts, body) = response.into_parts();
     let body = body.collect().await.unwrap();
     let mut headers = parts.headers;
     headers.extend(body.trailers().cloned().unwrap_or_default());
-    (headers, body.to_bytes())
+    let code = Status::from_header_map(&headers).unwrap().code();
+    (code, headers, body.to_bytes())
+}
+
+fn table() -> Calls {
+    Calls::of(&[proto::servers::health(Arc::new(Echo))])
 }
 
 #[tokio::test]
-async fn a_server_responds_as_the_generated_one() {
+async fn the_table_responds_as_a_generated_server() {
     let list = ListRequestsRequest {
         limit: 7,
         ..ListRequestsRequest::default()
     };
-    for (method, body, code) in [
-        ("Check", frame(&[]), Code::Ok),
-        ("ListRequests", frame(&list.encode_to_vec()), Code::NotFound),
-        ("ListRequests", frame(&[0xff]), Code::Internal),
-        ("Check", Vec::new(), Code::Internal),
-        ("Check", frame(&vec![0; 5 << 20]), Code::OutOfRange),
-        ("Later", Vec::new(), Code::Unimplemented),
-        ("Later/Check", frame(&[]), Code::Unimplemented),
+    let list = frame(&list.encode_to_vec());
+    for (call, body, code) in [
+        ("Health/Check", frame(&[]), Code::Ok),
+        ("Health/ListRequests", list, Code::NotFound),
+        ("Health/Check", Vec::new(), Code::Internal),
+        ("Health/Check", frame(&vec![0; 5 << 20]), Code::OutOfRange),
+        ("Health/Later", frame(&[]), Code::Unimplemented),
     ] {
-        let generated = call(Routes::new(HealthServer::new(Echo)), method, &body).await;
-        let ours = call(Routes::new(proto::servers::health(Echo)), method, &body).await;
-        assert_eq!(Status::from_header_map(&ours.0).unwrap().code(), code);
-        assert_eq!(ours, generated, "{method}, {code}");
+        let request = || request(call, &body, Principal::Operator);
+        let Ok(generated) = HealthServer::new(Echo).oneshot(request()).await;
+        let ours = read(table().serve(call, request()).await).await;
+        assert_eq!(ours.0, code);
+        assert_eq!(ours, read(generated).await, "{call}, {code}");
     }
+}
+
+#[tokio::test]
+async fn the_table_checks_the_role_that_a_handler_forgets() {
+    for (call, code) in [
+        ("Health/Check", Code::Ok),
+        ("Health/ListRequests", Code::PermissionDenied),
+        ("Health/Later", Code::PermissionDenied),
+    ] {
+        let request = request(call, &frame(&[]), Principal::Anybody);
+        let response = table().serve(call, request).await;
+        assert_eq!(read(response).await.0, code, "{call}");
+    }
+}
+
+#[tokio::test]
+async fn a_call_without_a_caller_is_refused() {
+    let refused = table()
+        .run("Health/Check", Request::new(Bytes::new()))
+        .await;
+    assert_eq!(refused.unwrap_err().code(), Code::Unauthenticated);
 }

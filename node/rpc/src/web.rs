@@ -1,55 +1,37 @@
 //! Serves the methods that are open to logged-in users as gRPC-Web, on the registry's HTTP port. The HTTP server has
 //! already checked the request's origin, limits and credentials.
 
+use std::convert::Infallible;
+
 use admin::{Principal, Review};
 use bytes::Bytes;
 use http::request::Parts;
 use http_body_util::Full;
-use proto::servers;
+use proto::servers::Outcome;
 use tonic::body::Body;
-use tonic::service::Routes;
 use tonic::{Code, Status};
 use tonic_web::GrpcWebLayer;
 use tower::{Layer as _, ServiceExt as _};
 
 use crate::caller::Caller;
-use crate::{GcFront, access, audit, calls, content, events, health, plans, policies};
+use crate::calls::{self, Calls};
+use crate::{Members, relay};
 
 /// The maximum length of an error message. The gRPC status is sent in HTTP headers, which some proxies limit to 4 KiB.
 const MESSAGE_MAX_CHARS: usize = 700;
 const GRPC_WEB: http::HeaderValue = http::HeaderValue::from_static("application/grpc-web+proto");
 
-/// The services that the gRPC-Web methods delegate to.
-pub struct WebAdapters {
-    /// This node's Raft instance.
-    pub raft: std::sync::Arc<consensus::RaftNode>,
-    /// The service for accounts, permissions, webhooks and the audit log.
-    pub admin: admin::Admin,
-    /// The service for repositories and tags.
-    pub catalog: admin::catalog::Catalog,
-    /// The service that reports the cluster's health.
-    pub cluster: admin::cluster::Cluster,
-    /// The service for resource documents, policies and releases.
-    pub governance: admin::Governance,
-    /// The service for tag histories and for restoring deleted images.
-    pub gc: GcFront,
+/// Serves the calls that `clusterctl` makes when it is logged in as a user.
+#[derive(Clone)]
+pub struct WebCalls {
+    calls: Calls,
+    members: Members,
 }
 
-/// The gRPC-Web routes that `clusterctl` uses when it is logged in as a user.
-pub struct WebCalls(Routes);
-
 impl WebCalls {
-    /// Builds the routes for the given services.
-    pub fn new(adapters: WebAdapters) -> WebCalls {
-        let routes = Routes::new(access::service(adapters.admin.clone(), adapters.raft))
-            .add_service(health::service(adapters.cluster))
-            .add_service(audit::service(adapters.admin.clone()))
-            .add_service(events::service(adapters.admin))
-            .add_service(crate::sites::service(adapters.governance.clone()))
-            .add_service(policies::service(adapters.governance))
-            .add_service(servers::gc(adapters.gc))
-            .add_service(content::service(adapters.catalog));
-        WebCalls(plans::around(routes).prepare())
+    /// Creates the server. It relays calls to other nodes through `members`.
+    pub fn new(calls: Calls, members: Members) -> WebCalls {
+        WebCalls { calls, members }
     }
 
     /// Handles a request under [`proto::GRPC_WEB_PREFIX`]. Returns the response and, if access was denied, the reason.
@@ -99,11 +81,22 @@ impl WebCalls {
             .path()
             .strip_prefix(proto::GRPC_WEB_PREFIX)
             .unwrap_or_default();
-        calls::admit(
-            &principal,
-            path.strip_prefix(&proto::admin_path(""))
-                .unwrap_or_default(),
-        )?;
+        let call = path.strip_prefix(&proto::admin_path(""));
+        let (server, call) = (self.clone(), call.unwrap_or_default().to_owned());
+        let target = relay::target(&parts.headers)?;
+        let handler = move |request| -> Outcome {
+            let (server, call) = (server.clone(), call.clone());
+            Box::pin(async move {
+                match target {
+                    Some(node) => relay::send(&server.members, node, &call, request).await,
+                    None => server.calls.run(&call, request).await,
+                }
+            })
+        };
+        let service = tower::service_fn(move |request| {
+            let response = calls::unary(Box::new(handler.clone()), request);
+            async { Ok::<_, Infallible>(response.await) }
+        });
         // Build a new HTTP/1.1 request, so that `GrpcWebLayer` rejects other content types instead of passing them
         // through. The new request also has none of the connection's extensions.
         let mut request = http::Request::builder()
@@ -125,10 +118,7 @@ impl WebCalls {
         let request = request
             .body(Full::new(body))
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let Ok(response) = GrpcWebLayer::new()
-            .layer(self.0.clone())
-            .oneshot(request)
-            .await;
+        let Ok(response) = GrpcWebLayer::new().layer(service).oneshot(request).await;
         Status::from_header_map(response.headers())
             .filter(|status| status.code() != Code::Ok)
             .map_or(Ok(response), Err)

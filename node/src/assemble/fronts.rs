@@ -13,6 +13,7 @@ use metadata::ids::NodeId;
 use metadata::log::MetadataLog as _;
 use registry::{MemoryBudget, Registry};
 use replication::server::BlobServer;
+use rpc::{BackupFront, HealFront, PlacementFront, WebCalls};
 use runtime::{Clients, MemoryLimit, Shutdown};
 use storage::blob::BlobStore;
 use tokio_util::sync::CancellationToken;
@@ -21,9 +22,7 @@ use trust::{Dialer, LiveCredentials};
 use crate::assemble::security::Security;
 use crate::config::Config;
 use crate::grpc::diagnostics::Reporter;
-use crate::grpc::{
-    AdminFront, AdminParts, BackupFront, GcFront, HealFront, PlacementFront, Services, Tokens,
-};
+use crate::grpc::{self, AdminParts, Services, Tokens};
 use crate::http::{
     self, Front, FrontOptions, HttpListener, HttpServer, Https, Locations, Probes, ServeOptions,
     Site, WebServices,
@@ -134,7 +133,7 @@ pub(crate) fn services(
     blob_server: BlobServer,
     keeper: &Keeper,
     work: &Shutdown,
-) -> (Services, WebServices) {
+) -> (Services, (WebServices, WebCalls)) {
     let (config, raft, registry) = (parts.config, parts.raft, parts.registry);
     let dialer = Dialer::live(keeper.credentials());
     let clock = parts.security.access.clock().clone();
@@ -159,32 +158,42 @@ pub(crate) fn services(
         stop: work.token(),
     };
     let (admin, cache) = (&parts.security.admin, &parts.remotes.cache);
-    let web = web_services(parts, &nodes);
+    let shared = Arc::new(admin_services(parts, &nodes));
     let region = config.raw.node.region.clone();
     let authority = parts.security.authority_fingerprint();
-    let services = Services {
-        administration: admin.clone(),
-        catalog: web.catalog.clone(),
-        cluster: web.cluster.clone(),
-        governance: web.governance.clone(),
-        snapshots: web.snapshots.clone(),
-        remotes: admin::Remotes::new(admin.clone(), cache.clone()),
+    let backup = BackupFront::new(admin.clone(), registry.clone(), raft.clone());
+    let adapters = rpc::Adapters {
+        services: shared.clone(),
+        members: nodes.members(),
+        registry: registry.clone(),
         cache: cache.clone(),
-        join: tokens,
-        bucket: parts.bucket.clone(),
-        raft: raft.clone(),
-        blobs: blob_server,
-        admin: AdminFront::new(nodes),
-        gc: GcFront::new(registry.clone(), web.catalog.clone(), raft.clone(), dialer),
         heal: HealFront::new(NodeId(config.raw.node.id), registry.clone()),
         placement: PlacementFront::new(registry.clone()),
-        backup: BackupFront::new(registry.clone(), raft.clone()).with_node(region, authority),
+        backup: backup.with_node(region, authority),
+        others: grpc::handlers(&nodes, &shared, parts.bucket.clone()),
     };
-    (services, web)
+    let (calls, streams) = adapters.build();
+    let web = WebServices {
+        has_ui: config.raw.ui.enabled,
+        stop: CancellationToken::new(),
+        access: parts.security.access.clone(),
+        services: shared,
+    };
+    let services = Services {
+        raft: raft.clone(),
+        blobs: blob_server,
+        join: tokens,
+        administration: admin.clone(),
+        calls: calls.clone(),
+        streams,
+        dialer,
+        cache: cache.clone(),
+    };
+    (services, (web, WebCalls::new(calls, nodes.members())))
 }
 
-fn web_services(parts: &Parts<'_>, nodes: &AdminParts) -> WebServices {
-    let (config, registry) = (parts.config, parts.registry);
+fn admin_services(parts: &Parts<'_>, nodes: &AdminParts) -> admin::Services {
+    let registry = parts.registry;
     let (admin, cache) = (&parts.security.admin, &parts.remotes.cache);
     let policies = parts.remotes.policies.clone();
     let governance = admin::Governance::new(
@@ -193,11 +202,8 @@ fn web_services(parts: &Parts<'_>, nodes: &AdminParts) -> WebServices {
         cache.clone(),
         policies.clone(),
     );
-    WebServices {
-        has_ui: config.raw.ui.enabled,
-        stop: CancellationToken::new(),
+    admin::Services {
         admin: admin.clone(),
-        access: parts.security.access.clone(),
         catalog: Catalog::new(admin.clone(), registry.clone())
             .with_policies(policies)
             .with_cache(cache.clone())
@@ -215,14 +221,12 @@ pub(crate) fn serve_http(
     parts: &Parts<'_>,
     listeners: Listeners,
     probes: Probes,
-    web: WebServices,
+    (web, calls): (WebServices, WebCalls),
     clients: Clients,
-    keeper: &Keeper,
 ) -> impl Future<Output = ()> + Send + use<> {
     let (config, security, stop) = (parts.config, parts.security, web.stop.clone());
     let finding = parts.membership.finding.clone();
     let gate = Some(security.gate(config, Box::new(move || search::expulsion(&finding))));
-    let calls = web_calls(parts, &web, Dialer::live(keeper.credentials()));
     let front = Front::with_parts(
         parts.registry.clone(),
         front_options(config),
@@ -235,7 +239,6 @@ pub(crate) fn serve_http(
         remotes.cache.clone(),
         remotes.policies.clone(),
         remotes.pending.clone(),
-        calls,
     );
     front.record_in(
         parts.requests.clone(),
@@ -250,7 +253,7 @@ pub(crate) fn serve_http(
     let site = Site {
         serves_metrics: listeners.metrics.is_none(),
         cors_origins: config.raw.http.cors_origins.clone(),
-        web: Some(web),
+        web: Some((web, calls)),
         prefix: config.raw.http.prefix.clone(),
     };
     let metrics = listeners.metrics.map(|listener| {
@@ -275,22 +278,6 @@ pub(crate) fn serve_http(
     async move {
         tokio::join!(main, OptionFuture::from(metrics));
     }
-}
-
-fn web_calls(parts: &Parts<'_>, web: &WebServices, dialer: Dialer) -> rpc::WebCalls {
-    rpc::WebCalls::new(rpc::WebAdapters {
-        raft: parts.raft.clone(),
-        admin: web.admin.clone(),
-        catalog: web.catalog.clone(),
-        cluster: web.cluster.clone(),
-        governance: web.governance.clone(),
-        gc: GcFront::new(
-            parts.registry.clone(),
-            web.catalog.clone(),
-            parts.raft.clone(),
-            dialer,
-        ),
-    })
 }
 
 fn front_options(config: &Config) -> FrontOptions {

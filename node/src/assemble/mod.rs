@@ -253,9 +253,13 @@ impl Node {
         probes::announce(&parts, &probes, &work);
         probes::offer_downloads(&parts, &probes, &work);
         let (services, web) = fronts::services(&parts, upper.blob_server, &keeper, &work);
-        let grpc = grpc_listener.serve(grpc::server(credentials, services, grpc_stop.clone()));
-        let http_stop = web.stop.clone();
-        let http = fronts::serve_http(&parts, listeners, probes, web, clients, &keeper);
+        let grpc = grpc_listener.serve(grpc::server(
+            credentials.clone(),
+            services,
+            grpc_stop.clone(),
+        ));
+        let http_stop = web.0.stop.clone();
+        let http = fronts::serve_http(&parts, listeners, probes, web, clients);
         say_started(config);
         Ok(Node {
             raft,

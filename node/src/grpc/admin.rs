@@ -1,6 +1,7 @@
 //! Administration: status, checking the state, forming the cluster, adding and removing members, giving and taking votes, moving the
 //! leader.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::{GivenUp, Member, MembershipError, RemoveOptions};
@@ -9,6 +10,7 @@ use metadata::log::{LogError, MetadataLog as _};
 use proto::admin as wire;
 use proto::admin::admin_client::AdminClient;
 use proto::admin::admin_server::Admin;
+use proto::servers::{self, Handlers};
 use rpc::{Auditor, state_name, status, was_forwarded};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -34,15 +36,12 @@ const LISTED_MAX: usize = 20_000;
 const PASSING_TIME: Duration = Duration::from_secs(2);
 
 /// The admin service of this node.
-pub struct AdminFront {
-    pub(super) parts: AdminParts,
+struct AdminFront {
+    parts: AdminParts,
 }
 
-impl AdminFront {
-    /// A service over the parts of this node.
-    pub fn new(parts: AdminParts) -> AdminFront {
-        AdminFront { parts }
-    }
+pub(super) fn service(parts: AdminParts) -> Handlers {
+    servers::admin(Arc::new(AdminFront { parts }))
 }
 
 #[tonic::async_trait]

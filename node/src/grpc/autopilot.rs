@@ -1,10 +1,12 @@
 //! The gRPC adapter for autopilot.
 
+use std::sync::Arc;
+
 use proto::admin::autopilot_client::AutopilotClient;
-use proto::admin::autopilot_server::{Autopilot, AutopilotServer};
+use proto::admin::autopilot_server::Autopilot;
 use proto::admin::{AutopilotStatus, AutopilotStatusRequest, ConfigureAutopilotRequest};
 use proto::resource::AutopilotSettings;
-use proto::servers;
+use proto::servers::{self, Handlers};
 use rpc::{Reply, status::of_autopilot};
 use tonic::{Request, Response};
 
@@ -12,8 +14,8 @@ use super::AdminParts;
 
 pub(super) struct AutopilotService(AdminParts);
 
-pub(super) fn service(parts: AdminParts) -> servers::Server<AutopilotServer<AutopilotService>> {
-    servers::autopilot(AutopilotService(parts))
+pub(super) fn service(parts: AdminParts) -> Handlers {
+    servers::autopilot(Arc::new(AutopilotService(parts)))
 }
 
 #[tonic::async_trait]

@@ -8,12 +8,12 @@ use admin::cluster::Cluster;
 use admin::{Admin, AdminError, Principal};
 use consensus::RaftNode;
 use metadata::log::{self, MetadataLog as _};
-use proto::admin::bucket_server::{Bucket, BucketServer};
+use proto::admin::bucket_server::Bucket;
 use proto::admin::{
     BucketStatus, BucketStatusRequest, BucketSweep, ClaimBucketRequest, LeaveBucketRequest,
     ObjectCursor, RestoreBucketReply, RestoreBucketRequest, SweepBucketRequest,
 };
-use proto::servers;
+use proto::servers::{self, Handlers};
 use rpc::{Auditor, Reply, reply};
 use tonic::{Request, Status};
 
@@ -33,13 +33,13 @@ pub(super) fn service(
     admin: Admin,
     cluster: Cluster,
     bucket: Option<Arc<Restorer>>,
-) -> servers::Server<BucketServer<BucketService>> {
-    servers::bucket(BucketService {
+) -> Handlers {
+    servers::bucket(Arc::new(BucketService {
         admin,
         cluster,
         raft,
         bucket,
-    })
+    }))
 }
 
 fn failed(error: BucketError) -> Status {

@@ -1,12 +1,14 @@
 //! The gRPC service for this node's local diagnostics: settings, metrics, warnings, recent requests and disk usage.
 
+use std::sync::Arc;
+
 use admin::requests::RecentRequests;
-use proto::admin::diagnostics_server::{Diagnostics, DiagnosticsServer};
+use proto::admin::diagnostics_server::Diagnostics;
 use proto::admin::{
     DiagnosticsReport, DiagnosticsRequest, ListRequestsRequest, LocalUsage, LocalUsageRequest,
     RequestList,
 };
-use proto::servers;
+use proto::servers::{self, Handlers};
 use rpc::Reply;
 use tonic::{Request, Response, Status};
 
@@ -38,8 +40,8 @@ pub(super) fn report(harmless: &Harmless, metrics: String) -> DiagnosticsReport 
     }
 }
 
-pub(super) fn service(reporter: Reporter) -> servers::Server<DiagnosticsServer<Reporter>> {
-    servers::diagnostics(reporter)
+pub(super) fn service(reporter: Reporter) -> Handlers {
+    servers::diagnostics(Arc::new(reporter))
 }
 
 #[tonic::async_trait]

@@ -1,5 +1,6 @@
 //! The gRPC service that enrolls new nodes. It also returns and rotates the CA that registry clients trust.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use autopilot::Admission;
@@ -9,8 +10,8 @@ use metadata::ids::NodeId;
 use metadata::log::{self, MetadataLog as _};
 use proto::admin as wire;
 use proto::admin::enrollment_client::EnrollmentClient;
-use proto::admin::enrollment_server::{Enrollment, EnrollmentServer};
-use proto::servers;
+use proto::admin::enrollment_server::Enrollment;
+use proto::servers::{self, Handlers};
 use rpc::{
     Auditor, Reply,
     status::{of_autopilot, of_log, of_view},
@@ -24,8 +25,8 @@ const OVERLAP_MAX_MS: u64 = 366 * 86_400_000;
 
 pub(super) struct EnrollmentService(AdminParts);
 
-pub(super) fn service(parts: AdminParts) -> servers::Server<EnrollmentServer<EnrollmentService>> {
-    servers::enrollment(EnrollmentService(parts))
+pub(super) fn service(parts: AdminParts) -> Handlers {
+    servers::enrollment(Arc::new(EnrollmentService(parts)))
 }
 
 #[tonic::async_trait]
@@ -93,6 +94,14 @@ impl Enrollment for EnrollmentService {
             has_quorum: status.has_quorum,
             members: members.collect(),
         }))
+    }
+
+    async fn get_authority(
+        &self,
+        _: Request<wire::GetAuthorityRequest>,
+    ) -> Reply<wire::AuthorityReply> {
+        self.authority(Request::new(wire::AuthorityRequest::default()))
+            .await
     }
 
     async fn authority(

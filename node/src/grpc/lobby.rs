@@ -3,9 +3,8 @@
 
 use axum::body::Body;
 use proto::admin as wire;
-use proto::admin::diagnostics_server::Diagnostics;
-use proto::admin::enrollment_server::Enrollment;
-use proto::servers;
+use proto::admin::diagnostics_server::{Diagnostics, DiagnosticsServer};
+use proto::admin::enrollment_server::{Enrollment, EnrollmentServer};
 use rpc::Reply;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -49,8 +48,8 @@ pub(crate) async fn serve(
     harmless: Harmless,
     stop: CancellationToken,
 ) {
-    let router = Routes::new(servers::enrollment(lobby.clone()))
-        .add_service(servers::diagnostics(Reporter(lobby.clone(), harmless)))
+    let router = Routes::new(EnrollmentServer::new(lobby.clone()))
+        .add_service(DiagnosticsServer::new(Reporter(lobby.clone(), harmless)))
         .into_axum_router();
     let router = router.fallback(move || std::future::ready(lobby.waiting().into_http::<Body>()));
     let authenticate = |request: Request<()>| match request.peer_certs() {
@@ -88,6 +87,13 @@ impl Enrollment for Lobby {
     }
 
     async fn identify(&self, _: Request<wire::IdentifyRequest>) -> Reply<wire::Identity> {
+        Err(self.waiting())
+    }
+
+    async fn get_authority(
+        &self,
+        _: Request<wire::GetAuthorityRequest>,
+    ) -> Reply<wire::AuthorityReply> {
         Err(self.waiting())
     }
 

@@ -22,22 +22,25 @@ mod stripes;
 
 use std::sync::Arc;
 
+use axum::extract::Request;
 use consensus::RaftNode;
+use proto::servers::Handlers;
 use registry::Registry;
 use replication::server::{BlobServer, tune};
 use storage::blob::BlobStore;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use trust::{Dialer, LiveCredentials};
 
-pub use self::admin::AdminFront;
 pub(crate) use self::mirror::MirrorPeers;
 pub use join::Tokens;
-pub use rpc::{BackupFront, GcFront, HealFront, PlacementFront};
 
 use self::server::{GrpcListener as _, GrpcServer};
 use crate::services::certificates::Keeper;
+use crate::services::journal::restore::Restorer;
 
 /// Everything the front serves.
 pub struct Services {
@@ -47,32 +50,16 @@ pub struct Services {
     pub blobs: BlobServer,
     /// New nodes that have no certificate.
     pub join: Tokens,
-    /// Administration.
-    pub admin: AdminFront,
     /// Accounts, permissions and the audit log.
     pub administration: ::admin::Admin,
-    /// Repositories and tags.
-    pub catalog: ::admin::catalog::Catalog,
-    /// Object storage, if this node has any.
-    pub bucket: Option<Arc<crate::services::journal::restore::Restorer>>,
-    /// The health verdict.
-    pub cluster: ::admin::cluster::Cluster,
-    /// Air-gap snapshots.
-    pub snapshots: ::admin::snapshot::Snapshots,
-    /// Upstreams and sync rules.
-    pub remotes: ::admin::Remotes,
-    /// Documents, policies and releases.
-    pub governance: ::admin::Governance,
+    /// The unary administrative calls.
+    pub calls: rpc::Calls,
+    /// The streaming administrative calls.
+    pub streams: Routes,
+    /// Reaches the member that a call is relayed to.
+    pub dialer: Dialer,
     /// Cache misses of other nodes.
     pub cache: Arc<::mirror::cache::Cache>,
-    /// Garbage collection.
-    pub gc: GcFront,
-    /// Self-healing.
-    pub heal: HealFront,
-    /// Where blobs have copies.
-    pub placement: PlacementFront,
-    /// Backup and restore.
-    pub backup: BackupFront,
 }
 
 /// What administration needs besides consensus.
@@ -104,6 +91,22 @@ pub struct AdminParts {
     pub stop: CancellationToken,
 }
 
+/// Returns the handlers of the administrative services that this crate implements.
+pub(crate) fn handlers(
+    parts: &AdminParts,
+    services: &::admin::Services,
+    restorer: Option<Arc<Restorer>>,
+) -> Vec<Handlers> {
+    let (administration, cluster) = (services.admin.clone(), services.cluster.clone());
+    vec![
+        admin::service(parts.clone()),
+        autopilot::service(parts.clone()),
+        bucket::service(parts.raft.clone(), administration, cluster, restorer),
+        diagnostics::service(parts.reporter.clone()),
+        enrollment::service(parts.clone()),
+    ]
+}
+
 /// Serves until `stop` those who belong to the cluster. The future ends with an error when the listener breaks.
 pub fn serve(
     listener: TcpListener,
@@ -120,45 +123,24 @@ pub(crate) fn server(
     stop: CancellationToken,
 ) -> GrpcServer {
     let guard = guard::Guard::new(services.raft.clone(), credentials.clone());
-    let administration = services.administration;
-    let bucket = bucket::service(
-        services.raft.clone(),
-        administration.clone(),
-        services.cluster.clone(),
-        services.bucket,
-    );
     let stripes = striping::StripeServer::new(services.raft.stripe_budget());
-    let parts = &services.admin.parts;
-    let relay = relay::Relay::new(services.raft.clone(), parts.dialer.clone());
-    let adapters = rpc::Adapters {
-        raft: services.raft.clone(),
-        registry: parts.registry.clone(),
-        cache: services.cache.clone(),
-        admin: administration.clone(),
-        catalog: services.catalog,
-        cluster: services.cluster,
-        snapshots: services.snapshots,
-        remotes: services.remotes,
-        governance: services.governance,
-        gc: services.gc,
-        heal: services.heal,
-        placement: services.placement,
-        backup: services.backup,
-    };
-    let router = adapters
-        .into_routes()
+    let relay = relay::Relay::new(services.raft.clone(), services.dialer);
+    let mut router = services
+        .streams
         .add_service(consensus::service(services.raft))
         .add_service(stripes.service())
-        .add_service(bucket)
-        .add_service(autopilot::service(parts.clone()))
-        .add_service(diagnostics::service(parts.reporter.clone()))
-        .add_service(enrollment::service(parts.clone()))
         .add_service(mirror::service(services.cache))
         .add_service(services.blobs.into_service())
         .add_service(services.join.into_service())
-        .add_service(proto::servers::admin(services.admin))
-        .into_axum_router()
-        .layer(axum::Extension(administration))
+        .into_axum_router();
+    // An exact path takes precedence over the route of a service with streams, so its unary calls use the table too.
+    for call in services.calls.names() {
+        let calls = services.calls.clone();
+        let serve = move |request: Request| calls.serve(call, request.map(Body::new));
+        router = router.route(&proto::admin_path(call), axum::routing::any(serve));
+    }
+    let router = router
+        .layer(axum::Extension(services.administration))
         .layer(axum::middleware::from_fn_with_state(
             Arc::default(),
             offload::offload,

@@ -22,7 +22,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl AdminParts {
-    pub(super) fn members(&self) -> Members {
+    pub(crate) fn members(&self) -> Members {
         Members::new(self.raft.clone(), self.dialer.clone())
     }
 
@@ -80,6 +80,7 @@ impl AdminParts {
 fn failed(status: Status) -> AdminError {
     match status.code() {
         Code::FailedPrecondition => AdminError::Precondition(status.message().to_owned()),
+        Code::Internal => AdminError::Internal(status.message().to_owned()),
         _ => AdminError::Unavailable(status.message().to_owned()),
     }
 }
@@ -143,7 +144,7 @@ impl Nodes for AdminParts {
     }
 
     async fn collect_on_leader(&self) -> admin::Result<wire::GcRound> {
-        let reply = rpc::collect_on_leader(&self.members(), true)
+        let reply = rpc::collect_on_leader(&self.members())
             .await
             .map_err(failed)?;
         Ok(reply.into_inner().round.unwrap_or_default())

@@ -12,7 +12,6 @@ use futures::{StreamExt as _, stream};
 use prost::Message as _;
 use proto::admin::PlannedCall;
 use proto::operations::Operation;
-use rpc::PREFIX_BYTES;
 use runtime::offload::Pool;
 use storage::failpoints::hit;
 use tonic::Status;
@@ -44,6 +43,8 @@ const DETACHED: &[&str] = &[
     "Bucket/Restore",
 ];
 
+/// The size of the header before each gRPC message: a one-byte compression flag and a four-byte length.
+const PREFIX_BYTES: usize = 5;
 const PLANNED: &str = "Plans/Run";
 /// The size up to which a `Plans/Run` request is decoded in order to find the gRPC method that it wraps. Larger
 /// requests carry a whole file of resources.

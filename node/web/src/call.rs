@@ -4,11 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use access::{Access, AccessError, Credentials, Session};
-use admin::catalog::Catalog;
-use admin::cluster::Cluster;
-use admin::gc::GarbageCollection;
-use admin::snapshot::Snapshots;
-use admin::{Admin, Principal, Review, Reviewed as _};
+use admin::{Principal, Review, Reviewed as _, Services};
 use async_trait::async_trait;
 use cookie::Cookie;
 use http::header::{COOKIE, ORIGIN};
@@ -37,29 +33,18 @@ pub struct WebServices {
     pub has_ui: bool,
     /// Cancelled when the HTTP server shuts down, which ends long-polling requests.
     pub stop: CancellationToken,
-    /// Manages accounts, events and webhooks.
-    pub admin: Admin,
     /// Authenticates callers and starts their sessions.
     pub access: Arc<Access>,
-    /// Lists and changes repositories, tags and images.
-    pub catalog: Catalog,
-    /// Reports the cluster's nodes and health.
-    pub cluster: Cluster,
-    /// Reports on and controls garbage collection.
-    pub gc: GarbageCollection,
-    /// Manages air-gap snapshots.
-    pub snapshots: Snapshots,
-    /// Manages resource documents, policies and releases.
-    pub governance: admin::Governance,
-    /// Manages upstream registries and sync rules.
-    pub remotes: admin::Remotes,
+    /// The administrative services, before a request's review options, such as dry run, are applied.
+    pub services: Arc<Services>,
 }
 
 /// The context of one request: the services and the caller's identity.
 #[derive(Clone)]
 pub struct Call {
     server: Arc<dyn Server>,
-    pub(super) services: Arc<WebServices>,
+    pub(super) web: Arc<WebServices>,
+    pub(super) services: Arc<Services>,
     pub(super) who: Principal,
     /// True once the caller has been identified. Until then, `who` is only a placeholder.
     pub(super) is_identified: bool,
@@ -94,14 +79,15 @@ impl Call {
     /// the client used, if known.
     pub fn anonymous(
         server: Arc<dyn Server>,
-        services: &Arc<WebServices>,
+        web: &Arc<WebServices>,
         parts: &Parts,
         origin: Option<String>,
         client: IpAddr,
     ) -> Call {
         Call {
             server,
-            services: services.clone(),
+            web: web.clone(),
+            services: web.services.clone(),
             who: Principal::Anybody,
             is_identified: false,
             posted_to: (!parts.method.is_safe()).then(|| parts.uri.path().to_owned()),
@@ -140,19 +126,7 @@ impl Call {
     }
 
     pub(super) fn set_review(&mut self, review: Review) {
-        let all = &self.services;
-        self.services = Arc::new(WebServices {
-            has_ui: all.has_ui,
-            stop: all.stop.clone(),
-            admin: all.admin.reviewed(&review),
-            access: all.access.clone(),
-            catalog: all.catalog.reviewed(&review),
-            cluster: all.cluster.clone(),
-            gc: all.gc.clone(),
-            snapshots: all.snapshots.reviewed(&review),
-            governance: all.governance.reviewed(&review),
-            remotes: all.remotes.reviewed(&review),
-        });
+        self.services = Arc::new(self.services.reviewed(&review));
         self.review = review;
     }
 
@@ -168,7 +142,7 @@ impl Call {
 
     async fn session(&self, parts: &Parts, takes_cookie: bool) -> Result<Session, HttpError> {
         let session = self.verified_session(parts, takes_cookie).await?;
-        let counted = self.services.access.count_request(&session, self.client);
+        let counted = self.web.access.count_request(&session, self.client);
         counted.map_err(|error| HttpError::from(error).caused_by(session.principal()))?;
         Ok(session)
     }
@@ -178,7 +152,7 @@ impl Call {
         parts: &Parts,
         takes_cookie: bool,
     ) -> Result<Session, HttpError> {
-        let access = &self.services.access;
+        let access = &self.web.access;
         if let Some(token) = cookie(parts, SESSION_COOKIE).filter(|_| takes_cookie) {
             match access
                 .authenticate(&Credentials::Session(token), self.client)
@@ -201,11 +175,11 @@ impl Call {
         credentials: &Credentials,
     ) -> Result<Session, AccessError> {
         let session = self
-            .services
+            .web
             .access
             .authenticate(credentials, self.client)
             .await?;
-        self.services.access.count_request(&session, self.client)?;
+        self.web.access.count_request(&session, self.client)?;
         Ok(session)
     }
 

@@ -15,7 +15,7 @@ from harness.receiver import receiver
 from harness.registry import expect
 
 ROLES = ["anonymous", "stranger", "pull", "push", "maintain", "owner", "admin"]
-INVALID, DENIED = 3, 7
+INVALID, DENIED, UNAUTHENTICATED = 3, 7, 16
 TYPE = {"Content-Type": "application/grpc-web+proto"}
 # The least role of each open call, and a command that makes it. The stranger owns another namespace.
 OPEN = {
@@ -76,6 +76,40 @@ LISTS = {
 }
 # test_login.py and test_doors.py have these.
 ELSEWHERE = {"Access/Login", "Access/Logout", "Plans/Run"}
+# Every account may make these calls for its own tokens.
+OWN_TOKENS = {"Access/CreateToken", "Access/List", "Access/RevokeToken"}
+# These calls need `push`, and `maintain` only for a change that deletes a tag or restores an image, as in OPEN.
+ROLLBACKS = {"Gc/RestoreTag", "Policies/RollBackRelease"}
+AUDITORS = {"Admin/Status", "Events/Feed"}
+# These calls need the role admin.
+ADMINISTRATORS = {
+    "Access": "AddMembers BindUser CanI GetAuth ImportUsers PutUser RemoveMembers RotateTokenKey",
+    "Audit": "Verify",
+    "Autopilot": "Status",
+    "Backup": "GetSchedule",
+    "Bucket": "Status",
+    "Enrollment": "GetAuthority",
+    "Gc": "DryRun Explain Pause Resume Run Status",
+    "Placement": "Explain Status",
+    "Policies": "ResumeRetention",
+    "Remotes": "AddSync AddUpstream DismissSkipped ListSkipped ListSyncs ListUpstreams RemoveSync RemoveUpstream "
+    "RunSync VerifySync",
+    "Sites": "ExplainRoute ListMirrors",
+    "Snapshot": "DistrustKey ListSnapshots TrustKey",
+    "Upgrade": "Status",
+}
+# The kinds of account that reach the handler of a call, by the call's role. A handler may still refuse them.
+EVERY_ACCOUNT = {"nobody", "pull", "limited", "auditor", "push", "maintain", "owner", "admin"}
+ADMITTED = {
+    "stranger": EVERY_ACCOUNT,
+    "pull": EVERY_ACCOUNT,
+    "push": {"push", "maintain", "owner", "admin"},
+    "maintain": {"maintain", "owner", "admin"},
+    "owner": {"owner", "auditor", "admin"},
+    "auditor": {"auditor", "admin"},
+    "admin": {"admin"},
+    "operator": set(),
+}
 
 
 def calls():
@@ -135,27 +169,49 @@ def shop(node, root, endpoint, tmp_path_factory):
     return tokens, words
 
 
-def test_a_call_is_closed_to_every_role_unless_it_is_listed(node, shop):
-    opened = {f"argosy.admin.v1.{call}" for call in {*OPEN, *LISTS, *ELSEWHERE}}
-    closed = set(calls()) - opened
-    assert len(closed) > 100
-    assert opened < set(calls())
-    for path in closed:
-        inner = path.removeprefix("argosy.admin.v1.").encode()
-        assert send(node, None, path).status == 401, path
-        for role in ROLES[1:]:
-            code, message = status(send(node, shop[0][role], path))
-            assert (code, "operator" in message) == (DENIED, True), (path, role)
-        wrapped = send(node, shop[0]["admin"], "argosy.admin.v1.Plans/Run", bytes([10, len(inner)]) + inner)
-        assert status(wrapped)[0] == DENIED, path
+@pytest.fixture(scope="module")
+def accounts(node, shop):
+    """A token for each kind of account. `limited` is a token of the administrator that may only pull."""
+    add_user(node, "auditor", "auditor")
+    add_user(node, "nobody")
+    tokens = {name: admin(node, "token", "create", name)["token"] for name in ("auditor", "nobody")}
+    tokens["limited"] = admin(node, "token", "create", "root", "--role", "pull")["token"]
+    return {kind: (tokens | shop[0])[kind] for kind in EVERY_ACCOUNT}
 
 
-def test_the_table_of_operations_has_the_roles_that_are_tried_here():
-    table = (Path(__file__).parents[3] / "proto/src/operations.rs").read_text()
-    rows = re.findall(r'row\("(\S+)", +(\w+),', table)
-    declared = {call: role.lower().replace("account", "stranger") for call, role in rows if role != "Operator"}
-    tried = {call: role for call, (role, _) in (OPEN | LISTS).items()}
-    assert declared == tried | dict.fromkeys(ELSEWHERE, "stranger")
+def test_each_call_admits_only_the_accounts_that_have_its_role(node, accounts):
+    roles = {call: role for call, (role, _) in (OPEN | LISTS).items()}
+    roles |= dict.fromkeys({"Health/Check", *AUDITORS}, "auditor") | dict.fromkeys(ROLLBACKS, "push")
+    roles |= dict.fromkeys(ELSEWHERE | OWN_TOKENS, "stranger")
+    roles |= {f"{service}/{name}": "admin" for service, names in ADMINISTRATORS.items() for name in names.split()}
+    paths = {path.removeprefix("argosy.admin.v1."): path for path in calls()}
+    assert set(roles) < set(paths)
+    # No handler runs, because this message cannot be decoded. So only the table of calls can have refused it.
+    malformed = b"\xff"
+    for call, path in paths.items():
+        admitted = ADMITTED[roles.get(call, "operator")]
+        expected = {kind: INVALID if kind in admitted else DENIED for kind in accounts}
+        planned = bytes([10, len(call)]) + call.encode() + bytes([18, 1]) + malformed
+        # An anonymous caller gets 401, or UNAUTHENTICATED from the table if the call needs no quorum.
+        anonymous = send(node, None, path, malformed)
+        assert anonymous.status == 401 or status(anonymous)[0] == UNAUTHENTICATED, path
+        for target, message in [(path, malformed), ("argosy.admin.v1.Plans/Run", planned)]:
+            answers = {kind: status(send(node, token, target, message)) for kind, token in accounts.items()}
+            assert {kind: code for kind, (code, _) in answers.items()} == expected, (call, target, answers)
+            assert admitted or all("operator" in said for _, said in answers.values()), (call, answers)
+
+
+def test_only_the_calls_that_read_one_node_are_relayed(node, accounts):
+    def relayed(kind, call, target="1"):
+        headers = {**TYPE, "Argosy-Relay-To": target}
+        return status(send(node, accounts[kind], f"argosy.admin.v1.{call}", headers=headers))[0]
+
+    assert {kind for kind in accounts if relayed(kind, "Admin/Status") != DENIED} == {"admin", "auditor"}
+    assert relayed("admin", "Admin/Status") == 0
+    # The target would run these calls as an operator.
+    assert relayed("admin", "Admin/Check") == DENIED
+    assert relayed("admin", "Gc/Pause") == relayed("nobody", "Access/List") == INVALID
+    assert relayed("admin", "Admin/Status", node.grpc) == INVALID
 
 
 @pytest.mark.parametrize("call", OPEN)
@@ -176,9 +232,8 @@ def test_a_list_has_only_what_the_caller_may_see(node, shop, call):
     assert [role for role, one in done.items() if "shop" in one.stdout + one.stderr] == ROLES[ROLES.index(least) :]
 
 
-def test_an_auditor_may_make_only_the_calls_that_read_settings(node, shop):
-    add_user(node, "auditor", "auditor")
-    token = admin(node, "token", "create", "auditor")["token"]
+def test_an_auditor_may_make_only_the_calls_that_read_settings(node, shop, accounts):
+    token = accounts["auditor"]
     tags = [{"source": "shop/app:live", "target": "shop/app:next"}]
     Path("next.json").write_text(json.dumps({"name": "next", "tag": tags}))
     done = {call: remote(node.url, token, *line.format(**shop[1]).split()) for call, (_, line) in OPEN.items()}
@@ -186,6 +241,20 @@ def test_an_auditor_may_make_only_the_calls_that_read_settings(node, shop):
     assert served == {"Access/List", "Access/ListRepositoryAccess", "Access/WhoAmI", "Health/Check"}
     shown = {call for call, (_, line) in LISTS.items() if "shop" in remote(node.url, token, *line.split()).stdout}
     assert shown == {"Audit/List", "Events/ListWebhooks", "Policies/FindVulnerability", "Policies/Get"}
+
+
+def test_a_pusher_may_move_a_tag_back(node, root, name):
+    add_user(node, name, "push", f"{name}/*")
+    token, registry = admin(node, "token", "create", name)["token"], caller(basic("root", root), node)
+    for tag, text in [("old", "1"), ("stable", "2"), ("stable", "3")]:
+        artifacts.image(registry, f"{name}/app", tag, text=text)
+    tags = [{"source": f"{name}/app:old", "target": f"{name}/app:stable"}]
+    Path("release.json").write_text(json.dumps({"name": name, "tag": tags}))
+    earlier = admin(node, "tag", "history", f"{name}/app:stable")[1]["revision"]
+    restore = f"tag restore {name}/app:stable --revision {earlier}"
+    for line in [restore, "release apply release.json", f"release rollback {name}"]:
+        done = remote(node.url, token, *line.split())
+        assert done.returncode == 0, (line, done.stderr)
 
 
 def test_a_position_in_another_repository_reveals_nothing(node, shop):

@@ -41,7 +41,7 @@ def test_a_login_stores_a_token_that_ends_with_it(node, name):
     assert admin(node, "audit", "list", "--limit", "1")[0]["principal"] == f"user:{name}"
     assert remote(None, None, "retention", "run").returncode == 0
     assert remote(node.url, None, "--endpoints", node.grpc, "whoami").returncode == 2
-    assert "operator" in remote(None, None, "member", "list").stderr
+    assert "operator" in remote(None, None, "member", "token").stderr
 
     # An operator's credentials come first, unless the server is named.
     command = [binary("clusterctl"), "--endpoints", node.grpc, "whoami"]

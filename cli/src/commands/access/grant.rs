@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use proto::admin::{GrantRequest, HeldRole, RepositoryAccessRequest};
+use proto::calls;
 use proto::resource::{Grant, Membership};
 use serde_json::json;
 
@@ -61,7 +62,7 @@ pub(crate) async fn run(
             change(
                 endpoints,
                 format,
-                "Access/AddGrants",
+                calls::access::ADD_GRANTS,
                 grants.request(),
                 &done,
             )
@@ -72,7 +73,7 @@ pub(crate) async fn run(
             change(
                 endpoints,
                 format,
-                "Access/RemoveGrants",
+                calls::access::REMOVE_GRANTS,
                 grants.request(),
                 &done,
             )

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Subcommand;
 use proto::admin::GroupRequest;
+use proto::calls;
 use proto::resource::Membership;
 use serde_json::json;
 
@@ -47,7 +48,7 @@ pub(crate) async fn run(
             change(
                 endpoints,
                 format,
-                "Access/AddMembers",
+                calls::access::ADD_MEMBERS,
                 request(GroupRequest { group, members }),
                 &done,
             )
@@ -65,7 +66,7 @@ pub(crate) async fn run(
             change(
                 endpoints,
                 format,
-                "Access/RemoveMembers",
+                calls::access::REMOVE_MEMBERS,
                 request(GroupRequest { group, members }),
                 &done,
             )

@@ -12,6 +12,7 @@ use std::io::IsTerminal as _;
 use std::path::Path;
 
 use proto::admin::{AccessChange, ListAccessRequest};
+use proto::calls::Call;
 use proto::resource::DisabledAccount;
 use serde_json::json;
 use tonic::Response;
@@ -45,11 +46,11 @@ pub(super) fn report(format: Format, change: Response<AccessChange>, done: &str)
 }
 
 /// Submits a change that supports dry runs, and prints the result with [`report`].
-pub(super) async fn change(
+pub(super) async fn change<Q: plan::Wire>(
     endpoints: &Endpoints,
     format: Format,
-    call: &str,
-    request: tonic::Request<impl plan::Wire>,
+    call: Call<Q, AccessChange>,
+    request: tonic::Request<Q>,
     done: &str,
 ) -> Result<(), CommandError> {
     report(

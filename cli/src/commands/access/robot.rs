@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use proto::admin::{AddRobotRequest, RemoveAccountRequest};
+use proto::calls;
 use proto::resource::{Claim, OidcTrust, Robot};
 use serde_json::{Value, json};
 
@@ -119,7 +120,7 @@ pub(crate) async fn run(
                 replace,
             };
             let change =
-                plan::submit(endpoints, format, "Access/AddRobot", request(wanted)).await?;
+                plan::submit(endpoints, format, calls::access::ADD_ROBOT, request(wanted)).await?;
             if !has_token {
                 report(format, change, &format!("saved {subject}"));
                 return Ok(());
@@ -138,7 +139,7 @@ pub(crate) async fn run(
             super::change(
                 endpoints,
                 format,
-                "Access/RemoveAccount",
+                calls::access::REMOVE_ACCOUNT,
                 request(RemoveAccountRequest { subject }),
                 &done,
             )

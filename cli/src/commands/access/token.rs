@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use proto::admin::{CreateTokenRequest, RevokeTokenRequest};
+use proto::calls;
 use proto::resource::{AccessToken, TokenUse};
 use serde_json::json;
 
@@ -79,7 +80,7 @@ pub(crate) async fn run(
             change(
                 endpoints,
                 format,
-                "Access/RevokeToken",
+                calls::access::REVOKE_TOKEN,
                 request(RevokeTokenRequest { id }),
                 "revoked the token",
             )

@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use input::counted;
 use proto::admin::{BindUserRequest, ImportUsersRequest, PutUserRequest, RemoveAccountRequest};
+use proto::calls;
 use proto::resource::{Membership, User};
 use serde_json::json;
+use tonic::Code;
 
 use super::{all, bare, change, disable, disabled, enable, read_password, report, subject};
 use crate::client::{self, CommandError, Endpoints, request};
@@ -20,7 +22,7 @@ const HTPASSWD_MAX_BYTES: u64 = 3 << 20;
 pub(crate) enum Command {
     /// Add a user. The user has no permissions until you run `grant add`.
     Add(WithPassword),
-    /// Change a user's password. This needs an operator's credentials.
+    /// Change a user's password. This needs an administrator or an operator.
     ///
     /// To change your own password, open the page /ui/account of the registry.
     Passwd(WithPassword),
@@ -118,19 +120,17 @@ pub(crate) async fn run(
                 &format!("added {}", subject("user", &user.name.to_lowercase())),
             );
         }
-        Command::Passwd(_) if endpoints.server().is_some() => {
-            return Err(CommandError::Denied(format!(
-                "{}. To change your own password, open the page /ui/account of the registry",
-                proto::OPERATORS_ONLY
-            )));
-        }
         Command::Passwd(user) => {
             let wanted = user.request(true)?;
-            report(
-                format,
-                access().await?.put_user(request(wanted)).await?,
-                "changed the password",
-            );
+            let change = access().await?.put_user(request(wanted)).await;
+            let change = change.map_err(|status| match status.code() {
+                Code::PermissionDenied => CommandError::Denied(format!(
+                    "{}. To change your own password, open the page /ui/account of the registry",
+                    status.message()
+                )),
+                _ => status.into(),
+            })?;
+            report(format, change, "changed the password");
         }
         Command::Remove { name } => {
             let subject = subject("user", &name);
@@ -138,7 +138,7 @@ pub(crate) async fn run(
             change(
                 endpoints,
                 format,
-                "Access/RemoveAccount",
+                calls::access::REMOVE_ACCOUNT,
                 request(RemoveAccountRequest { subject }),
                 &done,
             )

@@ -98,10 +98,11 @@ pub(crate) struct VerifyArguments {
     /// Backup store: a directory or s3://BUCKET/PREFIX.
     #[arg(long, alias = "to", value_name = "URL")]
     from: String,
-    /// Also have a node load each backup's metadata into a scratch database, and check its invariants.
+    /// Also have a node load each backup's metadata into a scratch database, and check its invariants. This
+    /// needs an operator's credentials.
     #[arg(long)]
     load: bool,
-    /// Replace missing and corrupt blobs with the cluster's copies.
+    /// Replace missing and corrupt blobs with the cluster's copies. This needs an operator's credentials.
     #[arg(long)]
     repair: bool,
     /// Used by scheduled backups: verify the blobs after this digest for a limited time, and report the result as JSON

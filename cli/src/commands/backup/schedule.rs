@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use input::cloud::directory_of;
 use input::counted;
+use proto::admin::backup_client::BackupClient;
 use proto::admin::{BackupScheduleStatus, GetScheduleRequest, ResumeRequest, SetScheduleRequest};
 use proto::resource::BackupSchedule;
 use serde_json::json;
@@ -56,8 +57,7 @@ pub(crate) struct SetArguments {
 
 async fn status(endpoints: &Endpoints) -> Result<BackupScheduleStatus, CommandError> {
     let ask = async || {
-        Ok(client::backup(endpoints)
-            .await?
+        Ok(BackupClient::new(endpoints.connection().await?)
             .get_schedule(client::request(GetScheduleRequest {}))
             .await?
             .into_inner())

@@ -40,7 +40,7 @@ impl InBucket {
             InBucket::Waiting if round.deleted_blobs > 0 => {
                 println!(
                     "the deleted blobs stay in the bucket for a further period (set by \
-                     storage.trash_ttl_ms); `gc run --now` frees the space at once"
+                     storage.trash_ttl_ms); an operator's `gc run --now` frees the space at once"
                 );
             }
             InBucket::Swept(sweep) => println!(

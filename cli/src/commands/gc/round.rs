@@ -20,6 +20,7 @@ const REPOSITORIES_SHOWN: usize = 10;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// Free deleted images at once, so that they can no longer be restored. A push that relied on one of their blobs has to be repeated.
+    /// This needs an operator's credentials.
     #[arg(long)]
     now: bool,
     /// Also free what unfinished pushes have uploaded. Every push in progress fails, and has to be repeated.
@@ -59,6 +60,9 @@ pub(super) async fn run(
                 .into_inner(),
         )
     };
+    if arguments.now {
+        endpoints.credentials()?;
+    }
     if arguments.now && !arguments.yes {
         ask(status().await?.deleted_manifests, arguments.abandon_pushes)?;
     }
@@ -66,7 +70,10 @@ pub(super) async fn run(
         let mut request = tonic::Request::new(GcRunRequest {
             abandon_pushes: arguments.abandon_pushes,
         });
-        request.set_timeout(ROUND_TIME);
+        // Set no deadline with a login, because the HTTP client turns any deadline into a timeout of 60 seconds.
+        if endpoints.server().is_none() {
+            request.set_timeout(ROUND_TIME);
+        }
         let mut client = client::gc(endpoints).await?;
         if arguments.now {
             return Ok(client.run_now(request).await?.into_inner());
@@ -121,7 +128,9 @@ fn print_waiting(waiting: &[(&str, u64)]) {
         );
     }
     if !waiting.is_empty() {
-        println!("`gc dry-run` lists the waiting items, and `gc run --now` frees them at once");
+        println!(
+            "`gc dry-run` lists the waiting items, and an operator's `gc run --now` frees them at once"
+        );
     }
 }
 

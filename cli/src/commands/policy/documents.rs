@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use proto::admin::{ApplyReply, ApplyRequest, DescribedResource, GetRequest, NamedDocument};
+use proto::calls::policies::APPLY;
 use serde_json::{Value, json};
 use tonic::Request;
 
@@ -18,7 +19,6 @@ use crate::small_files::read_input;
 
 const FILE_MAX_BYTES: u64 = 2 << 20;
 const DEPTH_MAX: usize = 8;
-const APPLY: &str = "Policies/Apply";
 
 #[derive(Debug, Args)]
 pub(crate) struct Files {
@@ -132,7 +132,7 @@ pub(super) async fn apply(endpoints: &Endpoints, format: Format, files: Files) -
         call: APPLY,
         review,
     };
-    let (reply, plan) = change.make::<ApplyReply>(endpoints, format, wanted).await?;
+    let (reply, plan) = change.make(endpoints, format, wanted).await?;
     let plan = plan.filter(|_| review.dry_run);
     if format == Format::Json {
         plan::print_json(json!(reply), plan);

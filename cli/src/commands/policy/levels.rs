@@ -25,12 +25,7 @@ pub(super) async fn check(
         .iter()
         .map(|file| &file.text)
         .chain([&request.document]);
-    // If the status is unavailable, for example because the account may not read it, the request is sent unchecked.
-    if texts.any(|text| ignores_pulls(text))
-        && client::status(endpoints)
-            .await
-            .is_ok_and(|status| status.feature_level < 8)
-    {
+    if texts.any(|text| ignores_pulls(text)) && client::feature_level(endpoints).await? < 8 {
         return Err(CommandError::Refused(
             "pulled_within = 0 needs feature level 8; upgrade every node, and finalize the upgrade if it is held".to_owned(),
         ));

@@ -12,6 +12,7 @@ pub(crate) mod scan;
 use clap::Subcommand;
 use proto::admin::policies_client::PoliciesClient;
 use proto::admin::{ApplyReply, ApplyRequest, GetRequest, RemoveRequest};
+use proto::calls;
 use serde_json::{Value, json};
 use tonic::{Request, Response};
 
@@ -85,7 +86,14 @@ async fn apply_entry(
     levels::check(endpoints, &wanted).await?;
     // The request has no deadline, because a new quota makes the node measure the existing content, which can take a
     // long time.
-    match plan::submit(endpoints, format, "Policies/Apply", Request::new(wanted)).await {
+    match plan::submit(
+        endpoints,
+        format,
+        calls::policies::APPLY,
+        Request::new(wanted),
+    )
+    .await
+    {
         Ok(reply) => Ok(reply.into_inner()),
         Err(CommandError::Refused(text)) => {
             let typed = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
@@ -153,7 +161,14 @@ pub(super) async fn unset(
         kind: kind.to_owned(),
         name: name.to_lowercase(),
     };
-    change(endpoints, format, "Policies/Remove", request(wanted), done).await
+    change(
+        endpoints,
+        format,
+        calls::policies::REMOVE,
+        request(wanted),
+        done,
+    )
+    .await
 }
 
 async fn remove(endpoints: &Endpoints, format: Format, kind: &str, name: String) -> Outcome {
@@ -162,7 +177,7 @@ async fn remove(endpoints: &Endpoints, format: Format, kind: &str, name: String)
     change(
         endpoints,
         format,
-        "Policies/Remove",
+        calls::policies::REMOVE,
         Request::new(RemoveRequest {
             kind: kind.to_owned(),
             name,

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use proto::admin::{
-    ApplyRequest, ListReleasesRequest, NamedRelease, RewindReply, RewindRequest, RollBackRequest,
+    ApplyRequest, ListReleasesRequest, NamedRelease, RewindRequest, RollBackRequest,
 };
+use proto::calls;
 use proto::resource::ReleasedTag;
 use serde_json::json;
 
@@ -62,7 +63,7 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
                 dry_run,
                 ..ApplyRequest::default()
             };
-            let call = "Policies/ApplyRelease";
+            let call = calls::policies::APPLY_RELEASE;
             let send = async || {
                 plan::submit_or_try(endpoints, format, call, request(wanted.clone())).await
             };
@@ -75,7 +76,13 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
                 name,
                 team: team.unwrap_or_default(),
             });
-            let done = plan::submit(endpoints, format, "Policies/RollBackRelease", wanted).await?;
+            let done = plan::submit(
+                endpoints,
+                format,
+                calls::policies::ROLL_BACK_RELEASE,
+                wanted,
+            )
+            .await?;
             ((done.into_inner(), None), "rolled back")
         }
         Command::List => {
@@ -129,7 +136,7 @@ async fn rewind(endpoints: &Endpoints, format: Format, wanted: Rewind) -> Outcom
         dry_run,
     });
     let (done, plan) =
-        plan::submit_or_try::<RewindReply>(endpoints, format, "Policies/Rewind", wanted).await?;
+        plan::submit_or_try(endpoints, format, calls::policies::REWIND, wanted).await?;
     let rewind = done.rewind.clone().unwrap_or_default();
     let time = output::moment(rewind.to_unix_ms);
     if format == Format::Json {

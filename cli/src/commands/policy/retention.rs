@@ -2,6 +2,7 @@
 
 use clap::Subcommand;
 use proto::admin::{ResumeRetentionRequest, RetainReply, RetainRequest, TagDecision};
+use proto::calls;
 use serde_json::json;
 
 use super::{Outcome, connect, list, remove, save};
@@ -137,7 +138,7 @@ async fn run_now(endpoints: &Endpoints, format: Format, repositories: Option<Str
         dry_run,
     });
     let (done, plan) =
-        plan::submit_or_try::<RetainReply>(endpoints, format, "Policies/Retain", wanted).await?;
+        plan::submit_or_try(endpoints, format, calls::policies::RETAIN, wanted).await?;
     if format == Format::Json {
         plan::print_json(json!(done), plan);
     } else {

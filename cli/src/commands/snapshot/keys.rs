@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use archive::Identities;
 use clap::{Args, Subcommand};
 use proto::admin::{DistrustKeyRequest, TrustKeyRequest};
+use proto::calls;
 use proto::resource::TrustedKey;
 use serde_json::json;
 use trust::signing::{PublicKey, SigningKey};
@@ -118,7 +119,7 @@ pub(super) async fn trust(
             change(
                 endpoints,
                 format,
-                "Snapshot/TrustKey",
+                calls::snapshot::TRUST_KEY,
                 request(TrustKeyRequest { name, key, replace }),
                 &done,
             )
@@ -129,7 +130,7 @@ pub(super) async fn trust(
             change(
                 endpoints,
                 format,
-                "Snapshot/DistrustKey",
+                calls::snapshot::DISTRUST_KEY,
                 request(DistrustKeyRequest { name }),
                 &done,
             )

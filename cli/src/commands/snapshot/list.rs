@@ -1,5 +1,6 @@
 //! Implements `clusterctl snapshot list`, which lists past exports and imports.
 
+use proto::admin::snapshot_client::SnapshotClient;
 use proto::admin::{ListSnapshotsReply, ListSnapshotsRequest};
 use proto::resource::SnapshotRecord;
 use serde_json::json;
@@ -47,8 +48,8 @@ fn note(record: &SnapshotRecord) -> String {
 }
 
 pub(super) async fn fetch(endpoints: &Endpoints) -> Result<ListSnapshotsReply, CommandError> {
-    Ok(client::snapshot(endpoints)
-        .await?
+    Ok(SnapshotClient::new(endpoints.connection().await?)
+        .max_decoding_message_size(client::REPLY_MAX_BYTES)
         .list_snapshots(client::request(ListSnapshotsRequest {}))
         .await?
         .into_inner())

@@ -16,6 +16,7 @@ use crate::{AdminError, Principal, Result, plan};
 
 const LISTED: usize = 100;
 const LISTED_MAX: usize = 10_000;
+const REMOVE_UPSTREAM: &str = "clusterctl upstream remove NAME";
 
 /// A blob that several repositories share. Its size is charged to one of these repositories, once all of them have been
 /// scanned.
@@ -219,7 +220,7 @@ impl Tally {
         let evict = if caches > 0 && !self.stored.contains_key(&Part::Cached) {
             "a lower storage.cache_max_bytes"
         } else {
-            "clusterctl upstream remove NAME"
+            REMOVE_UPSTREAM
         };
         let mut parts = vec![
             part(
@@ -320,11 +321,14 @@ impl Catalog {
         );
         let has_matches = pattern.is_empty() || !tally.rows.is_empty();
         let mut report = tally.report(&patterns, &locals.unwrap_or_default(), limit);
-        let is_closed = |part: &&mut UsagePart| !matches!(&*part.name, "tagged" | "untagged");
-        if !matches!(principal, Principal::Operator) {
-            for part in report.parts.iter_mut().filter(is_closed) {
-                part.freed_by += " # must be run by an operator";
-            }
+        for part in &mut report.parts {
+            part.freed_by += match &*part.name {
+                _ if matches!(principal, Principal::Operator) => "",
+                "tagged" | "untagged" => "",
+                _ if part.freed_by != REMOVE_UPSTREAM => " # must be run by an operator",
+                _ if principal.authorize().is_err() => " # must be run by an administrator",
+                _ => "",
+            };
         }
         if !has_matches && report.repositories.is_empty() && !pattern.ends_with('*') {
             let hint = plan::hint(pattern);

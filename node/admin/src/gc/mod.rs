@@ -1,12 +1,13 @@
-//! Lets logged-in administrators inspect, run and pause garbage collection.
+//! Lets administrators and operators inspect, run and pause garbage collection.
 
+mod explain;
 pub mod replies;
 
 use std::sync::Arc;
 
 use metadata::resource::Invalid;
 use oci::Digest;
-use proto::admin::{GcCandidate, GcRound, GcStatusReply};
+use proto::admin::{GcCandidate, GcDryRunReply, GcExplainReply, GcRound, GcStatusReply};
 use registry::Registry;
 use registry::gc::GcError;
 use serde::Serialize;
@@ -64,10 +65,27 @@ impl GarbageCollection {
                     .to_owned(),
             )
         })?;
-        let listed = self.registry.gc_candidates(after.as_deref(), PAGE).await?;
+        let page = self.candidates(principal, after.as_deref(), PAGE).await?;
         Ok(DryRun {
+            candidates: page.candidates,
+            next: (!page.next.is_empty()).then(|| hex::encode(page.next)),
+            now_ms: page.now_ms,
+        })
+    }
+
+    /// Like [`GarbageCollection::dry_run`], but with a binary cursor and at most `limit` candidates.
+    #[crate::boxed]
+    pub async fn candidates(
+        &self,
+        principal: &Principal,
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<GcDryRunReply> {
+        principal.authorize()?;
+        let listed = self.registry.gc_candidates(after, limit).await?;
+        Ok(GcDryRunReply {
             candidates: listed.items.into_iter().map(replies::candidate).collect(),
-            next: listed.next.map(hex::encode),
+            next: listed.next.unwrap_or_default().into(),
             now_ms: listed.now.0,
         })
     }
@@ -88,6 +106,18 @@ impl GarbageCollection {
         self.admin.tracked(run).await
     }
 
+    /// Runs a round that another node has forwarded, and fails if this node no longer leads. `is_audited` is true if
+    /// that node writes the audit event.
+    #[crate::boxed]
+    pub async fn run_forwarded(&self, principal: &Principal, is_audited: bool) -> Result<GcRound> {
+        principal.authorize()?;
+        let round = self.registry.gc_run().await?;
+        if !is_audited {
+            self.admin.record(principal, "gc.run", "", "").await;
+        }
+        Ok(replies::round_reply(round))
+    }
+
     /// Pauses garbage collection on every node, and records `reason` for status reports.
     #[crate::boxed]
     pub async fn pause(&self, principal: &Principal, reason: &str) -> Result<()> {
@@ -102,14 +132,13 @@ impl GarbageCollection {
         Ok(self.registry.gc_resume(principal.name()).await?)
     }
 
-    /// Returns sentences that explain why a blob or manifest is kept, or when it was deleted.
+    /// Explains why a blob or manifest is kept, or when it was deleted, and describes this node's copy of it.
     #[crate::boxed]
-    pub async fn explain(&self, principal: &Principal, digest: &str) -> Result<Vec<String>> {
+    pub async fn explain(&self, principal: &Principal, digest: &str) -> Result<GcExplainReply> {
         principal.authorize()?;
-        Ok(self
-            .registry
-            .gc_explain(&Digest::parse(digest.trim())?)
-            .await?
-            .lines)
+        let digest = Digest::parse(digest.trim())?;
+        let explanation = self.registry.gc_explain(&digest).await?;
+        let local = self.registry.local_copy(&digest).await?;
+        Ok(explain::explain_reply(explanation, local))
     }
 }

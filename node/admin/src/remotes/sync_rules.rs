@@ -10,7 +10,7 @@ use mirror::sync::{self, Agreements, Progress, Rules};
 use proto::admin::{AddSyncRequest, SyncStatus};
 use proto::resource::{RemoteSecret, SyncProgress};
 
-use super::{Remotes, fresh_progress, put};
+use super::{Remotes, authorize_connection, fresh_progress, put};
 use crate::change::Proposal;
 use crate::{AdminError, Change, Principal, Result};
 
@@ -20,7 +20,7 @@ impl Remotes {
     /// Adds a sync rule. Unless it is manual, its first run starts at once.
     #[crate::boxed]
     pub async fn add_sync(&self, principal: &Principal, request: AddSyncRequest) -> Result<Change> {
-        principal.authorize()?;
+        authorize_connection(principal, &request.proxy)?;
         let (name, mut rule) = (
             Name::account(&request.name)?,
             request.rule.unwrap_or_default(),

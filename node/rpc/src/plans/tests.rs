@@ -1,12 +1,14 @@
 //! `Plans/Run` around an adapter that forgets its review.
 
 use admin::Principal;
+use bytes::Bytes;
 use metadata::command::{Command, Tick};
 use metadata::ids::NodeId;
 use metadata::log::MetadataLog as _;
 use metadata::memory::MemoryLog;
 use proto::admin as wire;
 use proto::admin::sites_server::Sites;
+use tonic::Code;
 
 use super::*;
 
@@ -73,7 +75,9 @@ async fn a_call_that_forgets_its_review_fails_and_no_dry_run_becomes_real() {
             principal: Principal::Operator,
             review: Review::default(),
         });
-        let plans = PlansService(Routes::new(servers::sites(Forgetful(log.clone()))));
+        let plans = PlansService(Calls::of(&[servers::sites(Arc::new(Forgetful(
+            log.clone(),
+        )))]));
         let status = plans.run(request).await.unwrap_err();
         assert_eq!(status.code(), Code::Internal, "{status}");
         assert_eq!(log.committed() != before, is_changed);

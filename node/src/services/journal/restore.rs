@@ -30,7 +30,7 @@ pub(crate) enum LoadError {
 }
 
 /// Restores the metadata from the bucket, either automatically at startup or when an operator requests it.
-pub struct Restorer {
+pub(crate) struct Restorer {
     raft: Arc<RaftNode>,
     pub(crate) bucket: Arc<Bucket>,
     directory: Mutex<PathBuf>,

@@ -218,7 +218,7 @@ async fn explain_gc(
     Path(digest): Path<String>,
 ) -> Result<Json<Explanation>> {
     Ok(Json(Explanation {
-        lines: call.services.gc.explain(&call.who, &digest).await?,
+        lines: call.services.gc.explain(&call.who, &digest).await?.lines,
     }))
 }
 
@@ -245,7 +245,7 @@ async fn list_events(
         return Ok(Json(feed));
     };
     let wait = admin.wait_for_event(feed.next, Duration::from_secs(seconds));
-    call.services.stop.run_until_cancelled(wait).await;
+    call.web.stop.run_until_cancelled(wait).await;
     // Authenticate again, because the caller's access may have been revoked during the wait.
     call.identify(&parts, false, true).await?;
     let next = admin

@@ -283,7 +283,7 @@ async fn account(call: Extension<Call>) -> Result<Response> {
         Vec::new()
     };
     let signed_on = person.filter(|person| person.oidc_groups.is_some());
-    let longest = signed_on.map(|person| call.services.access.sso_token_lifetime(person.name));
+    let longest = signed_on.map(|person| call.web.access.sso_token_lifetime(person.name));
     let longest = longest.transpose()?;
     let is_allowed =
         |days: &u64| longest.is_none_or(|longest| (1..=longest.as_secs() / 86_400).contains(days));

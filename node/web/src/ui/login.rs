@@ -67,7 +67,7 @@ pub(super) fn local(next: &str) -> &str {
 }
 
 fn login_page(call: &Call, user: &str, next: &str, problem: &str) -> Result<Response> {
-    let has_sso = call.services.access.options().sso.is_some();
+    let has_sso = call.web.access.options().sso.is_some();
     page(
         "Log in",
         "login",
@@ -100,7 +100,7 @@ async fn login(call: Extension<Call>, Form(fields): Form<Fields>) -> Result<Resp
     let outcome = call.authenticate(&credentials).await;
     let claimed = outcome
         .is_err()
-        .then(|| call.services.access.claimed_account(&credentials))
+        .then(|| call.web.access.claimed_account(&credentials))
         .flatten();
     let explain = |_: &str| "The user name or password is wrong.".to_owned();
     let mut response = conclude(&call, outcome, &fields.user, &fields.next, explain)
@@ -123,7 +123,7 @@ fn conclude(
     explain: fn(&str) -> String,
 ) -> Result<Response> {
     let started =
-        outcome.and_then(|session| Ok((call.services.access.start_session(&session)?, session)));
+        outcome.and_then(|session| Ok((call.web.access.start_session(&session)?, session)));
     match started {
         Ok((issued, session)) => {
             tracing::info!(target: "access_log", principal = session.principal(), client = %call.client, "logged in");
@@ -154,7 +154,7 @@ fn conclude(
 
 async fn start_sso(call: Extension<Call>, Query(fields): Query<Fields>) -> Result<Response> {
     let attempt = SsoAttempt::new(format!("{}{CALLBACK}", call.origin));
-    let mut response = Redirect::to(&call.services.access.sso_url(&attempt).await?).into_response();
+    let mut response = Redirect::to(&call.web.access.sso_url(&attempt).await?).into_response();
     let value = format!(
         "{}.{}",
         attempt.seed,
@@ -194,7 +194,7 @@ async fn finish_sso(
                 seed: seed.to_owned(),
                 redirect_uri: format!("{}{CALLBACK}", call.origin),
             };
-            call.services
+            call.web
                 .access
                 .sso_finish(&attempt, &callback.state, &callback.code)
                 .await

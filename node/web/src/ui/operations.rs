@@ -154,7 +154,11 @@ async fn gc(call: Extension<Call>, Query(fields): Query<GcFields>) -> Result<Res
         content.waiting_bytes = Some(waiting_bytes(&call).await?);
     }
     if !fields.digest.is_empty() {
-        match gc.explain(who, &fields.digest).await {
+        match gc
+            .explain(who, &fields.digest)
+            .await
+            .map(|explanation| explanation.lines)
+        {
             Ok(lines) => content.explanation = lines,
             Err(error) => return redirect(&call, "/ui/gc", Err(error)),
         }

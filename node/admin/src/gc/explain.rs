@@ -5,8 +5,6 @@ use metadata::query::{DeleteReason, ExplainedManifest, Naming, PurgedManifestRec
 use proto::admin as wire;
 use registry::gc::{Explanation, LocalCopy, OpenTicket};
 
-use super::gc::texts;
-
 pub(super) fn explain_reply(explanation: Explanation, local: LocalCopy) -> wire::GcExplainReply {
     let facts = explanation.facts;
     let links = facts.links.iter().map(|link| wire::ExplainedLink {
@@ -113,4 +111,8 @@ fn open_ticket(ticket: &OpenTicket) -> wire::OpenTicket {
         node_id: record.node.0,
         expires_at_ms: record.expires_at.0,
     }
+}
+
+fn texts<T: ToString>(items: &[T]) -> Vec<String> {
+    items.iter().map(ToString::to_string).collect()
 }
