@@ -18,8 +18,10 @@ class Identity:
     key_file: Path
 
 
-def issue(directory: Path, name: str, issuer: Identity | None = None, hosts: tuple[str, ...] = ()) -> Identity:
-    """A certificate with the CN `name`, in NAME.crt and NAME.key. Without an issuer it is a CA."""
+def issue(
+    directory: Path, name: str, issuer: Identity | None = None, hosts: tuple[str, ...] = (), age_hours: int = 1
+) -> Identity:
+    """A certificate with the CN `name`, in NAME.crt and NAME.key. Without an issuer it is a CA. It expires in a day."""
     key, now = ec.generate_private_key(ec.SECP256R1()), datetime.datetime.now(datetime.UTC)
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
     builder = x509.CertificateBuilder(
@@ -27,7 +29,7 @@ def issue(directory: Path, name: str, issuer: Identity | None = None, hosts: tup
         subject,
         key.public_key(),
         x509.random_serial_number(),
-        now - datetime.timedelta(hours=1),
+        now - datetime.timedelta(hours=age_hours),
         now + datetime.timedelta(days=1),
     ).add_extension(x509.BasicConstraints(ca=issuer is None, path_length=None), critical=True)
     if hosts:

@@ -48,6 +48,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) registry: &'a Arc<Registry>,
     pub(crate) blobs: &'a Arc<dyn BlobStore>,
     pub(crate) security: &'a Security,
+    pub(crate) credentials: &'a LiveCredentials,
     pub(crate) membership: &'a crate::services::membership::Membership,
     pub(crate) bucket: &'a Option<Arc<crate::services::journal::restore::Restorer>>,
     pub(crate) remotes: &'a crate::assemble::remotes::Remotes,
@@ -97,6 +98,8 @@ impl Parts<'_> {
             grpc_listen: self.config.raw.grpc.listen.clone(),
             proxies: self.proxies.clone(),
             refused: (!self.config.is_set("http.open")).then(|| self.security.refused.clone()),
+            has_certificate_file: !self.config.raw.tls.certificate_file.as_os_str().is_empty(),
+            credentials: self.credentials.clone(),
             tls_hosts: self.config.raw.tls.host_list(),
             config_warnings: (self.remotes.name_warning.clone().into_iter())
                 .chain(memory::warning(self.config, MemoryLimit::current()))
@@ -114,14 +117,14 @@ impl Parts<'_> {
         }
     }
 
-    pub(crate) fn collector(&self, credentials: &LiveCredentials, work: &Shutdown) -> Collector {
+    pub(crate) fn collector(&self, work: &Shutdown) -> Collector {
         Collector {
             work: work.clone(),
             raft: self.raft.clone(),
             registry: self.registry.clone(),
             checks: self.checks(),
             disks: self.disks(),
-            credentials: credentials.clone(),
+            credentials: self.credentials.clone(),
             tls: self.security.tls.clone(),
         }
     }
@@ -152,7 +155,7 @@ pub(crate) fn services(
         shared_settings: crate::config::shared::encode(&config.raw),
         reporter: Reporter {
             harmless: crate::config::harmless::Harmless::of(&config.raw),
-            collector: parts.collector(keeper.credentials(), work),
+            collector: parts.collector(work),
             requests: parts.requests.clone(),
         },
         stop: work.token(),

@@ -242,12 +242,13 @@ impl Node {
             raft: &raft,
             registry: &upper.registry,
             blobs: &stores.blobs,
+            credentials: &credentials,
             remotes: &remotes,
             bucket: &bucket,
             requests: Default::default(),
             proxies: fronts::proxies(config),
         };
-        let collector = parts.collector(&credentials, &work);
+        let collector = parts.collector(&work);
         otlp::export_metrics(collector.clone(), &work);
         let probes = probes::of(&parts, &stopping, collector);
         probes::announce(&parts, &probes, &work);

@@ -13,11 +13,13 @@ use proto::admin::{Findings, StopCheck, Survival, ZoneSurvival};
 use registry::Registry;
 use replication::obstacles::Obstacle;
 use tls::Tls;
+use trust::x509::Certificate;
+use trust::{LiveCredentials, pem};
 
 use crate::http::Pending;
-use crate::services::address;
 use crate::services::stop_check::StopRule;
 use crate::services::survey::Survey;
+use crate::services::{address, expiry};
 
 pub(crate) const LOST_AUTHORITY: &str = "the CA that clients trust is encrypted with another cluster secret; put that \
     secret back, or replace the CA with `clusterctl certs ca --rotate`";
@@ -82,6 +84,9 @@ pub(crate) struct Checks {
     pub(crate) refused: Option<crate::http::LastRefused>,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) tls_hosts: String,
+    /// True if the HTTPS certificate comes from `tls.certificate_file`.
+    pub(crate) has_certificate_file: bool,
+    pub(crate) credentials: LiveCredentials,
     /// The warnings about this node's configuration. Each continues a sentence that begins with the node's name.
     pub(crate) config_warnings: Vec<String>,
     pub(crate) pending: Pending,
@@ -200,6 +205,19 @@ impl Checks {
         .or_else(|| address::listener_warning(&self.grpc_address, &self.grpc_listen))
     }
 
+    fn expiry_warnings(&self) -> Vec<String> {
+        let https = self.tls.as_ref().filter(|_| self.has_certificate_file);
+        let https = https.and_then(|tls| Some(("tls.certificate_file", tls.certificate()?)));
+        let chain = pem::certificates(self.credentials.get().certificate_pem.as_bytes());
+        let chain = chain.iter().flatten();
+        let grpc =
+            chain.filter_map(|der| Some(("grpc.certificate_file", Certificate::parse(der)?)));
+        let now_ms = self.access.clock().unix_ms();
+        let all = https.into_iter().chain(grpc);
+        all.filter_map(|(key, certificate)| expiry::warning(key, &certificate, now_ms))
+            .collect()
+    }
+
     pub(crate) async fn findings(&self) -> Findings {
         let node = self.raft.node_id();
         let (findings, disks) = tokio::join!(
@@ -225,6 +243,7 @@ impl Checks {
             .chain(&refused)
             .chain(&self.config_warnings)
             .chain(&address)
+            .chain(&self.expiry_warnings())
         {
             findings.warnings.push(format!("node {node} {text}"));
         }

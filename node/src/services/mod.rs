@@ -8,6 +8,7 @@ pub(crate) mod checks;
 pub mod credentials;
 pub(crate) mod descriptors;
 pub(crate) mod disks;
+pub(crate) mod expiry;
 pub(crate) mod handover;
 pub mod hangup;
 pub(crate) mod journal;

@@ -37,6 +37,19 @@ def served(node):
     return ssl.get_server_certificate(("127.0.0.1", port_of(node)))
 
 
+def test_health_warns_of_a_certificate_file_until_it_is_renewed(tmp_path):
+    ca = pki.issue(tmp_path, "ca")
+    with Cluster(1, pki.tls_settings(pki.issue(tmp_path, "server", ca, (NAME,), age_hours=365 * 24))) as cluster:
+
+        def warns():
+            return any("tls.certificate_file" in line for line in admin(cluster.nodes[0], "health")["warnings"])
+
+        assert warns()
+        # This one expires in a day too, but it is short-lived, so a tool will renew it in time.
+        pki.issue(tmp_path, "server", ca, (NAME,))
+        wait_for(lambda: not warns(), "the warning ends", 30)
+
+
 def test_a_certificate_is_replaced_without_a_restart(tmp_path):
     ca = pki.issue(tmp_path, "ca")
     server, renewed = (pki.issue(tmp_path, name, ca, (NAME,)) for name in ("server", "renewed"))

@@ -54,6 +54,7 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     warnings.extend(differing_trust(own, &all));
     warnings.extend(differing_timeouts(own, &all));
     warnings.extend(differing_read_only(own, &all));
+    warnings.extend(writable_edges(own, &all));
     // Warn about the loss of a region or zone only if there is a quorum. During an outage, these warnings would
     // distract from its cause.
     if has_quorum {
@@ -214,6 +215,23 @@ fn differing_read_only(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
         Some((status.node_id, mode.to_owned()))
     });
     differing("registry.read_only", modes.collect())
+}
+
+/// Returns a warning if only edges accept writes. The cluster is then meant to be read-only, but a tag can still be moved
+/// or deleted through an edge.
+fn writable_edges(own: &StatusReply, all: &[&StatusReply]) -> Option<String> {
+    let is_core = |status: &&StatusReply| !is_edge(own, status.node_id);
+    let (core, mut edges): (Vec<_>, Vec<_>) = all.iter().copied().partition(is_core);
+    edges.retain(|edge| edge.is_read_only() == Some(false));
+    let is_read_only = |status: &&StatusReply| status.is_read_only() == Some(true);
+    (!edges.is_empty() && !core.is_empty() && core.iter().all(is_read_only)).then(|| {
+        let ids = Vec::from_iter(edges.iter().map(|edge| edge.node_id.to_string()));
+        format!(
+            "the nodes that store blobs are read-only, but tags can still be changed through these edges: {}; set \
+             registry.read_only on them too",
+            ids.join(", ")
+        )
+    })
 }
 
 fn absent_members(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {

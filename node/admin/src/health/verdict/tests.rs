@@ -298,6 +298,21 @@ fn read_only_mode_warns_only_if_nodes_other_than_edges_differ_in_it() {
 }
 
 #[test]
+fn a_writable_edge_warns_only_beside_read_only_holders() {
+    for (holder, edge, count) in [
+        ("read-only", "other", 1),
+        ("read-only", "read-only", 0),
+        ("other", "other", 0),
+    ] {
+        let mut own = with_obstacle(1, holder, false);
+        own.members[1].duty = "cache".to_owned();
+        let mut warnings = verdict(&own, &[with_obstacle(2, edge, false)]).warnings;
+        warnings.retain(|line| line.contains("through these edges: 2;"));
+        assert_eq!(warnings.len(), count, "{holder}, {edge}");
+    }
+}
+
+#[test]
 fn no_node_may_stop_while_another_is_away() {
     let findings = Findings {
         stop_check: Some(StopCheck {
