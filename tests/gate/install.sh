@@ -95,6 +95,8 @@ install_for_full() {
         btrfs-progs xfsprogs libnss-myhostname
     )
     deploy/build/packages "${packages[@]}"
+    # Scenarios build the manual, and run without the machine's certificates for a mirror.
+    deploy/build/tools mdbook >/dev/null
 }
 
 # Uses the running docker daemon, or starts one that stop_docker ends.
