@@ -31,13 +31,23 @@ impl Principal {
         }
     }
 
+    /// Returns the name for a refusal. It mentions a personal token, which may have fewer roles than its user.
+    fn name_in_refusal(&self) -> String {
+        let name = self.name();
+        if self.session().and_then(Session::token_id).is_some() && name.starts_with("user:") {
+            format!("this token of {name}")
+        } else {
+            name.to_owned()
+        }
+    }
+
     /// Returns an error unless the principal is an administrator.
     pub fn authorize(&self) -> Result<()> {
         match self {
             Principal::Anybody => Err(AdminError::AuthOff),
             Principal::Client(session) if session.is_anonymous() => Err(AdminError::LoginRequired),
             Principal::Client(session) if !session.has_global(Role::Admin) => {
-                Err(AdminError::Denied(self.name().to_owned()))
+                Err(AdminError::Denied(self.name_in_refusal()))
             }
             Principal::Operator | Principal::Client(_) | Principal::Cluster => Ok(()),
         }
@@ -120,7 +130,7 @@ impl Principal {
             Some(session) if session.is_anonymous() => Err(AdminError::LoginRequired),
             Some(_) => Err(AdminError::Forbidden(format!(
                 "{} needs the role {role}, and has it on no repository; `clusterctl whoami` lists your roles",
-                self.name()
+                self.name_in_refusal()
             ))),
         }
     }

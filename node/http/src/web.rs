@@ -35,10 +35,19 @@ const OWN_TURNS: usize = 6;
 /// requests that work without a quorum.
 const WAITERS: usize = 256;
 const BODY_MAX_BYTES: u32 = 64 << 10;
-const HEALTH_CALL: &str = "/api/grpc/argosy.admin.v1.Health/Check";
-const STATUS_CALL: &str = "/api/grpc/argosy.admin.v1.Admin/Status";
-const AUTOPILOT_CALL: &str = "/api/grpc/argosy.admin.v1.Autopilot/Status";
-const REQUESTS_CALL: &str = "/api/grpc/argosy.admin.v1.Health/ListRequests";
+/// The paths that work without a quorum, besides those of the login form.
+const WITHOUT_QUORUM: [&str; 10] = [
+    "/api/grpc/argosy.admin.v1.Admin/Status",
+    "/api/grpc/argosy.admin.v1.Autopilot/Status",
+    "/api/grpc/argosy.admin.v1.Health/Check",
+    "/api/grpc/argosy.admin.v1.Health/ListRequests",
+    "/api/v1/cluster",
+    "/api/v1/health",
+    "/api/v1/openapi.json",
+    "/api/v1/requests",
+    "/ui/cluster",
+    "/ui/logout",
+];
 
 pub(super) struct Web {
     front: Arc<Front>,
@@ -52,6 +61,10 @@ pub(super) struct Web {
     light: Pool,
     waiters: Semaphore,
     polls: Semaphore,
+}
+
+fn needs_quorum(path: &str) -> bool {
+    !WITHOUT_QUORUM.contains(&path) && !path.starts_with("/ui/login")
 }
 
 fn is_call(parts: &Parts) -> bool {
@@ -110,23 +123,7 @@ impl Web {
             Some(self.front.small_body(head, body, BODY_MAX_BYTES).await?).unzip()
         };
         let path = head.parts.uri.path();
-        let (is_ui, is_map) = (
-            path.starts_with("/ui"),
-            matches!(
-                path,
-                "/ui/cluster"
-                    | "/api/v1/cluster"
-                    | "/api/v1/health"
-                    | "/api/v1/requests"
-                    | HEALTH_CALL
-                    | REQUESTS_CALL
-                    | STATUS_CALL
-                    | AUTOPILOT_CALL
-            ),
-        );
-        let needs_quorum = !(is_map
-            || matches!(path, "/ui/logout" | "/api/v1/openapi.json")
-            || path.starts_with("/ui/login"));
+        let (is_ui, needs_quorum) = (path.starts_with("/ui"), needs_quorum(path));
         let (pool, takes_turns) = match path {
             "/api/v1/events" => (&self.polls, false),
             _ if needs_quorum => (&self.turns, true),

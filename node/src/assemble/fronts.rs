@@ -17,7 +17,7 @@ use rpc::{BackupFront, HealFront, PlacementFront, WebCalls};
 use runtime::{Clients, MemoryLimit, Shutdown};
 use storage::blob::BlobStore;
 use tokio_util::sync::CancellationToken;
-use trust::{Dialer, LiveCredentials};
+use trust::Dialer;
 
 use crate::assemble::security::Security;
 use crate::config::Config;
@@ -48,7 +48,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) registry: &'a Arc<Registry>,
     pub(crate) blobs: &'a Arc<dyn BlobStore>,
     pub(crate) security: &'a Security,
-    pub(crate) credentials: &'a LiveCredentials,
+    pub(crate) keeper: &'a Keeper,
     pub(crate) membership: &'a crate::services::membership::Membership,
     pub(crate) bucket: &'a Option<Arc<crate::services::journal::restore::Restorer>>,
     pub(crate) remotes: &'a crate::assemble::remotes::Remotes,
@@ -99,7 +99,7 @@ impl Parts<'_> {
             proxies: self.proxies.clone(),
             refused: (!self.config.is_set("http.open")).then(|| self.security.refused.clone()),
             has_certificate_file: !self.config.raw.tls.certificate_file.as_os_str().is_empty(),
-            credentials: self.credentials.clone(),
+            credentials: self.keeper.credentials().clone(),
             tls_hosts: self.config.raw.tls.host_list(),
             config_warnings: (self.remotes.name_warning.clone().into_iter())
                 .chain(memory::warning(self.config, MemoryLimit::current()))
@@ -124,7 +124,7 @@ impl Parts<'_> {
             registry: self.registry.clone(),
             checks: self.checks(),
             disks: self.disks(),
-            credentials: self.credentials.clone(),
+            credentials: self.keeper.credentials().clone(),
             tls: self.security.tls.clone(),
         }
     }
@@ -134,10 +134,10 @@ impl Parts<'_> {
 pub(crate) fn services(
     parts: &Parts<'_>,
     blob_server: BlobServer,
-    keeper: &Keeper,
     work: &Shutdown,
 ) -> (Services, (WebServices, WebCalls)) {
     let (config, raft, registry) = (parts.config, parts.raft, parts.registry);
+    let keeper = parts.keeper;
     let dialer = Dialer::live(keeper.credentials());
     let clock = parts.security.access.clock().clone();
     let tokens = Tokens::with_clock(raft.clone(), keeper.credentials().clone(), clock);

@@ -206,11 +206,10 @@ impl Node {
     /// # Errors
     /// The same.
     pub async fn start_on(config: &Config, host: Arc<dyn Host>) -> Result<Node, StartupError> {
-        let raw = &config.raw;
         let disk = open_for_serving(config.clone(), host.clone()).await?;
         let refill = monitoring::open_refill(config, &disk.stores).await?;
         let listeners = http_listeners(config, &*host).await?;
-        let grpc_listener = host.listen_grpc(&raw.grpc.listen).await?;
+        let grpc_listener = host.listen_grpc(&config.raw.grpc.listen).await?;
         let loopback = grpc_listener.loopback_address();
         let socket = LocalSocket::open(config, loopback)?;
         let credentials = credentials::of(config, &disk.directory.disk_id()).await?;
@@ -242,7 +241,7 @@ impl Node {
             raft: &raft,
             registry: &upper.registry,
             blobs: &stores.blobs,
-            credentials: &credentials,
+            keeper: &keeper,
             remotes: &remotes,
             bucket: &bucket,
             requests: Default::default(),
@@ -253,12 +252,8 @@ impl Node {
         let probes = probes::of(&parts, &stopping, collector);
         probes::announce(&parts, &probes, &work);
         probes::offer_downloads(&parts, &probes, &work);
-        let (services, web) = fronts::services(&parts, upper.blob_server, &keeper, &work);
-        let grpc = grpc_listener.serve(grpc::server(
-            credentials.clone(),
-            services,
-            grpc_stop.clone(),
-        ));
+        let (services, web) = fronts::services(&parts, upper.blob_server, &work);
+        let grpc = grpc_listener.serve(grpc::server(credentials, services, grpc_stop.clone()));
         let http_stop = web.0.stop.clone();
         let http = fronts::serve_http(&parts, listeners, probes, web, clients);
         say_started(config);

@@ -122,6 +122,12 @@ def test_hints_and_reasons_name_the_right_role(node, root, owner):
     assert reason == "paused by an administrator"
 
 
+@pytest.mark.parametrize("line", ["gc status", "tag delete shop/app:v1"])
+def test_a_refusal_blames_a_limited_token_and_not_its_administrator(node, line):
+    token = admin(node, "token", "create", "root", "--role", "pull")["token"]
+    assert "this token of user:root needs the role" in remote(node.url, token, *line.split()).stderr
+
+
 def test_the_files_for_clients_are_those_of_an_operator(node, root):
     admin(node, "upstream", "add", "quay", "http://127.0.0.1:9", "--namespace", "quay.io")
     admin(node, "mirror-config", "containerd", "--to", "operator")

@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use input::counted;
-use proto::admin::{BindUserRequest, ImportUsersRequest, PutUserRequest, RemoveAccountRequest};
+use proto::admin::{
+    BindUserRequest, ImportUsersRequest, PutUserRequest, RemoveAccountRequest, WhoAmIRequest,
+};
 use proto::calls;
 use proto::resource::{Membership, User};
 use serde_json::json;
-use tonic::Code;
 
 use super::{all, bare, change, disable, disabled, enable, read_password, report, subject};
 use crate::client::{self, CommandError, Endpoints, request};
@@ -104,6 +105,19 @@ impl WithPassword {
     }
 }
 
+/// Refuses a login that cannot set passwords, before its user is asked to type one.
+async fn require_admin(endpoints: &Endpoints) -> Result<(), CommandError> {
+    let mut access = client::access(endpoints).await?;
+    let caller = access.who_am_i(request(WhoAmIRequest {})).await?;
+    if caller.get_ref().is_admin {
+        return Ok(());
+    }
+    Err(CommandError::Denied(
+        "this command needs the role admin on *. To change your own password, open the page /ui/account of the registry"
+            .to_owned(),
+    ))
+}
+
 pub(crate) async fn run(
     endpoints: &Endpoints,
     format: Format,
@@ -121,15 +135,9 @@ pub(crate) async fn run(
             );
         }
         Command::Passwd(user) => {
+            require_admin(endpoints).await?;
             let wanted = user.request(true)?;
-            let change = access().await?.put_user(request(wanted)).await;
-            let change = change.map_err(|status| match status.code() {
-                Code::PermissionDenied => CommandError::Denied(format!(
-                    "{}. To change your own password, open the page /ui/account of the registry",
-                    status.message()
-                )),
-                _ => status.into(),
-            })?;
+            let change = access().await?.put_user(request(wanted)).await?;
             report(format, change, "changed the password");
         }
         Command::Remove { name } => {

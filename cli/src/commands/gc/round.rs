@@ -46,6 +46,27 @@ fn ask(deleted_manifests: u64, abandons_pushes: bool) -> Result<(), CommandError
     )
 }
 
+async fn request_round(
+    endpoints: &Endpoints,
+    arguments: &Arguments,
+) -> Result<GcRunNowReply, CommandError> {
+    let mut request = tonic::Request::new(GcRunRequest {
+        abandon_pushes: arguments.abandon_pushes,
+    });
+    // Set no deadline with a login, because the HTTP client turns any deadline into a timeout of 60 seconds.
+    if endpoints.server().is_none() {
+        request.set_timeout(ROUND_TIME);
+    }
+    let mut client = client::gc(endpoints).await?;
+    if arguments.now {
+        return Ok(client.run_now(request).await?.into_inner());
+    }
+    Ok(GcRunNowReply {
+        round: client.run(request).await?.into_inner().round,
+        ..GcRunNowReply::default()
+    })
+}
+
 pub(super) async fn run(
     endpoints: &Endpoints,
     format: Format,
@@ -66,23 +87,7 @@ pub(super) async fn run(
     if arguments.now && !arguments.yes {
         ask(status().await?.deleted_manifests, arguments.abandon_pushes)?;
     }
-    let attempt = async || {
-        let mut request = tonic::Request::new(GcRunRequest {
-            abandon_pushes: arguments.abandon_pushes,
-        });
-        // Set no deadline with a login, because the HTTP client turns any deadline into a timeout of 60 seconds.
-        if endpoints.server().is_none() {
-            request.set_timeout(ROUND_TIME);
-        }
-        let mut client = client::gc(endpoints).await?;
-        if arguments.now {
-            return Ok(client.run_now(request).await?.into_inner());
-        }
-        Ok(GcRunNowReply {
-            round: client.run(request).await?.into_inner().round,
-            ..GcRunNowReply::default()
-        })
-    };
+    let attempt = async || request_round(endpoints, &arguments).await;
     let mut done = client::insist_through_election(endpoints, attempt).await?;
     let (round, waiting) = (
         done.round.take().unwrap_or_default(),

@@ -76,13 +76,8 @@ pub(super) async fn run(endpoints: &Endpoints, format: Format, command: Command)
                 name,
                 team: team.unwrap_or_default(),
             });
-            let done = plan::submit(
-                endpoints,
-                format,
-                calls::policies::ROLL_BACK_RELEASE,
-                wanted,
-            )
-            .await?;
+            let call = calls::policies::ROLL_BACK_RELEASE;
+            let done = plan::submit(endpoints, format, call, wanted).await?;
             ((done.into_inner(), None), "rolled back")
         }
         Command::List => {
