@@ -56,6 +56,7 @@ const JSON: &[&str] = &[
     "admin.v1.ListedAttachment",
     "admin.v1.ListedManifest",
     "admin.v1.ListedTag",
+    "admin.v1.MaintenanceStatus",
     "admin.v1.ManifestPage",
     "admin.v1.NamedRelease",
     "admin.v1.NodeUsage",

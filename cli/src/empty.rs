@@ -16,6 +16,7 @@ const ACCEPTED: Arguments = &[
     ("backup restore", &["check_for"]),
     ("backup verify", &["resume_after"]),
     ("gc pause", &["reason"]),
+    ("maintenance on", &["message"]),
     ("repo describe", &["description"]),
     ("robot add", &["description"]),
     ("token create", &["description"]),

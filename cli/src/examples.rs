@@ -49,6 +49,10 @@ const EXAMPLES: &[(&str, &str)] = &[
     ),
     ("login", "https://registry.example.com --username ann"),
     (
+        "maintenance on",
+        "--message 'Moving storage; back at 14:00 UTC'",
+    ),
+    (
         "manifest block",
         "shop/api:v1.4 --reason 'CVE-2026-1234; use v1.5'",
     ),

@@ -52,8 +52,8 @@ use client::CommandError;
 use commands::access::{auth, grant, group, robot, token, user};
 use commands::{
     audit, autopilot, backup, bucket, certs, check, edge, events, gc, health, help, init, leader,
-    manifest, member, placement, policy, rebalance, recover, repair, repo, scrub, skipped,
-    snapshot, status, sync, tag, upgrade, upstream, webhook,
+    maintenance, manifest, member, placement, policy, rebalance, recover, repair, repo, scrub,
+    skipped, snapshot, status, sync, tag, upgrade, upstream, webhook,
 };
 use names::Names;
 use output::Format;
@@ -133,6 +133,9 @@ enum Command {
     /// Hold an upgrade so that it can be rolled back, or finalize it.
     #[command(subcommand)]
     Upgrade(upgrade::Command),
+    /// Make the whole cluster read-only for a time.
+    #[command(subcommand)]
+    Maintenance(maintenance::Command),
     /// Turn authentication on or off, and explain permissions.
     #[command(subcommand)]
     Auth(auth::Command),
@@ -323,6 +326,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         }
         Command::Recover => recover::run(&nodes()?, output).await,
         Command::Upgrade(command) => upgrade::run(&nodes()?, output, command).await,
+        Command::Maintenance(command) => maintenance::run(&nodes()?, output, command).await,
         Command::Auth(command) => auth::run(&nodes()?, output, command).await,
         Command::User(command) => user::run(&nodes()?, output, command).await,
         Command::Group(command) => group::run(&nodes()?, output, command).await,

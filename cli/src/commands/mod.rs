@@ -19,6 +19,7 @@ pub(crate) mod imageset;
 pub(crate) mod init;
 pub(crate) mod leader;
 pub(crate) mod login;
+pub(crate) mod maintenance;
 pub(crate) mod manifest;
 pub(crate) mod member;
 pub(crate) mod mirror_config;

@@ -27,6 +27,7 @@ mod imagesets;
 mod last_admin;
 mod listing;
 mod login;
+mod maintenance;
 mod names;
 mod namespaces;
 mod plan;

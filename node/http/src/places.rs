@@ -122,7 +122,7 @@ impl Front {
         let mut places = places.await?;
         // Clients send a blob HEAD before a push and skip the upload if the blob exists. Ignore fallback repositories,
         // so that the first push to a new repository uploads all of its blobs.
-        if matches!(route, Route::HeadBlob { .. }) && self.registry.require_writable().is_ok() {
+        if matches!(route, Route::HeadBlob { .. }) && !self.registry.is_always_read_only() {
             let is_named = |place: &Place| {
                 place.repository == *name || place.upstream.is_some() || namespace.is_some()
             };
@@ -135,7 +135,7 @@ impl Front {
     /// and the caller may create content in that repository.
     pub(super) fn may_create(&self, head: &Head, name: &RepositoryName) -> bool {
         let session = head.session.as_ref();
-        self.registry.require_writable().is_ok()
+        !self.registry.is_always_read_only()
             && session.is_none_or(|session| session.is_granted(name, Role::Create))
     }
 

@@ -69,6 +69,9 @@ pub const OPT_OUTS_LEVEL: u32 = 8;
 /// From this level on, a repository that is confined to regions is scanned there, even if the leader is elsewhere.
 pub const REGIONAL_SCANS_LEVEL: u32 = 8;
 
+/// From this level on, every node refuses writes while maintenance mode is on.
+pub const MAINTENANCE_LEVEL: u32 = 8;
+
 crate::plain_kind! {
     /// Keeps the level from rising. The leader raises a hold that is below [`FLOOR`], so this kind must be writable there.
     pub Hold(UpgradeHold) = "upgrade-hold",

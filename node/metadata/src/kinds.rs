@@ -185,6 +185,7 @@ pub const KINDS: &[Declaration] = &[
     kind("logout", Backup::No, Restore::Dropped, Readers::AuditLog, "records of ended logins"),
     kind("user-removal", Backup::No, Restore::Dropped, Readers::AuditLog, "records of ended logins"),
     kind("acme-challenge", Backup::No, Restore::Dropped, Readers::AuditLog, "open ACME challenges"),
+    kind("maintenance", Backup::No, Restore::Dropped, Readers::AuditLog, "maintenance mode"),
     kind("lost-regions", Backup::No, Restore::Dropped, Readers::AuditLog, "the state of the old nodes and regions"),
     kind("edge-absences", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
     kind("autopilot-node", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),

@@ -17,6 +17,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::age::{Now, Stamp};
 use metadata::apply::MAX_EXPIRED_PER_COMMAND;
 use metadata::command::{Command, ExpireTags};
+use metadata::maintenance;
 use metadata::view::{MetadataView, ViewError};
 use metadata::{log, policy, query, resource};
 use mirror::{MirrorError, Result};
@@ -33,6 +34,8 @@ const LISTED_MAX: usize = 10_000;
 const UNTAGGED_REASON: &str =
     "the image is untagged, and was not pulled within the retention period";
 const PLANS_MAX: usize = 3;
+/// The principal of scheduled runs, which stop when maintenance mode begins.
+const SCHEDULER: &str = "retention";
 const COMMANDS_AT_ONCE: usize = 4;
 
 metadata::plain_kind! {
@@ -286,8 +289,11 @@ impl Policies {
             };
             let (rules, planned) = (&plan.rules, commands.len());
             let steps = stream::iter(commands).map(|command| async move {
-                let is_done = local.look(|view| policy::matching::<Retentions>(view, name))?
-                    == *rules
+                let is_current = local.look(|view| {
+                    let is_stopped = subject == SCHEDULER && maintenance::get(view)?.is_some();
+                    Ok(!is_stopped && policy::matching::<Retentions>(view, name)? == *rules)
+                });
+                let is_done = is_current?
                     && local
                         .propose(Command::ExpireTags(command.clone()))
                         .await?
@@ -319,19 +325,19 @@ impl Policies {
 
     async fn retain_unless_paused(&self) -> Result<RetainReply> {
         self.local.barrier().await?;
-        if self
-            .local
-            .look(|view| resource::get::<Paused>(view, resource::SINGLETON))?
-            .is_some()
-        {
+        let is_paused = self.local.look(|view| {
+            let pause = resource::get::<Paused>(view, resource::SINGLETON)?;
+            Ok(pause.is_some() || maintenance::get(view)?.is_some())
+        });
+        if is_paused? {
             return Ok(RetainReply::default());
         }
-        self.retain("*", false, "retention").await
+        self.retain("*", false, SCHEDULER).await
     }
 
     pub(crate) async fn retain_on_schedule(self: Arc<Self>, work: Shutdown) {
         let interval = self.options.retention_interval;
-        if interval.is_zero() || self.local.registry.require_writable().is_err() {
+        if interval.is_zero() || self.local.registry.is_always_read_only() {
             return;
         }
         let mut job = Job::new(&work, "retention", "apply the retention rules", interval)

@@ -190,7 +190,7 @@ impl Registry {
         digest: &Digest,
     ) -> Result<Seen<()>> {
         self.require_deletes()?;
-        let (registry, caller, digest) = (self.clone(), caller.clone(), *digest);
+        let (registry, caller, digest) = (self.clone(), self.while_writable(caller)?, *digest);
         let command = Command::UnlinkBlob(UnlinkBlob {
             repository: repository.clone(),
             digest,
@@ -368,15 +368,6 @@ impl Registry {
         matches!(answer, Ok(Err(PeerError::Absent { .. })))
     }
 
-    /// Refuses while the registry is read-only.
-    pub fn require_writable(&self) -> Result<()> {
-        if self.options.read_only {
-            Err(RegistryError::ReadOnly)
-        } else {
-            Ok(())
-        }
-    }
-
     /// The blob, when the repository may serve it. Whether the repository exists at all makes no difference to a
     /// client that knows a digest.
     pub(crate) fn linked(
@@ -393,16 +384,6 @@ impl Registry {
             None => false,
         };
         Ok(Ok(Found { blob, is_ending }))
-    }
-
-    /// Refuses while clients may not delete.
-    pub fn require_deletes(&self) -> Result<()> {
-        self.require_writable()?;
-        if self.options.deletes_enabled {
-            Ok(())
-        } else {
-            Err(RegistryError::DeletesDisabled)
-        }
     }
 }
 

@@ -333,6 +333,7 @@ impl Registry {
             source_time: None,
             permit: None,
             may_delete: true,
+            is_forwarded: false,
             subject: String::new(),
             min_revision: None,
             wish: None,

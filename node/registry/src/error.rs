@@ -102,6 +102,10 @@ pub enum RegistryError {
     /// Pushes and deletes are switched off.
     #[error("the registry is read-only")]
     ReadOnly,
+    /// Maintenance mode is on. Any operation that can fail with `ReadOnly` can also fail with this error. The text
+    /// includes the administrator's message.
+    #[error("{0}")]
+    Maintenance(String),
     /// Deletes are switched off.
     #[error("deletion is disabled")]
     DeletesDisabled,

@@ -84,6 +84,7 @@ mod tickets;
 mod upload_owner;
 pub mod uploads;
 mod whole_list;
+mod writable;
 
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "tests spawn tasks")]
@@ -144,6 +145,8 @@ pub struct Caller {
     pub permit: Option<Permit>,
     /// False if the caller lacks the role `maintain`, so that a manifest push must not remove a signature.
     pub may_delete: bool,
+    /// True if another node has admitted the request and forwarded it to this one.
+    pub is_forwarded: bool,
 }
 
 impl Caller {
@@ -159,6 +162,7 @@ impl Caller {
             source_time: None,
             permit: None,
             may_delete: true,
+            is_forwarded: false,
         }
     }
 }

@@ -184,7 +184,8 @@ impl Registry {
         let queued_at = runtime::now();
         let memory = self.memory.processing(&body, caller.deadline).await?;
         let tags = all_tags(reference, tags);
-        let (registry, mut caller, repository) = (self.clone(), caller.clone(), repository.clone());
+        let mut caller = self.while_writable(caller)?;
+        let (registry, repository) = (self.clone(), repository.clone());
         // In a long queue, each push would otherwise get its turn just in time to end with an unknown outcome.
         caller.deadline += queued_at.age();
         let (reference, content_type) = (reference.clone(), content_type.cloned());
@@ -346,7 +347,7 @@ impl Registry {
         reference: Reference,
     ) -> Result<Seen<()>> {
         self.require_deletes()?;
-        let (registry, caller) = (self.clone(), caller.clone());
+        let (registry, caller) = (self.clone(), self.while_writable(caller)?);
         let task = async move {
             registry.catch_up(&caller).await?;
             hit("delete_before_propose")?;

@@ -28,6 +28,17 @@ impl Permit {
     pub fn new(check: impl Fn() -> Result<()> + Send + Sync + 'static) -> Permit {
         Permit(Arc::new(check))
     }
+
+    /// Returns a permit that runs the check of `first`, if there is one, and then `check`.
+    pub(crate) fn after(
+        first: Option<Permit>,
+        check: impl Fn() -> Result<()> + Send + Sync + 'static,
+    ) -> Permit {
+        Permit::new(move || {
+            first.iter().try_for_each(|Permit(first)| first())?;
+            check()
+        })
+    }
 }
 
 impl std::fmt::Debug for Permit {

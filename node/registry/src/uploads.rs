@@ -77,7 +77,7 @@ impl Registry {
         id: &str,
         chunk: Chunk,
     ) -> Result<UploadState> {
-        self.require_writable()?;
+        self.require_upload_writable(caller)?;
         let offset_bytes = match self.locate(caller, repository, id).await? {
             Place::Here(upload) => {
                 let session = self.sessions.enter(upload, repository)?;
@@ -125,7 +125,7 @@ impl Registry {
         repository: &RepositoryName,
         id: &str,
     ) -> Result<()> {
-        self.require_writable()?;
+        self.require_upload_writable(caller)?;
         self.require_quorum(caller).await?;
         match self.locate(caller, repository, id).await? {
             Place::Here(upload) => {
@@ -153,7 +153,7 @@ impl Registry {
         digest: &Digest,
         chunk: Chunk,
     ) -> Result<Seen<BlobInfo>> {
-        self.require_writable()?;
+        self.require_upload_writable(caller)?;
         self.require_quorum(caller).await?;
         match self
             .try_to_finish(caller, repository, id, digest, chunk)

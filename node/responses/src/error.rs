@@ -296,7 +296,9 @@ fn status_and_code(error: &RegistryError) -> (StatusCode, ErrorCode) {
         RegistryError::PreconditionFailed { .. } => {
             (StatusCode::PRECONDITION_FAILED, ErrorCode::Denied)
         }
-        RegistryError::ReadOnly | RegistryError::DeletesDisabled => {
+        RegistryError::ReadOnly
+        | RegistryError::Maintenance(_)
+        | RegistryError::DeletesDisabled => {
             (StatusCode::METHOD_NOT_ALLOWED, ErrorCode::Unsupported)
         }
         RegistryError::OverwriteDenied(_) | RegistryError::Denied(_) => {
@@ -386,9 +388,9 @@ impl From<RegistryError> for HttpError {
             RegistryError::PreconditionFailed {
                 current: Some(digest),
             } => answer.header(DOCKER_CONTENT_DIGEST, &digest.to_string()),
-            RegistryError::ReadOnly | RegistryError::DeletesDisabled => {
-                answer.header(ALLOW, "GET, HEAD")
-            }
+            RegistryError::ReadOnly
+            | RegistryError::Maintenance(_)
+            | RegistryError::DeletesDisabled => answer.header(ALLOW, "GET, HEAD"),
             _ => answer,
         }
     }

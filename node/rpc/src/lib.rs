@@ -17,6 +17,7 @@ mod fill;
 mod gc;
 mod heal;
 mod health;
+mod maintenance;
 mod members;
 mod peers;
 mod placement;
@@ -86,6 +87,7 @@ impl Adapters {
             events::service(services.admin.clone()),
             gc::service(services, self.registry, self.members),
             health::service(services.cluster.clone()),
+            maintenance::service(services.admin.clone()),
             policies::service(services.governance.clone()),
             remotes::service(services.remotes.clone()),
             sites::service(services.governance.clone()),

@@ -61,6 +61,7 @@ impl Collector {
             self.work.clock(),
         );
         collection(&mut page, &self.raft, &self.registry)?;
+        maintenance(&mut page, &self.raft)?;
         webhooks(&mut page, &self.raft)?;
         backups(&mut page, &self.raft)?;
         quotas::add(&mut page, &self.raft)?;
@@ -169,6 +170,13 @@ fn webhooks(page: &mut Page, raft: &RaftNode) -> Result<(), String> {
         ["webhook"],
         series(|one| one.dropped),
     );
+    Ok(())
+}
+
+fn maintenance(page: &mut Page, raft: &RaftNode) -> Result<(), String> {
+    let mode = log::read(raft, metadata::maintenance::get).map_err(|error| error.to_string())?;
+    let help = "1 while maintenance mode is on.";
+    page.gauge("argosy_maintenance", help, u8::from(mode.is_some()));
     Ok(())
 }
 

@@ -80,7 +80,7 @@ ELSEWHERE = {"Access/Login", "Access/Logout", "Plans/Run"}
 OWN_TOKENS = {"Access/CreateToken", "Access/List", "Access/RevokeToken"}
 # These calls need `push`, and `maintain` only for a change that deletes a tag or restores an image, as in OPEN.
 ROLLBACKS = {"Gc/RestoreTag", "Policies/RollBackRelease"}
-AUDITORS = {"Admin/Status", "Events/Feed"}
+AUDITORS = {"Admin/Status", "Events/Feed", "Maintenance/Status"}
 # These calls need the role admin.
 ADMINISTRATORS = {
     "Access": "AddMembers BindUser CanI GetAuth ImportUsers PutUser RemoveMembers RotateTokenKey",
@@ -90,6 +90,7 @@ ADMINISTRATORS = {
     "Bucket": "Status",
     "Enrollment": "GetAuthority",
     "Gc": "DryRun Explain Pause Resume Run Status",
+    "Maintenance": "End Start",
     "Placement": "Explain Status",
     "Policies": "ResumeRetention",
     "Remotes": "AddSync AddUpstream DismissSkipped ListSkipped ListSyncs ListUpstreams RemoveSync RemoveUpstream "

@@ -26,6 +26,7 @@ HARMLESS = {
     "POST /repositories/{name}/-/deleted/{digest}/restore",
     *(f"POST /repositories/{{name}}/-/images/{{reference}}/{verb}" for verb in ("scan", "copy", "block")),
     "POST /releases/rewind",
+    "PUT /maintenance",
     "PUT /repositories/{name}/-/description",
     "PUT /users/{name}/password",
 }

@@ -30,6 +30,11 @@ const PASSWORD_INPUT_MAX_BYTES: u64 = 16 << 10;
 pub(super) fn report(format: Format, change: Response<AccessChange>, done: &str) {
     let change = change.into_inner();
     warn(&change);
+    print(format, &change, done);
+}
+
+/// Like [`report`], but without the warnings.
+pub(super) fn print(format: Format, change: &AccessChange, done: &str) {
     match format {
         Format::Json => println!(
             "{:#}",

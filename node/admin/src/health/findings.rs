@@ -96,8 +96,12 @@ impl Admin {
     }
 }
 
-/// Adds a warning for the automatic work that a restore has paused.
+/// Adds a warning for maintenance mode, and for the automatic work that a restore has paused.
 fn note_pauses(view: &dyn MetadataView, findings: &mut Findings) -> Result<()> {
+    let maintenance = metadata::maintenance::notice(view)?;
+    findings.cluster_warnings.extend(
+        maintenance.map(|notice| format!("{notice} (`clusterctl maintenance off` ends this)")),
+    );
     let retention = crate::retention_pause::is_paused(view)?.then(|| {
         "retention is paused because the cluster was restored. Run `clusterctl retention run --dry-run` to see what \
          would be deleted, and then `clusterctl retention resume`"

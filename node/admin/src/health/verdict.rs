@@ -228,7 +228,7 @@ fn writable_edges(own: &StatusReply, all: &[&StatusReply]) -> Option<String> {
         let ids = Vec::from_iter(edges.iter().map(|edge| edge.node_id.to_string()));
         format!(
             "the nodes that store blobs are read-only, but tags can still be changed through these edges: {}; set \
-             registry.read_only on them too",
+             registry.read_only on them too, or run `clusterctl maintenance on`",
             ids.join(", ")
         )
     })

@@ -18,6 +18,7 @@ pub(super) fn caller() -> Caller {
         source_time: None,
         permit: None,
         may_delete: true,
+        is_forwarded: false,
         subject: "alice".into(),
         min_revision: None,
         wish: None,

@@ -21,6 +21,7 @@ mod jobs;
 mod kept;
 mod lagging;
 mod lists;
+mod maintenance;
 mod manifests;
 mod memory;
 mod owners;

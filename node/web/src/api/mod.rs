@@ -3,6 +3,7 @@
 mod accounts;
 mod content;
 pub(super) mod empty;
+mod maintenance;
 mod operations;
 mod plans;
 mod policies;
@@ -22,6 +23,7 @@ const DESCRIPTION: &str = "Repositories, accounts, events and operations of an A
 pub(super) fn router() -> (Router, Vec<Operation>) {
     let routes = content::routes()
         .merge(accounts::routes())
+        .merge(maintenance::routes())
         .merge(operations::routes())
         .merge(policies::routes());
     let (router, generated) = OpenApiRouter::new()

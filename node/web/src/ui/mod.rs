@@ -7,6 +7,7 @@ mod content;
 mod image;
 mod image_actions;
 mod login;
+mod maintenance;
 mod namespaces;
 mod operations;
 mod page;
@@ -33,6 +34,7 @@ pub(super) fn router() -> Router {
         .merge(policies::routes())
         .merge(image::routes())
         .merge(image_actions::routes())
+        .merge(maintenance::routes())
         .merge(namespaces::routes())
         .merge(releases::routes())
         .merge(remotes::routes())

@@ -34,6 +34,8 @@ struct Layout<'a> {
     notice: Option<(bool, String)>,
     /// Notes that tell the user how the names in the page's filters were interpreted.
     notes: Vec<String>,
+    /// The banner that says that maintenance mode is on.
+    maintenance: Option<String>,
     here: &'a str,
     version: &'a str,
 }
@@ -238,6 +240,7 @@ pub(crate) async fn frame(call: &Call, request: &Parts, outcome: Result<Response
         who: call.is_identified.then_some(&call.who),
         notice: notice.and_then(|text| Some((text.starts_with('+'), text.get(1..)?.to_owned()))),
         notes: parts.extensions.remove::<Notes>().unwrap_or_default().0,
+        maintenance: maintenance_banner(call),
         here,
         version: &assets::VERSION,
     };
@@ -246,6 +249,13 @@ pub(crate) async fn frame(call: &Call, request: &Parts, outcome: Result<Response
         Ok(html) => Response::from_parts(parts, html.into()),
         Err(failure) => error::for_api(HttpError::unexpected(failure)),
     }
+}
+
+/// Returns the banner of maintenance mode. The message may be confidential, so anonymous visitors do not see it while
+/// authentication is on.
+fn maintenance_banner(call: &Call) -> Option<String> {
+    let may_see = call.is_identified && (call.who.is_known() || call.who.session().is_none());
+    may_see.then(|| call.services.admin.maintenance_notice().ok()?)?
 }
 
 fn error_page(error: &HttpError) -> Result<Response> {
