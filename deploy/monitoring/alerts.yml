@@ -311,6 +311,19 @@ groups:
           description: Raise the process's limit (LimitNOFILE under systemd), or lower the connection limit.
           runbook: deploy/docs/configuration.md#limits
 
+      # The hour leaves time for a rolling restart.
+      - alert: ArgosySettingDiffers
+        expr: |
+          max by (job, key, scope) (argosy_setting_checksum)
+            != min by (job, key, scope) (argosy_setting_checksum)
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: The nodes disagree on the setting {{ $labels.key }}.
+          description: Run `clusterctl health` to see each node's value. Then correct the files, and restart those nodes.
+          runbook: deploy/docs/configuration.md#settings-that-should-agree
+
       - alert: ArgosyNodeCertificateExpiring
         expr: argosy_trust_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         for: 15m

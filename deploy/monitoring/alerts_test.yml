@@ -578,6 +578,29 @@ tests:
           - labels: '{alertname="ArgosyFileDescriptorsLow", severity="warning", job="argosy", instance="a"}'
             value: 1
 
+  - name: one setting differs, and another differs only between regions
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_setting_checksum{job="argosy", instance="a", key="http.prefix"}
+        values: 1x70
+      - series: argosy_setting_checksum{job="argosy", instance="b", key="http.prefix"}
+        values: 2x70
+      - series: argosy_setting_checksum{job="argosy", instance="a", key="http.external_url", scope="eu"}
+        values: 1x70
+      - series: argosy_setting_checksum{job="argosy", instance="b", key="http.external_url", scope="us"}
+        values: 2x70
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 55m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 65m
+        exp_samples:
+          - labels: '{alertname="ArgosySettingDiffers", severity="warning", job="argosy", key="http.prefix"}'
+            value: 1
+
   - name: certificates with 29 and 13 days left, and none from ACME
     interval: 1m
     input_series:

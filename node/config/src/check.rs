@@ -133,7 +133,7 @@ fn node_id_of_pod(name: &str) -> Result<u64, ConfigError> {
     }
 }
 
-fn trusted_proxies(texts: &[String]) -> Result<Vec<IpNet>, ConfigError> {
+pub(super) fn trusted_proxies(texts: &[String]) -> Result<Vec<IpNet>, ConfigError> {
     let network = |text: &String| {
         let parsed = text
             .parse()

@@ -8,6 +8,7 @@ mod auth;
 mod backup;
 mod bucket;
 mod check;
+pub mod compared;
 mod distribution;
 mod edge;
 mod enroll;

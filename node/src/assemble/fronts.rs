@@ -100,6 +100,7 @@ impl Parts<'_> {
             refused: (!self.config.is_set("http.open")).then(|| self.security.refused.clone()),
             has_certificate_file: !self.config.raw.tls.certificate_file.as_os_str().is_empty(),
             credentials: self.keeper.credentials().clone(),
+            compared_settings: crate::config::compared::of(&self.config.raw),
             tls_hosts: self.config.raw.tls.host_list(),
             config_warnings: (self.remotes.name_warning.clone().into_iter())
                 .chain(memory::warning(self.config, MemoryLimit::current()))

@@ -17,6 +17,7 @@ use storage::blob::BlobStore;
 use tonic::Status;
 
 use super::AdminParts;
+use crate::config::compared::Compared;
 
 /// What the replicated state says.
 struct Facts {
@@ -163,6 +164,7 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         heard_nodes,
         obstacles: Some(obstacles_on_wire(obstacles)),
         raft_timeouts: parts.checks.raft_timeouts.clone(),
+        compared_settings: compared_on_wire(&parts.checks.compared_settings),
         cache: rpc::edge_cache(&parts.registry),
         configured_copies: configured.0,
         configured_write_copies: configured.1,
@@ -170,6 +172,15 @@ pub(super) async fn of(parts: &AdminParts) -> Result<wire::StatusReply, Status> 
         damaged_blobs: damaged.map_or(0, |damaged| damaged.len() as u64),
         ..raft_fields(&raft)
     })
+}
+
+fn compared_on_wire(settings: &[Compared]) -> Vec<wire::ComparedSetting> {
+    let all = settings.iter().map(|one| wire::ComparedSetting {
+        key: one.key.to_owned(),
+        scope: one.scope.clone(),
+        value: one.value.clone(),
+    });
+    all.collect()
 }
 
 fn obstacles_on_wire(obstacles: Vec<Obstacle>) -> wire::Obstacles {

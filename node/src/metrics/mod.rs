@@ -16,6 +16,7 @@ use consensus::{RaftNode, Role};
 use metadata::log;
 use metadata::placement::DomainKind;
 use metadata::query;
+use oci::{Algorithm, Digest};
 use prometheus::TextEncoder;
 use prometheus::proto::MetricFamily;
 use proto::admin::WebhookStatus;
@@ -26,6 +27,7 @@ use trust::{Credentials, LiveCredentials};
 
 use self::heal::{broken_images, repair, scrub};
 use self::page::Page;
+use crate::config::compared::Compared;
 use crate::services::certificates;
 use crate::services::disks::{self, Disks};
 
@@ -53,6 +55,7 @@ impl Collector {
             version,
         );
         consensus(&mut page, &self.raft);
+        settings(&mut page, &self.checks.compared_settings);
         obstacles(&mut page, &self.checks.monitor.replication.obstacles());
         expiries(
             &mut page,
@@ -178,6 +181,21 @@ fn maintenance(page: &mut Page, raft: &RaftNode) -> Result<(), String> {
     let help = "1 while maintenance mode is on.";
     page.gauge("argosy_maintenance", help, u8::from(mode.is_some()));
     Ok(())
+}
+
+fn settings(page: &mut Page, compared: &[Compared]) {
+    let series = compared.iter().map(|one| {
+        let digest = Digest::of(Algorithm::Sha256, one.value.as_bytes());
+        let start = digest.as_bytes().first_chunk().copied().unwrap_or_default();
+        let labels = [one.key.to_owned(), one.scope.clone()];
+        (labels, u64::from(u32::from_be_bytes(start)))
+    });
+    page.gauges(
+        "argosy_setting_checksum",
+        "A checksum of the value of a setting that should be equal on other nodes.",
+        ["key", "scope"],
+        series,
+    );
 }
 
 fn expiries(

@@ -84,6 +84,7 @@ pub(crate) struct Checks {
     pub(crate) refused: Option<crate::http::LastRefused>,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) tls_hosts: String,
+    pub(crate) compared_settings: Vec<crate::config::compared::Compared>,
     /// True if the HTTPS certificate comes from `tls.certificate_file`.
     pub(crate) has_certificate_file: bool,
     pub(crate) credentials: LiveCredentials,

@@ -99,3 +99,18 @@ def test_paused_garbage_collection_is_a_warning():
         (node,) = cluster.nodes
         admin(node, "gc", "pause", "--reason", "audit")
         assert admin(node, "health")["warnings"] == ["garbage collection is paused: audit"]
+
+
+def test_a_setting_that_differs_between_nodes_is_a_warning():
+    with Cluster(2, start=False) as cluster:
+        cluster.nodes[1].environment["ARGOSY__HTTP__PREFIX"] = "/images"
+        cluster.start()
+        health = verdict(cluster.nodes[0])
+        assert health["healthy"]
+        assert [line for line in health["warnings"] if "differs" in line] == [
+            'http.prefix differs: node 1 has ""',
+            'http.prefix differs: node 2 has "images"',
+        ]
+        first, second = (samples(node) for node in cluster.nodes)
+        differing = [name for name in first if name.startswith("argosy_setting") and first[name] != second[name]]
+        assert differing == ['argosy_setting_checksum{key="http.prefix",scope=""}']

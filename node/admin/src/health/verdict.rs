@@ -1,6 +1,6 @@
 //! Combines the statuses of all nodes into one health report.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use input::plural;
 use metadata::mutant::Mutant;
@@ -53,6 +53,7 @@ fn combine(own: &StatusReply, others: &[StatusReply]) -> HealthVerdict {
     }
     warnings.extend(differing_trust(own, &all));
     warnings.extend(differing_timeouts(own, &all));
+    warnings.extend(differing_node_settings(&all));
     warnings.extend(differing_read_only(own, &all));
     warnings.extend(writable_edges(own, &all));
     // Warn about the loss of a region or zone only if there is a quorum. During an outage, these warnings would
@@ -201,6 +202,19 @@ fn differing_timeouts(own: &StatusReply, all: &[&StatusReply]) -> Vec<String> {
         .filter(|status| !status.raft_timeouts.is_empty() && !is_edge(own, status.node_id));
     let timeouts = nodes.map(|status| (status.node_id, format!("has {}", status.raft_timeouts)));
     differing("[raft]", timeouts.collect())
+}
+
+/// Returns warnings for per-node settings that should be equal but differ.
+fn differing_node_settings(all: &[&StatusReply]) -> Vec<String> {
+    let mut values = BTreeMap::<_, Vec<_>>::new();
+    for status in all {
+        for one in &status.compared_settings {
+            let nodes = values.entry((&one.key, &one.scope)).or_default();
+            nodes.push((status.node_id, format!("has {}", one.value)));
+        }
+    }
+    let values = values.into_iter();
+    Vec::from_iter(values.flat_map(|((key, _), nodes)| differing(key, nodes)))
 }
 
 /// Returns warnings if only some nodes are in read-only mode, because pushes through a load balancer then fail at random.

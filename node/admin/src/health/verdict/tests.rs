@@ -298,6 +298,31 @@ fn read_only_mode_warns_only_if_nodes_other_than_edges_differ_in_it() {
 }
 
 #[test]
+fn a_node_setting_is_compared_only_within_its_scope() {
+    let node = |id, scope: &str, value: &str| StatusReply {
+        compared_settings: vec![proto::admin::ComparedSetting {
+            key: "http.external_url".to_owned(),
+            scope: scope.to_owned(),
+            value: value.to_owned(),
+        }],
+        ..status(id, Findings::default())
+    };
+    let warnings = |other| verdict(&node(1, "eu", "a"), &[other]).warnings;
+    assert_eq!(
+        warnings(node(2, "eu", "b"))[1],
+        "http.external_url differs: node 2 has b"
+    );
+    // A node of version 0.6.0 reports no settings.
+    for other in [
+        node(2, "eu", "a"),
+        node(2, "us", "b"),
+        status(2, Findings::default()),
+    ] {
+        assert!(warnings(other).is_empty());
+    }
+}
+
+#[test]
 fn a_writable_edge_warns_only_beside_read_only_holders() {
     for (holder, edge, count) in [
         ("read-only", "other", 1),
