@@ -183,6 +183,6 @@ def test_a_fill_passes_through_a_small_disk_into_a_bucket(tmp_path, fleet_settin
         assert "unreachable" not in denied.stderr
         link.before = None
         assert node.admin("backup", "fill", "--from", store)["unfilled_blobs"] == 0
-        assert len(bucket.names("argosy/blobs/")) == 2 * len(digests)
+        assert len(bucket.names("argosy/blobs/sha256/")) == 2 * len(digests)
         assert [pull(fleet, node, f"bulk:{number}") for number in range(len(digests))] == digests
         node.admin("check")

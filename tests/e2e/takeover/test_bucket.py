@@ -168,7 +168,7 @@ def test_parts_go_to_the_bucket_before_the_digest_is_known(store):
         wait_for(lambda: link.count("GET", "argosy%2Fblobs") > walks + 1, "a walk", 30)
         registry.holds("app", sha256(data), data)
         expect(registry.blob("app", sha256(data), "DELETE"), 202)
-        wait_for(lambda: not store.names("argosy/blobs/"), "the object is deleted", 30)
+        wait_for(lambda: not store.names("argosy/blobs/sha256/"), "the object is deleted", 30)
 
 
 def test_damaged_objects_count_as_lost_until_they_are_supplied(store, tmp_path):

@@ -165,7 +165,7 @@ def test_versioning_and_a_rollback_show_in_health(store):
         store.api.delete_object(Bucket=BUCKET, Key=key_of(store, layer))
         cluster.start()
         says(node, "back in time")
-        wait_for(lambda: len(store.names("argosy/blobs/")) == 2, "the layer is written again", 30)
+        wait_for(lambda: len(store.names("argosy/blobs/sha256/")) == 2, "the layer is written again", 30)
         wait_for(has_expired, "the warning ends", 30)
 
 

@@ -190,12 +190,12 @@ def test_a_scrub_replaces_corrupt_metadata_and_a_claim_refills_the_bucket(store)
         images = {"v1": node.registry().image("app", "v1", [b"x" * 700_000])}
         wait_for(lambda: admin(node, "bucket", "status")["scrub"], "the first scrub", 30)
         node.stop()
-        count = len(store.names("argosy/blobs/"))
+        count = len(store.names("argosy/blobs/sha256/"))
         for key in store.names("argosy/"):
             store.api.delete_object(Bucket=BUCKET, Key=key)
         cluster.start()
         admin(node, "bucket", "claim", "--yes")
-        assert len(store.names("argosy/blobs/")) == count
+        assert len(store.names("argosy/blobs/sha256/")) == count
         wait_for(lambda: b"state-" in owner(store), "a checkpoint", 30)
         images["v2"] = node.registry().image("app", "v2")
         for key in (corrupt := store.names("argosy/metadata/")):

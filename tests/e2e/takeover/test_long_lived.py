@@ -93,12 +93,12 @@ def test_fill_finds_and_replaces_archived_objects_without_a_scrub(store, tmp_pat
         wait_for_bucket(node)
         image = registry.image("app", "v1", 10)
         admin(node, "backup", "create", "--to", tmp_path / "backups")
-        archived = [refusing("GET", key, "InvalidObjectState") for key in store.names("argosy/blobs/")]
+        archived = [refusing("GET", key, "InvalidObjectState") for key in store.names("argosy/blobs/sha256/")]
         link.before = lambda exchange: [refuse(exchange) for refuse in archived]
         (tmp_path / "empty").mkdir()
         assert "remain lost" in attempt(node, "backup", "fill", "--from", tmp_path / "empty").stderr
         admin(node, "backup", "fill", "--from", tmp_path / "backups")
-        assert len(store.names("argosy/blobs/")) == 2 * len(archived)
+        assert len(store.names("argosy/blobs/sha256/")) == 2 * len(archived)
         for layer in image.layers:
             registry.holds("app", sha256(layer), layer)
 

@@ -122,7 +122,7 @@ def test_the_minio_set_up_on_existing_data(store, tmp_path):
         assert registry.tag_names("web/nginx") == ["new", "old"]
         registry.holds("web/nginx", sha256(old.layers[0]), old.layers[0])
     assert store.names("docker/") == before
-    assert len(store.names("argosy/blobs/")) == 4
+    assert len(store.names("argosy/blobs/sha256/")) == 4
 
 
 def test_the_mirror_set_up(tmp_path):

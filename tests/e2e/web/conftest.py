@@ -19,7 +19,8 @@ CHROMIUM = [
 expect.set_options(timeout=60_000)
 
 
-@pytest.fixture(scope="package")
+# Playwright runs only once in a process, and test_site.py may need it next.
+@pytest.fixture(scope="module")
 def browser():
     with sync_playwright() as playwright:
         yield playwright.chromium.launch(executable_path=PROGRAM, args=CHROMIUM)
