@@ -43,15 +43,16 @@ tls:
 
 # Any keys of deploy/docs/configuration.md, by section. Keys that the chart sets are refused.
 # The chart moves passwords, access keys and webhooks, given here or in extraEnv, to a Secret.
+# A cluster key that is given here overrides `clusterctl config set`, even with its default; see deploy/docs/settings.md.
 config:
   registry:
     # Keeps pulls working without a quorum. A tag may then be stale.
     read_level: tags
-  backup:
-    # s3://BUCKET/PREFIX for scheduled backups; empty: none. Give its AWS_ variables in extraEnv.
-    to: ""
-    interval_ms: 24h
-    keep: 7
+  # Scheduled backups. Give the store's AWS_ variables in extraEnv.
+  # backup:
+  #   to: s3://BUCKET/PREFIX
+  #   interval_ms: 24h
+  #   keep: 7
   telemetry:
     format: json
 
