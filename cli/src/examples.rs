@@ -42,6 +42,11 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("imageset apply", "plant -f images.txt --wait"),
     ("immutable add", "'shop/*' 'v*' --strict"),
     ("immutable remove", "'shop/*' 'v*'"),
+    (
+        "config set",
+        "auth.requests_per_second=100 ui.session_lifetime_ms=2h",
+    ),
+    ("config unset", "oidc"),
     ("import", "./layout --repository shop/api"),
     (
         "init",

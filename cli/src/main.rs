@@ -133,6 +133,9 @@ enum Command {
     /// Hold an upgrade so that it can be rolled back, or finalize it.
     #[command(subcommand)]
     Upgrade(upgrade::Command),
+    /// Show and change the settings of the whole cluster.
+    #[command(subcommand)]
+    Config(commands::config::Command),
     /// Make the whole cluster read-only for a time.
     #[command(subcommand)]
     Maintenance(maintenance::Command),
@@ -326,6 +329,7 @@ async fn run(matches: &ArgMatches) -> Result<(), CommandError> {
         }
         Command::Recover => recover::run(&nodes()?, output).await,
         Command::Upgrade(command) => upgrade::run(&nodes()?, output, command).await,
+        Command::Config(command) => commands::config::run(&nodes()?, output, command).await,
         Command::Maintenance(command) => maintenance::run(&nodes()?, output, command).await,
         Command::Auth(command) => auth::run(&nodes()?, output, command).await,
         Command::User(command) => user::run(&nodes()?, output, command).await,

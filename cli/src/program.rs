@@ -74,6 +74,7 @@ const TASKS: [(&str, &[&str]); 8] = [
             "leader",
             "recover",
             "upgrade",
+            "config",
             "maintenance",
             "certs",
             "completions",

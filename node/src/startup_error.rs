@@ -8,6 +8,9 @@ use trust::TrustError;
 /// An error that keeps a node from starting, or forces it to stop.
 #[derive(Debug, thiserror::Error)]
 pub enum StartupError {
+    /// The cluster's settings cannot be read from this node's state.
+    #[error("failed to read the cluster's settings: {0}")]
+    Settings(String),
     /// The data directory or one of its databases cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -101,7 +104,10 @@ impl StartupError {
     /// Returns true if the error concerns the data directory, so that running `argosy fsck` may help.
     pub fn is_about_data(&self) -> bool {
         match self {
-            StartupError::Storage(_) | StartupError::Blobs(_) | StartupError::Failed(_) => true,
+            StartupError::Storage(_)
+            | StartupError::Blobs(_)
+            | StartupError::Failed(_)
+            | StartupError::Settings(_) => true,
             StartupError::Consensus(error) => match error {
                 StartError::DiskReplaced { .. }
                 | StartError::DiskWentBack { .. }

@@ -277,6 +277,8 @@ pub const OPERATIONS: &[Operation] = &[
     row("Remotes/ReportSkipped",      Operator, NoPlan,  &[],                      &[]),
     row("Remotes/RunSync",            Admin,    NoPlan,  &[],                      &["sync run"]),
     row("Remotes/VerifySync",         Admin,    NoPlan,  &[],                      &["sync verify"]),
+    row("Settings/Change",            Admin,    Deletes, &["change_settings"],     &["config set", "config unset"]),
+    row("Settings/List",              Auditor,  NoPlan,  &["list_settings"],       &["config list"]),
     row("Sites/ApplyImageSet",        Owner,    Deletes, &[],                      &["imageset apply"]),
     row("Sites/ExplainRoute",         Admin,    NoPlan,  &[],                      &["route explain"]),
     row("Sites/ListImageSets",        Owner,    NoPlan,  &[],                      &["imageset list", "imageset status"]),

@@ -236,8 +236,8 @@ pub(crate) const ROOMS: &[Room] = &[
     room(
         "config",
         &[
-            "input", "oci", "metadata", "proto", "striping", "storage", "registry", "access",
-            "tls", "webhook", "mirror", "bucket", "policy", "admin",
+            "input", "trust", "oci", "metadata", "proto", "striping", "storage", "registry",
+            "access", "tls", "webhook", "mirror", "bucket", "policy", "admin",
         ],
     ),
     room(

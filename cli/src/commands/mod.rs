@@ -7,6 +7,7 @@ pub(crate) mod backup;
 pub(crate) mod bucket;
 pub(crate) mod certs;
 pub(crate) mod check;
+pub(crate) mod config;
 pub(crate) mod debug;
 pub(crate) mod edge;
 pub(crate) mod events;

@@ -8,9 +8,9 @@ use std::time::Duration;
 use metadata::ids::LogIndex;
 use metadata::log::{self, MetadataLog};
 use metadata::resource::{self, Invalid};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
 use quick_cache::sync::Cache;
-use runtime::Clock;
+use runtime::{Clock, Live};
 use sha2::{Digest as _, Sha256};
 
 use crate::basic::Refusal;
@@ -95,12 +95,11 @@ impl Weighed for CachedPermissions {
 pub struct Access {
     pub(crate) log: Arc<dyn MetadataLog>,
     pub(crate) vault: Vault,
-    pub(crate) options: AccessOptions,
     pub(crate) clock: Clock,
-    has_sources: bool,
     /// The generated password of the user `admin`, until that user exists.
     first_password: Mutex<Option<String>>,
     sources: RwLock<Arc<Sources>>,
+    sign_on_interval: Live<Option<Duration>>,
     /// Recently authenticated identities, keyed by a salted hash of their credentials.
     identities: ByteCache<[u8; 32], CachedIdentity>,
     /// Cached permissions, shared by all bearer tokens of a login. The key is the principal or token ID, plus a flag
@@ -117,7 +116,6 @@ pub struct Access {
     pub(crate) hashers: Pool,
     pub(crate) ldap_connections: Pool,
     pub(crate) failed_logins: FailedLogins,
-    requests: Option<Limiter<String>>,
     pub(crate) own_changes: Limiter<String>,
     pub(crate) team_changes: Limiter<String>,
     /// The time at which each token was last used, in Unix milliseconds, keyed by token ID. Entries stay here until
@@ -135,13 +133,12 @@ impl Access {
     ) -> Result<Access, SourceError> {
         let limit = runtime::MemoryLimit::current();
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let rate = options.requests_per_second;
         Ok(Access {
             log,
             vault,
             clock,
-            has_sources: !options.sources().is_empty(),
-            sources: RwLock::new(Arc::new(Sources::load(&options)?)),
+            sign_on_interval: options.sign_on_interval().into(),
+            sources: RwLock::new(Arc::new(Sources::load(Arc::new(options))?)),
             identities: cache::of_bytes(limit.scale(IDENTITIES_BYTES) as u64),
             permissions: cache::of_bytes(limit.scale(PERMISSIONS_BYTES) as u64),
             accepted: Cache::new(ACCEPTED_MAX),
@@ -157,9 +154,6 @@ impl Access {
             token_uses: Mutex::default(),
             team_changes: Limiter::new(OWN_CHANGE_INTERVAL, TEAM_CHANGES_BURST),
             own_changes: Limiter::new(OWN_CHANGE_INTERVAL, OWN_CHANGES_BURST),
-            requests: (rate > 0)
-                .then(|| Limiter::new(Duration::from_secs(1) / rate, rate.saturating_mul(2))),
-            options,
         })
     }
 
@@ -169,8 +163,13 @@ impl Access {
     }
 
     /// Returns this node's authentication settings.
-    pub fn options(&self) -> &AccessOptions {
-        &self.options
+    pub fn options(&self) -> Arc<AccessOptions> {
+        self.sources.read().options.clone()
+    }
+
+    /// Returns how often the users of single sign-on are confirmed at the provider, or `None` without single sign-on.
+    pub fn sign_on_interval(&self) -> &Live<Option<Duration>> {
+        &self.sign_on_interval
     }
 
     /// Returns the vault that holds the cluster's stored secrets.
@@ -180,8 +179,26 @@ impl Access {
 
     /// Reloads the files of the login sources with blocking I/O. After an error, the previous content stays in use.
     pub fn reload(&self) -> Result<(), SourceError> {
-        let sources = Arc::new(Sources::load(&self.options)?);
-        *self.sources.write() = sources;
+        let sources = self.sources.upgradable_read();
+        let loaded = Arc::new(Sources::load(sources.options.clone())?);
+        *RwLockUpgradableReadGuard::upgrade(sources) = loaded;
+        Ok(())
+    }
+
+    /// Switches to options that differ in cluster keys. After an error, the previous options stay in use.
+    pub fn reconfigure(&self, options: &AccessOptions) -> Result<(), SourceError> {
+        let sources = self.sources.upgradable_read();
+        if *sources.options != *options {
+            let loaded = Sources {
+                admin_password: sources.admin_password.clone(),
+                htpasswd: sources.htpasswd.clone(),
+                ..Sources::of_cluster(Arc::new(options.clone()))?
+            };
+            *RwLockUpgradableReadGuard::upgrade(sources) = Arc::new(loaded);
+            // The permissions depend on the scanner's database.
+            self.permissions.clear();
+            self.sign_on_interval.set(options.sign_on_interval());
+        }
         Ok(())
     }
 
@@ -189,7 +206,8 @@ impl Access {
     pub fn mode(&self) -> Result<Mode, AccessError> {
         Ok(if log::read(&*self.log, resource::is_login_required)? {
             Mode::Enforced
-        } else if self.has_sources || self.first_password.lock().is_some() {
+        } else if !self.options().login_sources().is_empty() || self.first_password.lock().is_some()
+        {
             Mode::Pending
         } else {
             Mode::Open
@@ -223,7 +241,8 @@ impl Access {
 
     /// Counts a request against the rate limit of its principal. Anonymous requests are limited per client address.
     pub fn count_request(&self, session: &Session, client: IpAddr) -> Result<(), AccessError> {
-        let Some(requests) = &self.requests else {
+        let sources = self.sources.read();
+        let Some(requests) = &sources.requests else {
             return Ok(());
         };
         let key = if session.is_anonymous() {
@@ -259,7 +278,7 @@ impl Access {
             Credentials::Session(token) => {
                 return Box::pin(self.resume_session(key, &sources, token)).await;
             }
-            Credentials::Certificate(name) if self.options.certificate_login => {
+            Credentials::Certificate(name) if self.options().certificate_login => {
                 let name = Name::account(name).map_err(AccessError::bad)?;
                 log::read(&*self.log, |view| {
                     Login::external(view, &name, Proof::Certificate)
@@ -275,7 +294,7 @@ impl Access {
     /// Returns the configured role that htpasswd users have on all repositories, or `None` if `name` is not in this
     /// node's htpasswd file.
     pub fn htpasswd_role(&self, name: &Name) -> Option<Role> {
-        self.options
+        self.options()
             .htpasswd_role
             .filter(|_| self.is_in_htpasswd(name))
     }

@@ -93,7 +93,7 @@ impl Access {
             ISSUER,
             login,
             allowed.collect(),
-            self.options.token_lifetime,
+            self.options().token_lifetime,
         )
     }
 

@@ -21,6 +21,7 @@ impl Access {
     /// Returns the identity of the provider's account whose `sub` claim is `subject`.
     pub fn sso_identity(&self, subject: String) -> Result<SsoIdentity, Invalid> {
         let issuer = self
+            .sources()
             .sso()
             .map_err(|error| Invalid(error.to_string()))?
             .issuer
@@ -41,7 +42,9 @@ impl Access {
             Ok(!groups.is_empty() || !Grants::of(view, &user)?.is_empty())
         })?;
         // No list says who has a client certificate, so any name with rights may belong to such a user.
-        if has_rights && (!self.sso()?.is_user_claim_chosen || self.options.certificate_login) {
+        if has_rights
+            && (!self.sources().sso()?.is_user_claim_chosen || self.options().certificate_login)
+        {
             return Ok(Some("has grants or groups"));
         }
         let sources = self.sources();

@@ -39,7 +39,7 @@ impl Access {
         });
         let login =
             login.ok_or_else(|| AccessError::bad("these credentials cannot start a session"))?;
-        let lifetime = self.options.session_lifetime;
+        let lifetime = self.options().session_lifetime;
         let expiry = self.clock.unix_ms() / 1000 + lifetime.as_secs();
         let session_id = Some(format!("{expiry}-{:016x}", rand::random::<u64>()));
         self.sign(

@@ -7,6 +7,7 @@ use ldap3::{LdapConnAsync, LdapConnSettings, LdapError, ResultEntry, Scope, ldap
 use rustls::ClientConfig;
 
 use crate::error::{AccessError, SourceError};
+use crate::files::FileContents;
 use crate::options::LdapOptions;
 use crate::subject::Name;
 
@@ -22,14 +23,14 @@ pub(crate) struct Ldap {
 }
 
 impl Ldap {
-    pub(crate) fn new(options: &LdapOptions) -> Result<Ldap, SourceError> {
+    pub(crate) fn new(options: &LdapOptions, files: &FileContents) -> Result<Ldap, SourceError> {
         let tls = match &options.ca_file {
-            Some(path) => trust::web::tls_config(&[], &trust::pem::read_certificates(path)?),
+            Some(path) => trust::web::tls_config(&[], &files.certificates(path)?),
             None => trust::web::tls_config(trust::web::roots(), &[]),
         };
         let tls = tls.map_err(|error| SourceError::Tls(error.to_string()))?;
         let bind = options.bind.as_ref().map(|(dn, path)| {
-            match input::lossy_text(&trust::pem::read(path)?).trim_end_matches(['\r', '\n']) {
+            match input::lossy_text(&files.read(path)?).trim_end_matches(['\r', '\n']) {
                 "" => Err(SourceError::malformed(path, "the password is empty")),
                 password => Ok((dn.clone(), password.to_owned())),
             }

@@ -1,7 +1,6 @@
 //! Discovers OIDC issuers and their keys, and verifies ID tokens. Robots can use an ID token from a CI system or
 //! Kubernetes as their password.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use reqwest::{Client, RequestBuilder, StatusCode, Url};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::error::{AccessError, SourceError};
+use crate::error::AccessError;
 use crate::jwt::{self, PublicKey};
 
 /// How long an issuer's keys are cached before they are fetched again.
@@ -95,12 +94,11 @@ pub(crate) struct Oidc {
 }
 
 impl Oidc {
-    pub(crate) fn new(ca_file: Option<&Path>) -> Result<Oidc, SourceError> {
-        let certificates = ca_file.map(trust::pem::read_certificates).transpose()?;
-        Ok(Oidc {
-            roots: certificates.unwrap_or_default(),
+    pub(crate) fn new(roots: Vec<rustls::pki_types::CertificateDer<'static>>) -> Oidc {
+        Oidc {
+            roots,
             issuers: Cache::new(ISSUERS_MAX),
-        })
+        }
     }
 
     /// Verifies an ID token against `trust`, and returns its expiry time in Unix milliseconds.

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use oci::RepositoryName;
 
+use crate::files::FileContents;
 use crate::policy::Role;
 
 /// The settings for a node's login sources, token lifetimes and request rate limit.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessOptions {
     /// How long a bearer token is valid.
     pub token_lifetime: Duration,
@@ -35,6 +36,10 @@ pub struct AccessOptions {
     pub token_server: Option<TokenServerOptions>,
     /// The repository from which this node's scanner reads its database.
     pub scan_database: Option<RepositoryName>,
+    /// True if clients are asked for HTTP Basic authentication instead of a bearer token.
+    pub asks_for_basic: bool,
+    /// The contents of the files that the cluster shares.
+    pub contents: FileContents,
 }
 
 impl Default for AccessOptions {
@@ -52,6 +57,8 @@ impl Default for AccessOptions {
             sso: None,
             token_server: None,
             scan_database: None,
+            asks_for_basic: false,
+            contents: FileContents::default(),
         }
     }
 }
@@ -69,6 +76,10 @@ impl AccessOptions {
             LoginSource::Certificates => self.certificate_login,
         };
         LoginSource::ALL.into_iter().filter(is_set).collect()
+    }
+
+    pub(crate) fn sign_on_interval(&self) -> Option<Duration> {
+        self.sso.as_ref().map(|_| self.token_lifetime)
     }
 
     /// Returns the names of the sources that [`AccessOptions::login_sources`] returns.
@@ -137,7 +148,7 @@ impl LoginSource {
 }
 
 /// An LDAP directory.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LdapOptions {
     /// The server's URL, starting with `ldap://` or `ldaps://`.
     pub url: String,
@@ -162,7 +173,7 @@ pub struct LdapOptions {
 }
 
 /// An OIDC provider for single sign-on.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SsoOptions {
     /// The provider's issuer URL, exactly as it appears in the `iss` claim of its tokens.
     pub issuer: String,
@@ -183,7 +194,7 @@ pub struct SsoOptions {
 }
 
 /// An external token server.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenServerOptions {
     /// The URL from which clients request tokens.
     pub realm: String,

@@ -13,12 +13,16 @@ impl Access {
         let mut permissions = log::read(&*self.log, |view| {
             // The node's own setting applies even before it is recorded.
             let mut guard = ScanGuard::load(view)?;
-            let own = self.options.scan_database.as_ref();
-            guard.repositories.extend(own.map(ToString::to_string));
+            let own = self
+                .options()
+                .scan_database
+                .as_ref()
+                .map(ToString::to_string);
+            guard.repositories.extend(own);
             Permissions::load_with(view, (&login.subject, &login.groups), guard)
         })?;
         let role = self
-            .options
+            .options()
             .htpasswd_role
             .filter(|_| login.proof == Proof::Htpasswd);
         if let Some((role, repositories)) = role.zip(RepositoryPattern::parse("*")) {

@@ -46,7 +46,7 @@ impl Access {
             )));
         }
         if !log::read(&*self.log, |view| {
-            login.holds(view, sources.htpasswd.as_ref())
+            login.holds(view, sources.htpasswd.as_deref())
         })? {
             return Err(AccessError::bad(format!(
                 "the login of {} was revoked",

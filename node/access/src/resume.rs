@@ -36,7 +36,7 @@ impl Access {
     }
 
     fn next_check_ms(&self, checked_ms: u64) -> u64 {
-        checked_ms.saturating_add(self.options.token_lifetime.as_secs() * 1000)
+        checked_ms.saturating_add(self.options().token_lifetime.as_secs() * 1000)
     }
 
     /// Checks a login against its source, and updates its groups. Returns the time until which the result holds.

@@ -61,7 +61,7 @@ impl Access {
     /// repository too.
     pub async fn record_scan_database(&self) -> Result<(), AccessError> {
         let name = self.log.node_id().to_string();
-        let wanted = (self.options.scan_database.as_ref()).map(|repository| ScanSource {
+        let wanted = (self.options().scan_database.as_ref()).map(|repository| ScanSource {
             repository: repository.to_string(),
         });
         let is_due = log::read(&*self.log, |view| {

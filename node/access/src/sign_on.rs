@@ -78,6 +78,7 @@ impl Access {
     /// Returns the longest lifetime of a new personal token of this single sign-on user.
     pub fn sso_token_lifetime(&self, name: &Name) -> Result<Duration, AccessError> {
         let longest = self
+            .sources()
             .sso()
             .map_or(Duration::ZERO, |sso| sso.token_max_lifetime);
         let is_renewed =
@@ -156,7 +157,7 @@ impl Access {
     pub async fn renew_sign_ons(&self) -> Result<(), AccessError> {
         let (now_ms, session_ms) = (
             self.clock.unix_ms(),
-            self.options.session_lifetime.as_secs() * 1000,
+            self.options().session_lifetime.as_secs() * 1000,
         );
         let due = log::read(&*self.log, |view| in_use(view, now_ms, session_ms))?;
         let renewals = stream::iter(due).map(|known| self.renew(known));
@@ -198,7 +199,8 @@ impl Access {
     async fn current_groups(&self, tokens: &Value) -> Result<Vec<String>, AccessError> {
         let mut claims = self.id_claims(tokens).await?;
         self.complete_claims(&mut claims, tokens).await?;
-        let groups = self.groups_with_grants(&sso::groups(&claims, &self.sso()?.groups_claim))?;
+        let groups =
+            self.groups_with_grants(&sso::groups(&claims, &self.sources().sso()?.groups_claim))?;
         Ok(groups.iter().map(Name::to_string).collect())
     }
 

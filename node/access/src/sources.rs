@@ -2,30 +2,36 @@
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
-use crate::error::SourceError;
+use crate::error::{AccessError, SourceError};
 use crate::htpasswd::{self, Htpasswd};
 use crate::ldap::Ldap;
 use crate::oidc::Oidc;
-use crate::options::AccessOptions;
+use crate::options::{AccessOptions, SsoOptions};
 use crate::password;
+use crate::throttle::Limiter;
 use crate::token_server::TokenServer;
 
+/// The options together with what was loaded for them, so that a password never meets the URL of other options.
 pub(crate) struct Sources {
+    pub(crate) options: Arc<AccessOptions>,
     /// A random number that changes on every reload. If a login was cached while this number had a different value, the
     /// login is checked again.
     pub(crate) generation: u64,
     pub(crate) admin_password: Option<String>,
-    pub(crate) htpasswd: Option<Htpasswd>,
+    pub(crate) htpasswd: Option<Arc<Htpasswd>>,
     pub(crate) ldap: Option<Ldap>,
     pub(crate) oidc: Oidc,
     pub(crate) client_secret: Option<String>,
     pub(crate) token_server: Option<TokenServer>,
+    pub(crate) requests: Option<Limiter<String>>,
 }
 
 impl Sources {
     /// Reads the files of all configured login sources, using blocking I/O.
-    pub(crate) fn load(options: &AccessOptions) -> Result<Sources, SourceError> {
+    pub(crate) fn load(options: Arc<AccessOptions>) -> Result<Sources, SourceError> {
         let load_htpasswd = |path: &Path| {
             let bytes = read(path).map_err(|error| SourceError::malformed(path, error))?;
             let file =
@@ -33,39 +39,62 @@ impl Sources {
             for warning in &file.warnings {
                 tracing::warn!("{}: {warning}", path.display());
             }
-            Ok::<_, SourceError>(file)
+            Ok::<_, SourceError>(Arc::new(file))
         };
+        let admin_password = options.admin_password_file.as_deref();
+        let htpasswd = options.htpasswd_file.as_deref();
+        Ok(Sources {
+            admin_password: (admin_password.map(|path| options.password(path))).transpose()?,
+            htpasswd: htpasswd.map(load_htpasswd).transpose()?,
+            ..Sources::of_cluster(options)?
+        })
+    }
+
+    /// Loads the login sources that cluster keys describe, and leaves out those of this node alone.
+    pub(crate) fn of_cluster(options: Arc<AccessOptions>) -> Result<Sources, SourceError> {
+        let (files, rate) = (&options.contents, options.requests_per_second);
+        let ldap = options.ldap.as_ref().map(|ldap| Ldap::new(ldap, files));
+        let roots = (options.oidc_ca_file.as_ref()).map(|path| files.certificates(path));
+        let secret = (options.client_secret_file()).map(|path| options.password(path));
+        let server = (options.token_server.as_ref()).map(|one| TokenServer::new(one, files));
         Ok(Sources {
             generation: rand::random(),
-            admin_password: options
-                .admin_password_file
-                .as_deref()
-                .map(read_password)
-                .transpose()?,
-            htpasswd: options
-                .htpasswd_file
-                .as_deref()
-                .map(load_htpasswd)
-                .transpose()?,
-            ldap: options.ldap.as_ref().map(Ldap::new).transpose()?,
-            oidc: Oidc::new(options.oidc_ca_file.as_deref())?,
-            client_secret: options
-                .client_secret_file()
-                .map(|path| read_password(path))
-                .transpose()?,
-            token_server: options
-                .token_server
-                .as_ref()
-                .map(TokenServer::new)
-                .transpose()?,
+            admin_password: None,
+            htpasswd: None,
+            ldap: ldap.transpose()?,
+            oidc: Oidc::new(roots.transpose()?.unwrap_or_default()),
+            client_secret: secret.transpose()?,
+            token_server: server.transpose()?,
+            requests: (rate > 0)
+                .then(|| Limiter::new(Duration::from_secs(1) / rate, rate.saturating_mul(2))),
+            options,
         })
+    }
+
+    pub(crate) fn sso(&self) -> Result<&SsoOptions, AccessError> {
+        let sso = self.options.sso.as_ref();
+        sso.ok_or_else(|| AccessError::bad("single sign-on is not configured on this node"))
     }
 }
 
 impl AccessOptions {
     /// Checks that the files of the login sources can be loaded, as they would be at startup.
     pub fn check_files(&self) -> Result<(), SourceError> {
-        Sources::load(self).map(drop)
+        Sources::load(Arc::new(self.clone())).map(drop)
+    }
+
+    /// Like [`AccessOptions::check_files`], but only for the files that the cluster shares.
+    pub fn check_shared_files(&self) -> Result<(), SourceError> {
+        Sources::of_cluster(Arc::new(self.clone())).map(drop)
+    }
+
+    /// Reads a password from a one-line file, ignoring a BOM and trailing newlines.
+    fn password(&self, path: &Path) -> Result<String, SourceError> {
+        let bytes = self.contents.read(path)?;
+        let text = input::text(&bytes).map_err(|error| SourceError::malformed(path, error))?;
+        let line = text.trim_end_matches(['\r', '\n']);
+        password::check(line).map_err(|error| SourceError::malformed(path, error))?;
+        Ok(line.to_owned())
     }
 
     fn client_secret_file(&self) -> Option<&PathBuf> {
@@ -86,15 +115,6 @@ impl AccessOptions {
         ];
         files.into_iter().flatten().cloned().collect()
     }
-}
-
-/// Reads a password from a one-line file, ignoring a BOM and trailing newlines.
-fn read_password(path: &Path) -> Result<String, SourceError> {
-    let bytes = read(path).map_err(|error| SourceError::malformed(path, error))?;
-    let text = input::text(&bytes).map_err(|error| SourceError::malformed(path, error))?;
-    let line = text.trim_end_matches(['\r', '\n']);
-    password::check(line).map_err(|error| SourceError::malformed(path, error))?;
-    Ok(line.to_owned())
 }
 
 fn read(path: &Path) -> std::io::Result<Vec<u8>> {

@@ -64,21 +64,11 @@ fn hash(text: &str) -> String {
 }
 
 impl Access {
-    pub(crate) fn sso(&self) -> Result<&SsoOptions, AccessError> {
-        self.options
-            .sso
-            .as_ref()
-            .ok_or_else(|| AccessError::bad("single sign-on is not configured on this node"))
-    }
-
     /// Returns the URL of the provider's login page for this attempt.
     pub async fn sso_url(&self, attempt: &SsoAttempt) -> Result<String, AccessError> {
-        let options = self.sso()?;
-        let provider = self
-            .sources()
-            .oidc
-            .discover(&options.issuer, |_| true)
-            .await?;
+        let sources = self.sources();
+        let options = sources.sso()?;
+        let provider = sources.oidc.discover(&options.issuer, |_| true).await?;
         let mut url = oidc::endpoint(&provider.metadata, "authorization_endpoint")
             .map_err(AccessError::Unavailable)?;
         let scopes = options
@@ -119,7 +109,8 @@ impl Access {
                 "the login was not started in this browser",
             ));
         }
-        let (options, (tokens, claims)) = (self.sso()?, self.redeem(attempt, code).await?);
+        let sources = self.sources();
+        let (options, (tokens, claims)) = (sources.sso()?, self.redeem(attempt, code).await?);
         let name = claim(&claims, &options.user_claim).and_then(Value::as_str);
         let name = name.ok_or_else(|| {
             AccessError::bad(format!("the provider sent no claim {}", options.user_claim))
@@ -133,7 +124,7 @@ impl Access {
             ));
         }
         let groups = groups(&claims, &options.groups_claim);
-        let (name, sources) = (Name::user(name).map_err(AccessError::bad)?, self.sources());
+        let name = Name::user(name).map_err(AccessError::bad)?;
         let is_in_file = sources
             .htpasswd
             .as_ref()
@@ -193,7 +184,8 @@ impl Access {
 
     /// Verifies the ID token among `tokens`, and returns its claims.
     pub(crate) async fn id_claims(&self, tokens: &Value) -> Result<Value, AccessError> {
-        let (options, sources) = (self.sso()?, self.sources());
+        let sources = self.sources();
+        let options = sources.sso()?;
         let trust = OidcTrust {
             issuer: options.issuer.clone(),
             audience: options.client_id.clone(),
@@ -216,7 +208,8 @@ impl Access {
         claims: &mut Value,
         tokens: &Value,
     ) -> Result<(), AccessError> {
-        let (options, sources) = (self.sso()?, self.sources());
+        let sources = self.sources();
+        let options = sources.sso()?;
         let provider = sources.oidc.discover(&options.issuer, |_| true).await?;
         let is_incomplete = [&options.user_claim, &options.groups_claim]
             .iter()
@@ -245,7 +238,8 @@ impl Access {
         &self,
         fields: Vec<(&str, &str)>,
     ) -> Result<RequestBuilder, AccessError> {
-        let (options, sources) = (self.sso()?, self.sources());
+        let sources = self.sources();
+        let options = sources.sso()?;
         let metadata = &sources
             .oidc
             .discover(&options.issuer, |_| true)

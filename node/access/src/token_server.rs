@@ -8,6 +8,7 @@ use serde::Deserialize;
 use trust::x509::{self, Certificate};
 
 use crate::error::{AccessError, SourceError};
+use crate::files::FileContents;
 use crate::jwt::{self, PublicKey};
 use crate::options::TokenServerOptions;
 use crate::scope::Scope;
@@ -30,14 +31,16 @@ pub(crate) struct TokenServer {
 }
 
 impl TokenServer {
-    pub(crate) fn new(options: &TokenServerOptions) -> Result<TokenServer, SourceError> {
+    pub(crate) fn new(
+        options: &TokenServerOptions,
+        files: &FileContents,
+    ) -> Result<TokenServer, SourceError> {
         let certificates = options
             .certificates_file
             .as_deref()
-            .map(trust::pem::read_certificates);
+            .map(|path| files.certificates(path));
         let keys = options.jwks_file.as_deref().map(|path| {
-            jwt::key_set(&trust::pem::read(path)?)
-                .map_err(|error| SourceError::malformed(path, error))
+            jwt::key_set(&files.read(path)?).map_err(|error| SourceError::malformed(path, error))
         });
         Ok(TokenServer {
             options: options.clone(),

@@ -1,6 +1,7 @@
 //! Stores secrets that cannot be hashed because their value is needed later, such as signing keys. The replicated state
 //! and backups hold one encrypted copy for each cluster secret in use.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use metadata::ids::LogIndex;
 use metadata::log::{self, LogError, MetadataLog};
 use metadata::resource::{self, ABSENT, Invalid, Kind};
 use metadata::response::Response;
-use metadata::view::ViewError;
+use metadata::view::{MetadataView, ViewError};
 use proto::resource as pb;
 use trust::{ClusterSecret, SealingKey, TrustError};
 
@@ -95,6 +96,18 @@ impl Vault {
         })
     }
 
+    /// Returns the secrets whose names start with `prefix`. A value is `None` if this node cannot decrypt it.
+    pub fn list(
+        &self,
+        view: &dyn MetadataView,
+        prefix: &str,
+    ) -> Result<BTreeMap<String, Option<Vec<u8>>>, ViewError> {
+        let keys = self.keys().unwrap_or_default();
+        let all = resource::list::<Secrets>(view, prefix, None, usize::MAX)?.into_iter();
+        let opened = all.map(|one| (one.name.clone(), open(&keys, &one.name, &one.body)));
+        Ok(opened.collect())
+    }
+
     /// Returns the names of the secrets that this node cannot decrypt.
     pub fn unreadable(&self) -> Result<Vec<String>, ViewError> {
         self.names(false)
@@ -106,14 +119,9 @@ impl Vault {
     }
 
     fn names(&self, is_readable: bool) -> Result<Vec<String>, ViewError> {
-        let keys = self.keys().unwrap_or_default();
-        let all = log::read(&*self.log, |view| {
-            resource::list::<Secrets>(view, "", None, usize::MAX)
-        })?;
-        let found = all
-            .into_iter()
-            .filter(|stored| open(&keys, &stored.name, &stored.body).is_some() == is_readable);
-        Ok(found.map(|stored| stored.name).collect())
+        let mut all = log::read(&*self.log, |view| self.list(view, ""))?;
+        all.retain(|_, value| value.is_some() == is_readable);
+        Ok(all.into_keys().collect())
     }
 
     /// Returns the IDs of this node's keys. See [`ClusterSecret::key_ids`].
@@ -137,14 +145,8 @@ impl Vault {
 
     /// Returns true if secrets exist under `prefix` but this node can decrypt none of them.
     pub fn has_lost(&self, prefix: &str) -> Result<bool, ViewError> {
-        let keys = self.keys().unwrap_or_default();
-        let all = log::read(&*self.log, |view| {
-            resource::list::<Secrets>(view, prefix, None, usize::MAX)
-        })?;
-        Ok(!all.is_empty()
-            && all
-                .iter()
-                .all(|stored| open(&keys, &stored.name, &stored.body).is_none()))
+        let all = log::read(&*self.log, |view| self.list(view, prefix))?;
+        Ok(!all.is_empty() && all.values().all(Option::is_none))
     }
 
     /// Re-encrypts the stored secret `name`, which came from another cluster, with this cluster's secret. `old` is the

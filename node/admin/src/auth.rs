@@ -345,7 +345,15 @@ impl Admin {
 
     /// Runs the background job that asks the single sign-on provider whether its users still exist.
     pub(crate) async fn renew_sign_ons(self) {
-        let interval = self.access.options().token_lifetime;
+        let interval = self.access.sign_on_interval().clone();
+        let renewals = interval.rerun(|interval| self.renew_sign_ons_every(*interval));
+        renewals.await;
+    }
+
+    async fn renew_sign_ons_every(&self, interval: Option<Duration>) {
+        let Some(interval) = interval else {
+            return;
+        };
         let job = Job::new(
             &self.work,
             "sign-on-renewal",

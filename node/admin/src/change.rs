@@ -161,7 +161,7 @@ impl Admin {
                 authority: authority.as_ref(),
                 intent: &proposal.intent,
                 is_named: !proposal.intent.replaces || self.review.is_command(),
-                logins: self.access.options(),
+                logins: &self.access.options(),
                 now_ms: self.now_ms(),
             };
             documents::compare(&comparison, &resources, &mut planner)?;
@@ -216,6 +216,7 @@ impl Admin {
             if let Some(last) = plan.last {
                 revision = admin.propose(last, &name).await?;
             }
+            admin.refresh_settings()?;
             // A failure to save the change to the bucket is only a warning, because revoking access must work while the
             // bucket is down.
             if admin

@@ -234,6 +234,8 @@ impl Governance {
             changes
                 .notes
                 .extend(blocks::complete(view, &mut changes.command)?);
+            self.admin
+                .complete_settings(view, principal, &mut changes)?;
             self.admin.check_disabling(view, &mut changes, is_command)?;
             let puts = |kind: &str| changes.command.puts.iter().any(|put| put.kind == kind);
             if !authority.is_admin() && puts(Retentions::NAME) {
@@ -315,6 +317,13 @@ impl Governance {
     /// Removes a rule, a grant, a membership or a trusted key.
     #[crate::boxed]
     pub async fn remove(&self, principal: &Principal, kind: &str, name: &str) -> Result<Change> {
+        if kind.eq_ignore_ascii_case(crate::settings::Commanded::NAME) {
+            let request = proto::admin::ChangeSettingsRequest {
+                unset: vec![name.to_owned()],
+                ..Default::default()
+            };
+            return self.admin.change_settings(principal, &request).await;
+        }
         let authority = principal.authority()?;
         let prepared = self.admin.prepare(principal, |view| {
             let delete = documents::removal(view, &authority, kind, name)?;

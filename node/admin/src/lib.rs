@@ -15,6 +15,7 @@ pub mod catalog;
 mod change;
 pub mod cluster;
 mod comparison;
+mod configured_webhooks;
 mod documents;
 mod error;
 mod explain;
@@ -45,6 +46,7 @@ mod routes;
 mod secrets;
 mod self_service;
 mod services;
+pub mod settings;
 mod skipped;
 pub mod snapshot;
 mod teams;
@@ -73,6 +75,7 @@ use runtime::{Shutdown, offload};
 pub use audit::{EventFilter, EventPage, Verified};
 pub use auth::{AuthStatus, ClusterSources, Decision};
 pub use change::Change;
+pub use configured_webhooks::WEBHOOK_PREFIX;
 pub use documents::read_offline;
 pub use error::AdminError;
 pub use governance::Governance;
@@ -114,6 +117,7 @@ pub struct Admin {
     peers: Arc<dyn Peers>,
     work: Shutdown,
     review: Review,
+    settings: Option<Arc<settings::Settings>>,
 }
 
 impl Reviewed for Admin {
@@ -154,6 +158,7 @@ impl Admin {
             peers,
             work,
             review: Review::default(),
+            settings: None,
         };
         admin
             .work
@@ -161,10 +166,17 @@ impl Admin {
         admin
             .work
             .background("record token uses", admin.clone().record_token_uses());
-        if admin.access.options().sso.is_some() {
-            (admin.work).background("renew sign-ons", admin.clone().renew_sign_ons());
-        }
+        (admin.work).background("renew sign-ons", admin.clone().renew_sign_ons());
         admin
+    }
+
+    /// Lets the service show and change the cluster's settings.
+    #[must_use]
+    pub fn with_settings(self, settings: Arc<settings::Settings>) -> Admin {
+        Admin {
+            settings: Some(settings),
+            ..self
+        }
     }
 
     /// Returns one page of the resources of kind `K`, starting after the name `after`. Secrets are redacted.

@@ -80,7 +80,7 @@ fn complete(view: &dyn MetadataView, cache: &Cache, puts: &mut Vec<PutResource>)
     let all = upstreams
         .iter()
         .map(|(name, upstream)| (name.as_str(), upstream))
-        .chain(configured);
+        .chain(configured.iter().map(|(name, one)| (name.as_str(), one)));
     let defaults =
         Vec::from_iter(all.filter_map(|(name, upstream)| upstream.is_default.then_some(name)));
     for PutResource { kind, name, .. } in puts.clone() {

@@ -137,7 +137,7 @@ impl Governance {
             .values()
             .for_each(|hash| planner.bind(&[hash.as_bytes()]));
         planner.note(deletions.kept_images.iter().cloned());
-        if let Some((name, reference)) = self.policies.scan_database()
+        if let Some((name, reference)) = &self.policies.scan_database()
             && tags
                 .clone()
                 .any(|one| one.repository == name.as_str() && one.tag == reference.to_string())

@@ -13,8 +13,12 @@ fn given_by_operator(mut names: Vec<String>) -> Vec<String> {
         mirror::sync::secret_name(""),
         webhook::secret_name(""),
         crate::backups::SECRET.to_owned(),
+        crate::settings::SECRETS.to_owned(),
     ];
     names.retain(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
+    // A node reports the secrets of its own configuration again.
+    let reported = format!("{}node/", crate::settings::SECRETS);
+    names.retain(|name| !name.starts_with(&reported));
     names
 }
 

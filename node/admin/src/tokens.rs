@@ -366,7 +366,7 @@ impl Admin {
     /// Shortens the lifetime of a single sign-on user's token if the provider cannot confirm the user later. Returns a
     /// warning in that case.
     fn limit_oidc_lifetime(&self, user: &Name, lifetime_ms: &mut u64) -> Result<Option<String>> {
-        let sso = self.access.options().sso.as_ref();
+        let sso = self.access.options().sso.clone();
         let longest = sso.map_or(Duration::ZERO, |sso| sso.token_max_lifetime);
         let wanted = Duration::from_millis(*lifetime_ms);
         if wanted.is_zero() || wanted > longest {

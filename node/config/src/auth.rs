@@ -156,6 +156,8 @@ pub(super) fn check(raw: &RawConfig) -> Result<AccessOptions, ConfigError> {
         token_server: token_server(&raw.token_server)?,
         scan_database: (raw.scan.database.split_once(':'))
             .and_then(|(name, _)| oci::RepositoryName::parse(name).ok()),
+        asks_for_basic: auth.challenge == Challenge::Basic,
+        contents: access::FileContents::default(),
     };
     if options.token_server.is_some() && auth.challenge == Challenge::Basic {
         return invalid(

@@ -81,33 +81,28 @@ impl TryFrom<RawConfig> for Config {
         check_place("zone", &raw.node.zone)?;
         check_raft(&raw)?;
         check_certificates(&raw)?;
-        check_limits(&raw)?;
         check_external_url(&raw.http.external_url)?;
-        check_times(&raw)?;
         if raw.http.proxy_protocol && raw.http.trusted_proxies.is_empty() {
             return invalid("http", "proxy_protocol", "needs http.trusted_proxies");
         }
         raw.telemetry.check()?;
-        super::web::check(&raw)?;
         super::bucket::check(&raw)?;
-        raw.mirror.upstream()?;
-        super::policy::options(&raw)?;
-        raw.backup.check()?;
-        raw.notifications.webhooks()?;
-        let gc = raw.gc.check()?;
-        let heal = heal::check(&raw.repair, &raw.scrub)?;
+        check_cluster_keys(&raw)?;
         let prefetch = edge::check(&raw)?;
         let (http_advertise, grpc_advertise) = advertised(&raw)?;
         Ok(Config {
+            upstream: raw.mirror.upstream()?,
+            policy: super::policy::options(&raw)?,
+            webhooks: raw.notifications.webhooks()?,
+            gc: raw.gc.check()?,
+            heal: heal::check(&raw.repair, &raw.scrub)?,
             tls: super::tls::check(&raw, &http_advertise)?,
             access: super::auth::check(&raw)?,
             seeds: super::enroll::check(&raw)?,
             trusted_proxies: trusted_proxies(&raw.http.trusted_proxies)?,
             raw,
-            gc,
             copies,
             write_copies,
-            heal,
             prefetch,
             http_advertise,
             grpc_advertise,
@@ -117,6 +112,31 @@ impl TryFrom<RawConfig> for Config {
             warnings: Vec::new(),
         })
     }
+}
+
+impl Config {
+    /// Returns this configuration with `raw`, which differs only in cluster keys.
+    pub(super) fn with_raw(self, raw: RawConfig) -> Result<Config, ConfigError> {
+        check_cluster_keys(&raw)?;
+        Ok(Config {
+            upstream: raw.mirror.upstream()?,
+            policy: super::policy::options(&raw)?,
+            webhooks: raw.notifications.webhooks()?,
+            gc: raw.gc.check()?,
+            heal: heal::check(&raw.repair, &raw.scrub)?,
+            access: super::auth::check(&raw)?,
+            raw,
+            ..self
+        })
+    }
+}
+
+/// Checks the sections that have cluster keys, and that are not converted to options.
+fn check_cluster_keys(raw: &RawConfig) -> Result<(), ConfigError> {
+    check_limits(raw)?;
+    check_times(raw)?;
+    super::web::check(raw)?;
+    raw.backup.check()
 }
 
 fn node_id_of_pod(name: &str) -> Result<u64, ConfigError> {

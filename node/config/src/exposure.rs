@@ -89,27 +89,27 @@ impl Config {
         })
     }
 
+    /// Refuses plain LDAP that nobody has asked for, and returns a warning if somebody has.
+    pub fn plain_ldap_warning(&self) -> Result<Option<String>, ConfigError> {
+        if self.sends_ldap_in_clear() && !self.is_set("ldap.starttls") {
+            return invalid(
+                "ldap",
+                "url",
+                "ldap:// would send passwords to another host unencrypted. Set ldap.starttls = true, \
+                 or use ldaps://. To accept plain text, set ldap.starttls = false",
+            );
+        }
+        let warning = "sends passwords to the LDAP server unencrypted; set ldap.starttls = true, or use ldaps://";
+        Ok(self.sends_ldap_in_clear().then(|| warning.to_owned()))
+    }
+
     /// Refuses plain LDAP that nobody has asked for, and returns a warning for each secret that others can read. Each
     /// warning continues a sentence that begins with the node's name.
     pub(super) fn check_exposure(
         &self,
         sources: &BTreeMap<String, Source>,
     ) -> Result<Vec<String>, ConfigError> {
-        let mut warnings = Vec::new();
-        if self.sends_ldap_in_clear() {
-            if !self.is_set("ldap.starttls") {
-                return invalid(
-                    "ldap",
-                    "url",
-                    "ldap:// would send passwords to another host unencrypted. Set ldap.starttls = true, \
-                     or use ldaps://. To accept plain text, set ldap.starttls = false",
-                );
-            }
-            warnings.push(
-                "sends passwords to the LDAP server unencrypted; set ldap.starttls = true, or use ldaps://"
-                    .to_owned(),
-            );
-        }
+        let mut warnings = Vec::from_iter(self.plain_ldap_warning()?);
         let raw = &self.raw;
         let mut endpoints = raw.notifications.endpoints.iter();
         let secrets = [

@@ -14,7 +14,7 @@ use super::values;
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GcSection {
-    /// Whether this node collects by itself while it leads. `clusterctl gc run` works either way.
+    /// Whether the leader collects by itself. `clusterctl gc run` works either way.
     #[serde(deserialize_with = "values::flag")]
     pub enabled: bool,
     /// Between two rounds.

@@ -8,6 +8,7 @@ mod auth;
 mod backup;
 mod bucket;
 mod check;
+mod cluster;
 pub mod compared;
 mod distribution;
 mod edge;
@@ -45,7 +46,6 @@ pub use gc::{GcSection, Untagged};
 pub use heal::{RepairSection, ScrubSection};
 pub use limits::LimitsSection;
 pub use load::{Loaded, Source, load, load_with_distribution};
-pub use notifications::WEBHOOK_PREFIX;
 pub use notifications::{Endpoint, NotificationsSection};
 pub use sections::{
     BlobDuty, ClusterSection, GrpcSection, HttpSection, Member, NodeSection, RaftSection,
@@ -76,6 +76,12 @@ pub struct Config {
     pub tls: Option<::tls::TlsOptions>,
     /// The options for authenticating clients, including login sources such as LDAP or an htpasswd file.
     pub access: access::AccessOptions,
+    /// The `[retention]` and `[scan]` sections, converted to the policies' options.
+    pub policy: ::policy::Options,
+    /// The default upstream from the `[mirror]` section.
+    pub upstream: Option<::mirror::cache::Configured>,
+    /// The webhooks from `notifications.endpoints`.
+    pub webhooks: Vec<proto::admin::AddWebhookRequest>,
     /// The address ranges of trusted proxies, parsed from `http.trusted_proxies`.
     pub trusted_proxies: Vec<ipnet::IpNet>,
     /// The HTTP address that this node advertises to other nodes and to clients.
@@ -100,6 +106,13 @@ impl Config {
     /// the node's load or size, whereas a configured value is a fixed limit.
     pub fn is_set(&self, key: &str) -> bool {
         self.given_keys.contains(key)
+    }
+
+    fn note_chosen_claim(&mut self) {
+        let is_chosen = self.is_set("oidc.user_claim");
+        if let Some(sso) = &mut self.access.sso {
+            sso.is_user_claim_chosen = is_chosen;
+        }
     }
 
     /// Returns true if the node runs in a pod of a StatefulSet, as it does with the Helm chart.

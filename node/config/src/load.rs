@@ -140,8 +140,12 @@ fn complete(
     is_in_image: bool,
 ) -> Result<Config, ConfigError> {
     (config.given_keys, config.is_in_image) = (sources.keys().cloned().collect(), is_in_image);
-    if let Some(sso) = &mut config.access.sso {
-        sso.is_user_claim_chosen = sources.contains_key("oidc.user_claim");
+    config.note_chosen_claim();
+    // A node without the web UI may still inherit single sign-on, whose users then log in on other nodes.
+    if config.access.sso.is_some() && !config.raw.ui.enabled {
+        let message =
+            "single sign-on needs ui.enabled = true, because its users log in through the web UI";
+        return super::check::invalid("oidc", "issuer", message);
     }
     config.warnings = config.check_exposure(sources)?;
     Ok(config)
@@ -233,7 +237,12 @@ fn read_file(path: &Path) -> Result<Table, ConfigError> {
 }
 
 /// Sets `section.key` and checks at once that the result still deserialises, so that the culprit is named.
-fn set(table: &mut Table, path: &str, text: &str, origin: &str) -> Result<(), ConfigError> {
+pub(super) fn set(
+    table: &mut Table,
+    path: &str,
+    text: &str,
+    origin: &str,
+) -> Result<(), ConfigError> {
     let refused = |message: String| ConfigError::Override {
         origin: origin.to_owned(),
         message,

@@ -1,19 +1,17 @@
 //! Webhooks that are defined in the configuration file.
 
+use admin::WEBHOOK_PREFIX;
 use proto::admin::AddWebhookRequest;
 use serde::{Deserialize, Serialize};
 
 use super::check::{ConfigError, invalid};
 use super::values::Secret;
 
-/// The name prefix that distinguishes webhooks defined in the configuration from webhooks added through the API.
-pub const WEBHOOK_PREFIX: &str = "config-";
-
 /// The `[notifications]` section of the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NotificationsSection {
-    /// Webhooks that the node sets up when it starts.
+    /// The webhooks that the cluster sets up.
     pub endpoints: Vec<Endpoint>,
 }
 
@@ -32,6 +30,20 @@ pub struct Endpoint {
 }
 
 impl NotificationsSection {
+    /// Returns the endpoints as TOML with their secrets, or `None` if there are none.
+    pub(super) fn revealed(&self) -> Option<toml::Value> {
+        let revealed = self.endpoints.iter().map(|endpoint| {
+            let (name, url, actions) =
+                (&*endpoint.name, &*endpoint.url.0, endpoint.actions.clone());
+            let headers = Vec::from_iter(endpoint.headers.iter().map(|header| &*header.0));
+            toml::toml! { name = name
+            url = url
+            headers = headers
+            actions = actions }
+        });
+        (!self.endpoints.is_empty()).then(|| Vec::from_iter(revealed).into())
+    }
+
     /// Validates the endpoints, and returns a request to add a webhook for each of them.
     pub fn webhooks(&self) -> Result<Vec<AddWebhookRequest>, ConfigError> {
         let mut requests: Vec<AddWebhookRequest> = Vec::new();

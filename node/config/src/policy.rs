@@ -15,7 +15,7 @@ use super::{RawConfig, values};
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RetentionSection {
-    /// The interval at which this node applies the retention rules while it is the leader. If the interval is 0, the
+    /// The interval at which the leader applies the retention rules. If the interval is 0, the
     /// rules only run on request.
     #[serde(deserialize_with = "values::millis")]
     pub interval_ms: u64,

@@ -225,6 +225,9 @@ pub struct ClusterSection {
     pub enroll: bool,
     /// Where an enrolling node keeps its peers' addresses, outside the data directory.
     pub peers_file: PathBuf,
+    /// Start without the cluster's stored settings, so that one which keeps nodes from running can be unset.
+    #[serde(deserialize_with = "values::flag")]
+    pub ignore_stored_settings: bool,
 }
 
 impl ClusterSection {

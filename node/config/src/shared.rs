@@ -34,6 +34,10 @@ fn is_passed(section: &str, key: &str, value: &Value) -> bool {
         || PASSED.contains(&&*format!("{section}.{key}"))
 }
 
+fn is_own_or_inherited(section: &str, key: &str) -> bool {
+    OWN.contains(&section) || OWN.contains(&key) || admin::settings::keys::is_cluster_key(key)
+}
+
 fn keys(table: &Table) -> impl Iterator<Item = (&String, &String, &Value)> {
     table.iter().flat_map(|(section, keys)| {
         keys.as_table()
@@ -52,8 +56,8 @@ pub fn set(table: &mut Table, section: &str, key: &str, value: impl Into<Value>)
 
 /// Encodes the non-default settings that a join token passes to a new node, as TOML.
 ///
-/// Most sections are not passed on, because they may contain secrets or file paths. If such a section was customised,
-/// only its name is included, so that the operator knows to copy it.
+/// The node inherits the cluster keys. Most other sections are not passed on, because they may contain secrets or file
+/// paths. If such a section was customised, only its name is included, so that the operator knows to copy it.
 pub fn encode(raw: &RawConfig) -> String {
     let [own, defaults] =
         [raw, &RawConfig::default()].map(|raw| Table::try_from(raw).unwrap_or_default());
@@ -63,7 +67,7 @@ pub fn encode(raw: &RawConfig) -> String {
     {
         if is_passed(section, key, value) {
             set(&mut passed, section, key, value.clone());
-        } else if !OWN.contains(&&**section) && !OWN.contains(&&*format!("{section}.{key}")) {
+        } else if !is_own_or_inherited(section, &format!("{section}.{key}")) {
             others.push(section.clone());
         }
     }
@@ -100,13 +104,13 @@ mod tests {
     fn a_token_carries_tls_and_only_names_the_rest() {
         let tls = "[tls]\nclient_certificate_required = true\n";
         let text = format!(
-            "{tls}[ldap]\nbind_dn = 'hidden'\n[node]\nzone = 'a'\n[http]\nlisten = '10.0.0.1:1'"
+            "{tls}[ldap]\nbind_dn = 'hidden'\n[scan]\ntrivy = 'hidden'\n[node]\nzone = 'a'\n[http]\nlisten = '10.0.0.1:1'"
         );
         let encoded = encode(&toml::from_str(&text).unwrap());
         assert!(!encoded.contains("hidden"));
         assert_eq!(
             decode(&encoded),
-            Some((tls.parse().unwrap(), "ldap".to_owned()))
+            Some((tls.parse().unwrap(), "scan".to_owned()))
         );
         assert_eq!(decode(&text), Some((tls.parse().unwrap(), String::new())));
     }

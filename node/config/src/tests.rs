@@ -312,6 +312,23 @@ fn the_example_shows_every_key_with_its_default() {
         assert!(!example.is_set(key), "{key}");
         text = text.replace(shown, default);
     }
+    // A cluster key in a copy of the example would override the cluster's value.
+    assert_eq!(
+        Vec::from_iter(example.own_values().unwrap().into_keys()),
+        [""; 0]
+    );
+    for key in admin::settings::keys::cluster_keys() {
+        let (section, name) = key.split_once('.').unwrap();
+        let start = text.find(&format!("\n[{section}]\n")).unwrap() + 1;
+        let end = text[start..]
+            .find("\n[")
+            .map_or(text.len(), |length| start + length);
+        if !text[start..end].contains(&format!("\n{name} = ")) {
+            let keys =
+                text[start..end].replacen(&format!("\n# {name} = "), &format!("\n{name} = "), 1);
+            text.replace_range(start..end, &keys);
+        }
+    }
     let example: toml::Table = toml::from_str(&text).expect("the example parses");
     let defaults = toml::Table::try_from(RawConfig::default()).expect("defaults serialise");
     assert_eq!(example, defaults);

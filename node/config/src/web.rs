@@ -117,13 +117,6 @@ pub(super) fn sso(raw: &RawConfig) -> Result<Option<SsoOptions>, ConfigError> {
     if section.client_id.is_empty() {
         return invalid("oidc", "client_id", "is required");
     }
-    if !raw.ui.enabled {
-        return invalid(
-            "oidc",
-            "issuer",
-            "single sign-on needs ui.enabled = true, because its users log in through the web UI",
-        );
-    }
     Ok(Some(SsoOptions {
         issuer: section.issuer.clone(),
         client_id: section.client_id.clone(),

@@ -4,7 +4,6 @@
 use access::{Access, AccessError, Credentials, Role, Scope, Session};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use config::Challenge;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, USER_AGENT, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{Method, StatusCode};
@@ -344,8 +343,9 @@ impl Front {
         let needs_basic = || {
             headers::text(&parts.headers, USER_AGENT.as_str()).is_some_and(challenge::needs_basic)
         };
-        let target = match &gate.access.options().token_server {
-            _ if gate.challenge == Challenge::Basic || parts.uri.path() == token::PATH => None,
+        let options = gate.access.options();
+        let target = match &options.token_server {
+            _ if options.asks_for_basic || parts.uri.path() == token::PATH => None,
             Some(server) => Some((server.realm.clone(), server.service.as_str())),
             None => own_origin()
                 .filter(|origin| !(origin.starts_with("https://") && needs_basic()))

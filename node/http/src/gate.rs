@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use access::{Access, AccessError, Credentials, Mode};
-use config::{AccessLog, Challenge, Open};
+use config::{AccessLog, Open};
 use http::StatusCode;
 use http::request::Parts;
 use ipnet::IpNet;
@@ -24,8 +24,8 @@ pub type Expulsion = Box<dyn Fn() -> Option<String> + Send + Sync>;
 pub struct Gate {
     /// The authenticator that checks credentials and permissions.
     pub access: Arc<Access>,
-    /// How clients are asked to log in.
-    pub challenge: Challenge,
+    /// A node serves nobody until it has the cluster's settings, which may forbid what its own allow.
+    pub settings: Arc<admin::settings::Settings>,
     /// The clients that are served while authentication is off.
     pub open: Open,
     /// The last client that `open` has excluded.

@@ -81,8 +81,6 @@ use request::Head;
 /// What the front needs to know of the node's configuration.
 #[derive(Clone, Debug)]
 pub struct FrontOptions {
-    /// Larger manifests get 413.
-    pub manifest_max_bytes: u64,
     /// Lists are cut at this many entries.
     pub page_max: usize,
     /// Names and values of a request's headers; more get 431.
@@ -212,6 +210,10 @@ impl Front {
         self.requests.get_or_init(|| (requests, node.0.into()));
     }
 
+    fn awaited_settings(&self) -> Option<String> {
+        self.gate.as_ref()?.settings.obstacle()
+    }
+
     fn pending_reason(&self) -> Option<String> {
         self.pending.get()?.borrow().clone()
     }
@@ -298,18 +300,18 @@ async fn distribution(State(front): State<Arc<Front>>, request: Request<Body>) -
     exchange.respond(response)
 }
 
+fn not_serving(reason: String) -> HttpError {
+    let status = StatusCode::SERVICE_UNAVAILABLE;
+    HttpError::new(status, ErrorCode::Unavailable, reason).retry_later()
+}
+
 impl Front {
     /// Takes `body` when the operation has one; what is left in it afterwards was not wanted.
     async fn answer(&self, head: &mut Head, body: &mut Body) -> Result<Response, HttpError> {
         request::check_headers(&head.parts.headers, self.options.header_max_bytes)?;
         self.check_origin(&head.parts)?;
-        if let Some(reason) = self.pending_reason() {
-            return Err(HttpError::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                ErrorCode::Unavailable,
-                reason,
-            )
-            .retry_later());
+        if let Some(reason) = self.pending_reason().or_else(|| self.awaited_settings()) {
+            return Err(not_serving(reason));
         }
         self.refuse_own_cache(head)?;
         if head.parts.uri.path() == token::PATH {

@@ -228,7 +228,7 @@ impl Front {
             None => None,
             Some(text) => Some(MediaType::parse(text.to_str().unwrap_or("?"))?),
         };
-        let limit_bytes = self.options.manifest_max_bytes;
+        let limit_bytes = self.registry.manifest_max_bytes();
         if head
             .content_length()
             .is_some_and(|length| length > limit_bytes)
@@ -293,7 +293,7 @@ impl Front {
 
     /// The whole body, within the memory budget.
     async fn collect_manifest(&self, head: &Head, body: &mut Body) -> Result<Bytes, RegistryError> {
-        let limit_bytes = self.options.manifest_max_bytes;
+        let limit_bytes = self.registry.manifest_max_bytes();
         let most_bytes = usize::try_from(head.content_length().unwrap_or(limit_bytes));
         let most_bytes = most_bytes.unwrap_or(usize::MAX);
         let (mut bytes, mut reservation) = (Vec::new(), Reservation::default());

@@ -62,6 +62,7 @@ async fn readyz(State(front): State<Arc<Front>>, uri: http::Uri) -> Response {
         .pending_reason()
         .map_or(Ok(()), Err)
         .and(ready().await)
+        .and_then(|()| front.awaited_settings().map_or(Ok(()), Err))
     {
         Ok(()) if is_pending => unavailable(super::PENDING),
         Ok(()) => "ready\n".into_response(),

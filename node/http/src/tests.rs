@@ -131,7 +131,6 @@ impl Fixture {
         );
         let registry = Registry::new(log.clone(), blobs, replication, peers, options, work);
         let options = FrontOptions {
-            manifest_max_bytes: 4 << 20,
             page_max: 100,
             header_max_bytes: 200,
             request_deadline: REQUEST_DEADLINE,

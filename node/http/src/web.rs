@@ -115,6 +115,11 @@ impl Web {
     ) -> Result<Response, HttpError> {
         request::check_headers(&head.parts.headers, self.front.options.header_max_bytes)?;
         self.front.check_origin(&head.parts)?;
+        if let Some(reason) = self.front.awaited_settings()
+            && !head.parts.method.is_safe()
+        {
+            return Err(super::not_serving(reason));
+        }
         // Read the body before checking the login, so that a client cannot delay its body to act after its access has
         // been revoked.
         let (body, _room) = if head.parts.method.is_safe() {

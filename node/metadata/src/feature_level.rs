@@ -72,6 +72,9 @@ pub const REGIONAL_SCANS_LEVEL: u32 = 8;
 /// From this level on, every node refuses writes while maintenance mode is on.
 pub const MAINTENANCE_LEVEL: u32 = 8;
 
+/// From this level on, holders report their cluster keys, and every node inherits those that it lacks.
+pub const SETTINGS_LEVEL: u32 = 8;
+
 crate::plain_kind! {
     /// Keeps the level from rising. The leader raises a hold that is below [`FLOOR`], so this kind must be writable there.
     pub Hold(UpgradeHold) = "upgrade-hold",

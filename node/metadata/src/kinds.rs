@@ -149,6 +149,9 @@ pub const KINDS: &[Declaration] = &[
     kind("edge-policy", Backup::Settings, Restore::Kept, Readers::Admins, "how long edges may be absent"),
     kind("survival-goal", Backup::Settings, Restore::Kept, Readers::AuditLog, "the survival goal"),
     kind("autopilot", Backup::Settings, Restore::Kept, Readers::AuditLog, "autopilot's settings"),
+    kind("setting", Backup::Settings, Restore::Kept, Readers::Admins, "cluster settings"),
+    kind("shared-setting", Backup::Settings, Restore::Kept, Readers::AuditLog, "cluster settings"),
+    kind("settings-progress", Backup::Settings, Restore::Kept, Readers::Cluster, "cluster settings"),
     kind("upgrade-hold", Backup::Settings, Restore::Kept, Readers::AuditLog, "an upgrade hold"),
 
     kind("pull", Backup::Records, Restore::Kept, Readers::Cluster, "pull times"),
@@ -189,6 +192,7 @@ pub const KINDS: &[Declaration] = &[
     kind("lost-regions", Backup::No, Restore::Dropped, Readers::AuditLog, "the state of the old nodes and regions"),
     kind("edge-absences", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
     kind("autopilot-node", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
+    kind("node-settings", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
     kind("former-members", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
     kind("history-gaps", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),
     kind("imageset-report", Backup::No, Restore::Dropped, Readers::Cluster, "the state of the old nodes and regions"),

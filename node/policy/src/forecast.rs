@@ -56,8 +56,9 @@ impl Policies {
 
     /// If the simulated change deletes the image that holds the scanner's database, returns that image. `before` is the
     /// service for the state before the change.
-    pub fn loses_scan_database(&self, before: &Policies) -> Option<&(RepositoryName, Reference)> {
-        let database @ (name, reference) = self.scan_database()?;
+    pub fn loses_scan_database(&self, before: &Policies) -> Option<(RepositoryName, Reference)> {
+        let database = self.scan_database()?;
+        let (name, reference) = &database;
         let has = |state: &Policies| {
             let found = state
                 .local

@@ -24,7 +24,7 @@ use metadata::policy::{QuotaUsages, Quotas, quota_id};
 use metadata::view::{MetadataView, ViewError};
 use metadata::{log, resource};
 use mirror::{Local, Result};
-use runtime::{Clock, Job, Shutdown};
+use runtime::{Clock, Job, Live, Shutdown};
 
 pub use error::PolicyError;
 pub use exceptions::{Action, Login, ManifestRequest};
@@ -34,7 +34,7 @@ pub use gate::{Pull, Requester, Rules};
 const QUOTA_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The policy settings from the node's configuration.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The interval between scheduled retention runs. If it is zero, retention runs only on request.
     pub retention_interval: Duration,
@@ -48,7 +48,7 @@ pub struct Options {
 pub struct Policies {
     local: Local,
     cache: Arc<mirror::cache::Cache>,
-    options: Options,
+    options: Live<Options>,
     clock: Clock,
     gates: gate::State,
     pulls: pulls::State,
@@ -61,13 +61,13 @@ impl Policies {
     pub fn start(
         local: Local,
         cache: Arc<mirror::cache::Cache>,
-        options: Options,
+        options: impl Into<Live<Options>>,
         work: &Shutdown,
     ) -> Arc<Policies> {
         let policies = Arc::new(Policies {
             local,
             cache,
-            options,
+            options: options.into(),
             clock: work.clock().clone(),
             gates: gate::State::default(),
             pulls: pulls::State::default(),
@@ -93,12 +93,12 @@ impl Policies {
 
     /// Returns true if a scanner is configured on this node.
     pub fn has_scanner(&self) -> bool {
-        self.options.scanner.is_some()
+        self.options.get().scanner.is_some()
     }
 
     /// Returns the image in this registry that holds the scanner's vulnerability database, if one is configured.
-    pub fn scan_database(&self) -> Option<&(oci::RepositoryName, oci::Reference)> {
-        self.options.scanner.as_ref()?.database.as_ref()
+    pub fn scan_database(&self) -> Option<(oci::RepositoryName, oci::Reference)> {
+        self.options.get().scanner.as_ref()?.database.clone()
     }
 
     /// Computes the initial usage of new quotas, and deletes the usage records of removed quotas.

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use metadata::age::Stamp;
@@ -213,12 +214,24 @@ impl Policies {
     }
 
     pub(crate) async fn record_pulls(self: Arc<Self>, work: Shutdown) {
-        let interval = self.options.pull_interval;
-        let mut job = Job::new(&work, "pull-times", "record pulls", interval)
+        // A change wakes the loop instead of cancelling it, because a cancelled write would lose its pulls.
+        let (interval, owner) = (
+            self.options.map(|all| all.pull_interval),
+            Arc::downgrade(&self),
+        );
+        let is_following = AtomicBool::new(false);
+        interval.follow(move |_| {
+            if is_following.swap(true, Ordering::Relaxed)
+                && let Some(policies) = owner.upgrade()
+            {
+                policies.pulls.is_due.notify_one();
+            }
+        });
+        let mut job = Job::new(&work, "pull-times", "record pulls", *interval.get())
             .retrying(RETRY, RETRY)
             .needing_quorum(metadata::log::quorum(&self.local.log));
         loop {
-            drop(tokio::time::timeout(interval, self.pulls.is_due.notified()).await);
+            drop(tokio::time::timeout(*interval.get(), self.pulls.is_due.notified()).await);
             job.run_next_in(Duration::ZERO);
             while let Some(Err(_)) = job.run(self.record_pending(None)).await {}
         }

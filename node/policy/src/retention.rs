@@ -12,6 +12,7 @@ mod tests;
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::age::{Now, Stamp};
@@ -336,11 +337,16 @@ impl Policies {
     }
 
     pub(crate) async fn retain_on_schedule(self: Arc<Self>, work: Shutdown) {
-        let interval = self.options.retention_interval;
+        let interval = self.options.map(|options| options.retention_interval);
+        let schedule = interval.rerun(|interval| self.retain_every(*interval, &work));
+        schedule.await;
+    }
+
+    async fn retain_every(&self, interval: Duration, work: &Shutdown) {
         if interval.is_zero() || self.local.registry.is_always_read_only() {
             return;
         }
-        let mut job = Job::new(&work, "retention", "apply the retention rules", interval)
+        let mut job = Job::new(work, "retention", "apply the retention rules", interval)
             .on_leader(log::leading(&self.local.log))
             .delayed();
         loop {

@@ -91,7 +91,7 @@ impl Registry {
                 return Err(RegistryError::RangeInvalid { offset_bytes });
             }
         }
-        let limit_bytes = self.options.upload_max_bytes.unwrap_or(u64::MAX);
+        let limit_bytes = self.options.get().upload_max_bytes.unwrap_or(u64::MAX);
         let most = limit_bytes.saturating_sub(offset_bytes);
         match announced {
             Some(length_bytes) if length_bytes > most => {

@@ -380,7 +380,7 @@ impl Registry {
             return Ok(Err(RegistryError::BlobUnknown(*digest)));
         };
         let is_ending = match blob.unreferenced_since {
-            Some(since) => is_ending(self.options.gc.grace_ms, since, query::time(view)?.0),
+            Some(since) => is_ending(self.options.get().gc.grace_ms, since, query::time(view)?.0),
             None => false,
         };
         Ok(Ok(Found { blob, is_ending }))

@@ -97,7 +97,7 @@ impl Registry {
         if receiving.memory.is_some() || receiving.staged.in_memory().is_some() {
             return Ok(receiving.memory.take());
         }
-        let deadline = runtime::now() + self.options.copies_timeout;
+        let deadline = runtime::now() + self.options.get().copies_timeout;
         let size_bytes = receiving.staged.len_bytes();
         self.memory
             .copy_upload(size_bytes, deadline)

@@ -75,7 +75,7 @@ impl Confirmed {
 }
 
 pub(crate) fn start(registry: &Arc<Registry>) {
-    let Some(interval) = registry.options.reads.confirm_interval else {
+    let Some(interval) = registry.options.get().reads.confirm_interval else {
         return;
     };
     let job = registry.job(
@@ -87,27 +87,34 @@ pub(crate) fn start(registry: &Arc<Registry>) {
         registry.confirm_if_idle(interval).await;
         Ok::<(), Infallible>(())
     });
-    if registry.options.reads.level.falls_back() {
-        let loading = registry.clone();
-        let load = async move { loading.load_confirmation().await };
-        drop(
-            registry
-                .shutdown
-                .spawn("load the time when this node was last up to date", load),
-        );
-        registry.shutdown.background(
-            "save the time when this node first caught up",
-            save_first(Arc::downgrade(registry)),
-        );
-        let job = registry.job(
-            "save-confirmation",
-            "save the time when this node was last up to date",
-            NOTE_INTERVAL,
-        );
-        // A failure of this job is only advisory, because a node with a full disk can still serve reads.
-        registry.repeat(job.advisory(true), |registry| async move {
-            registry.save_confirmation().await
-        });
+    let owner = Arc::downgrade(registry);
+    let falls_back = (registry.options).map(|options| options.reads.level.falls_back());
+    let saving = falls_back.rerun(move |falls_back| {
+        let owner = owner.clone();
+        async move {
+            if *falls_back {
+                tokio::join!(save_always(owner.clone()), save_first(owner));
+            }
+        }
+    });
+    let name = "save the time when this node was last up to date";
+    registry.shutdown.background(name, saving);
+}
+
+/// Loads the time when this node was last up to date, and then saves it periodically.
+async fn save_always(owner: Weak<Registry>) {
+    let Some(registry) = owner.upgrade() else {
+        return;
+    };
+    registry.load_confirmation().await;
+    let action = "save the time when this node was last up to date";
+    // A failure of this job is only advisory, because a node with a full disk can still serve reads.
+    let mut job = (registry.job("save-confirmation", action, NOTE_INTERVAL)).advisory(true);
+    drop(registry);
+    while job.wait().await
+        && let Some(registry) = owner.upgrade()
+    {
+        job.run(registry.save_confirmation()).await;
     }
 }
 

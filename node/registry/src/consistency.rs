@@ -23,7 +23,7 @@ use crate::{Caller, Freshness, Lag, ReadLevel, Registry, Result, Seen, SeenState
 impl Registry {
     /// Whether reads at the configured level are served now although this node is not up to date.
     pub fn serves_stale_reads(&self) -> bool {
-        let promise = self.options.reads.promise(None);
+        let promise = self.options.get().reads.promise(None);
         if promise.level.falls_back() && self.log.has_quorum() && !self.is_excused(true) {
             return false;
         }
@@ -108,7 +108,7 @@ impl Registry {
 
     /// What the request is promised.
     pub(crate) fn promise(&self, caller: &Caller) -> Promise {
-        self.options.reads.promise(caller.wish.as_ref())
+        self.options.get().reads.promise(caller.wish.as_ref())
     }
 
     /// What this node answers without asking, when that keeps the promise. The state is judged after the look at it: the

@@ -68,7 +68,7 @@ pub struct FillPage {
 }
 
 pub(crate) fn start(registry: &Arc<Registry>) {
-    let interval = registry.options.heal.repair_interval;
+    let interval = registry.options.get().heal.repair_interval;
     let job = registry.job(RESTORE_JOB, "track the restore", interval);
     let progress = job.progress();
     registry.repeat(job, move |registry| {

@@ -227,7 +227,7 @@ impl Registry {
             return matches!(self.blobs.pin(digest, ticket).await, Ok(Some(_)));
         }
         let pinned = self.peers.pin(node, digest, ticket);
-        let pinned = tokio::time::timeout(self.options.copies_timeout, pinned).await;
+        let pinned = tokio::time::timeout(self.options.get().copies_timeout, pinned).await;
         matches!(pinned, Ok(Ok(true)))
     }
 

@@ -68,7 +68,7 @@ impl Registry {
                 if self.log.has_quorum()
                     && self.keeps(&Promise {
                         level: ReadLevel::Bounded,
-                        bounds: self.options.reads.bounds,
+                        bounds: self.options.get().reads.bounds,
                     })? =>
             {
                 return Ok(());
@@ -76,7 +76,7 @@ impl Registry {
             Freshness::Current | Freshness::Recent => return self.barrier(caller.deadline).await,
             Freshness::Blob | Freshness::Configured | Freshness::Digest => {}
         }
-        let promise = self.options.reads.promise(None);
+        let promise = self.options.get().reads.promise(None);
         if let Some(bounded) = self.relaxed(&promise, freshness)
             && self.keeps(&bounded)?
         {
@@ -104,7 +104,9 @@ impl Registry {
     /// # Errors
     /// Returns `Unavailable` if the state cannot be brought up to date in time.
     pub async fn refresh_for_absence(&self, caller: &Caller) -> Result<()> {
-        if self.options.reads.level == ReadLevel::Tags && self.barrier_unless_lost(caller).await? {
+        if self.options.get().reads.level == ReadLevel::Tags
+            && self.barrier_unless_lost(caller).await?
+        {
             caller.seen.note_current();
         }
         Ok(())
@@ -121,6 +123,7 @@ impl Registry {
     /// Returns the weaker consistency guarantee that a read by digest may try first, or `None` if there is none.
     pub(crate) fn relaxed(&self, promise: &Promise, freshness: Freshness) -> Option<Promise> {
         self.options
+            .get()
             .reads
             .by_digest(promise)
             .filter(|_| matches!(freshness, Freshness::Blob | Freshness::Digest))
@@ -128,7 +131,7 @@ impl Registry {
 
     pub(crate) fn offline(&self, freshness: Freshness) -> Duration {
         if freshness == Freshness::Blob {
-            self.options.offline_reads
+            self.options.get().offline_reads
         } else {
             Duration::ZERO
         }

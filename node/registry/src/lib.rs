@@ -27,7 +27,7 @@ use metadata::ids::LogIndex;
 use metadata::log::MetadataLog;
 use replication::Replication;
 use replication::peers::BlobPeers;
-use runtime::Shutdown;
+use runtime::{Live, Shutdown};
 use storage::blob::BlobStore;
 use tokio::sync::OnceCell;
 
@@ -182,7 +182,7 @@ pub struct Registry {
     blobs: Arc<dyn BlobStore>,
     replication: Arc<Replication>,
     peers: Arc<dyn BlobPeers>,
-    options: RegistryOptions,
+    options: Live<RegistryOptions>,
     shutdown: Shutdown,
     tickets: Arc<Tickets>,
     sessions: Sessions,
@@ -210,9 +210,11 @@ impl Registry {
         blobs: Arc<dyn BlobStore>,
         replication: Arc<Replication>,
         peers: Arc<dyn BlobPeers>,
-        options: RegistryOptions,
+        options: impl Into<Live<RegistryOptions>>,
         shutdown: Shutdown,
     ) -> Arc<Registry> {
+        let live = options.into();
+        let options = live.get();
         let tickets = Tickets::new(log.clone(), shutdown.clone(), options.upload_ttl_ms);
         let sessions = Sessions::new(options.uploads_max);
         let (gc, rounds) = Gc::new();
@@ -225,7 +227,7 @@ impl Registry {
             blobs,
             replication,
             peers,
-            options,
+            options: live,
             shutdown,
             tickets,
             sessions,
@@ -253,6 +255,11 @@ impl Registry {
         prefetch::start(&registry);
         gc::start(&registry, rounds);
         registry
+    }
+
+    /// Returns the size of the largest manifest that may be pushed.
+    pub fn manifest_max_bytes(&self) -> u64 {
+        self.options.get().manifest_max_bytes
     }
 
     /// The budget that everything buffered for requests draws on.

@@ -103,7 +103,7 @@ impl Registry {
     fn part(&self, page: &Page) -> Part {
         Part {
             after: page.last.clone(),
-            limit: page.limit_within(self.options.page_max),
+            limit: page.limit_within(self.options.get().page_max),
         }
     }
 

@@ -177,7 +177,7 @@ impl Registry {
         precondition: Precondition,
     ) -> Result<Seen<ManifestPut>> {
         self.require_writable()?;
-        let limit_bytes = self.options.manifest_max_bytes;
+        let limit_bytes = self.options.get().manifest_max_bytes;
         if body.len() as u64 > limit_bytes {
             return Err(RegistryError::ManifestTooLarge { limit_bytes });
         }
@@ -214,7 +214,7 @@ impl Registry {
                 facts: parsed.facts,
                 tags,
                 precondition,
-                allows_missing_manifests: registry.options.sparse_indexes,
+                allows_missing_manifests: registry.options.get().sparse_indexes,
                 left_out: Vec::new(),
                 host,
                 source_time,

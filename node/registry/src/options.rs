@@ -6,7 +6,7 @@ use crate::ReadOptions;
 use crate::gc::{RepositoryPattern, UntaggedRule};
 
 /// Limits and choices. Plain values: only the node knows where they were configured.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegistryOptions {
     /// Largest manifest body in bytes. The spec wants at least 4 MB to work.
     pub manifest_max_bytes: u64,

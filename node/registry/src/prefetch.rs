@@ -36,7 +36,7 @@ const PAGE: usize = 1_000;
 pub(crate) fn start(registry: &Arc<Registry>) {
     usage::start(registry);
     sets::start(registry);
-    if registry.options.prefetch.repositories.is_empty() {
+    if registry.options.get().prefetch.repositories.is_empty() {
         return;
     }
     backfill::start(registry);
@@ -108,7 +108,7 @@ impl Registry {
     }
 
     fn is_chosen(&self, name: &RepositoryName) -> bool {
-        let chosen = &self.options.prefetch.repositories;
+        let chosen = &self.options.get().prefetch.repositories;
         chosen.iter().any(|pattern| pattern.matches(name))
     }
 

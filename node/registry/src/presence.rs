@@ -99,8 +99,8 @@ impl Registry {
         repository: &RepositoryName,
         lost_subject: bool,
     ) -> Option<u64> {
-        let rule =
-            crate::gc::UntaggedRule::soonest(&self.options.gc.untagged, repository, lost_subject);
+        let options = self.options.get();
+        let rule = crate::gc::UntaggedRule::soonest(&options.gc.untagged, repository, lost_subject);
         rule.map(|rule| rule.min_age_ms)
     }
 }

@@ -48,7 +48,7 @@ impl Registry {
             subject,
             artifact_type,
             after,
-            limit: self.options.page_max,
+            limit: self.options.get().page_max,
         };
         self.read(caller, |view| {
             let page = native(view, &wanted)?;

@@ -138,7 +138,7 @@ impl Registry {
         media_type: &MediaType,
         body: Bytes,
     ) -> Result<Prepared> {
-        let limit_bytes = self.options.manifest_max_bytes;
+        let limit_bytes = self.options.get().manifest_max_bytes;
         if body.len() as u64 > limit_bytes {
             return Err(RegistryError::ManifestTooLarge { limit_bytes });
         }

@@ -32,7 +32,8 @@ const QUIET_INTERVAL: Duration = Duration::from_millis(50);
 /// Tends the sessions of `registry` until it is dropped or its shutdown begins. Log time is never faster than real
 /// time, so a third of an upload's lifetime in real time is often enough.
 pub(crate) fn start(registry: &Arc<Registry>) {
-    let interval = Duration::from_millis(registry.options.upload_ttl_ms / 3).max(SHORTEST_INTERVAL);
+    let interval =
+        Duration::from_millis(registry.options.get().upload_ttl_ms / 3).max(SHORTEST_INTERVAL);
     // The first run clears what a restart left behind.
     let job = Job::new(&registry.shutdown, "uploads", "maintain uploads", interval)
         .retrying(SHORTEST_INTERVAL, interval);
@@ -69,7 +70,7 @@ impl Registry {
     /// Renews the tickets of the sessions that received bytes since the last round.
     async fn renew(&self, sessions: &[Arc<Session>]) -> Result<()> {
         let oldest =
-            Duration::from_millis(self.options.upload_ttl_ms).saturating_mul(LIFETIMES_MAX);
+            Duration::from_millis(self.options.get().upload_ttl_ms).saturating_mul(LIFETIMES_MAX);
         let alive: Vec<&Arc<Session>> = sessions
             .iter()
             .filter(|session| session.opened.age() < oldest && session.take_touched())
@@ -78,7 +79,7 @@ impl Registry {
         for batch in alive.chunks(RENEWED_PER_ENTRY) {
             let command = RenewTickets {
                 tickets: batch.iter().map(|session| session.ticket()).collect(),
-                ttl_ms: self.options.upload_ttl_ms,
+                ttl_ms: self.options.get().upload_ttl_ms,
             };
             let renewed = match hit("tickets_before_renew") {
                 Ok(()) => self.upkeep(Command::RenewTickets(command)).await,

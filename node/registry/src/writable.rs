@@ -10,14 +10,14 @@ use crate::{Caller, Permit, Registry, RegistryError, Result};
 impl Registry {
     /// Returns true if `registry.read_only` is set on this node. Maintenance mode does not count, because it is temporary.
     pub fn is_always_read_only(&self) -> bool {
-        self.options.read_only
+        self.options.get().read_only
     }
 
     /// Fails if this node is read-only, or if maintenance mode is on.
     pub fn require_writable(&self) -> Result<()> {
         match self.look(maintenance::notice)?.value {
             Some(notice) => Err(RegistryError::Maintenance(notice)),
-            None if self.options.read_only => Err(RegistryError::ReadOnly),
+            None if self.options.get().read_only => Err(RegistryError::ReadOnly),
             None => Ok(()),
         }
     }
@@ -25,7 +25,7 @@ impl Registry {
     /// Like [`Registry::require_writable`], but leaves maintenance mode to the node that forwarded an upload. Only that
     /// node knows whether the blob comes from a client, or from the cache or a sync rule.
     pub(crate) fn require_upload_writable(&self, caller: &Caller) -> Result<()> {
-        if caller.is_forwarded && !self.options.read_only {
+        if caller.is_forwarded && !self.options.get().read_only {
             return Ok(());
         }
         self.require_writable()
@@ -34,7 +34,7 @@ impl Registry {
     /// Like [`Registry::require_writable`], but also fails if clients may not delete.
     pub fn require_deletes(&self) -> Result<()> {
         self.require_writable()?;
-        if self.options.deletes_enabled {
+        if self.options.get().deletes_enabled {
             Ok(())
         } else {
             Err(RegistryError::DeletesDisabled)

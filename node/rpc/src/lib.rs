@@ -26,6 +26,7 @@ mod policies;
 mod relay;
 mod remotes;
 mod reply;
+mod settings;
 mod sites;
 mod snapshot;
 pub mod status;
@@ -90,6 +91,7 @@ impl Adapters {
             maintenance::service(services.admin.clone()),
             policies::service(services.governance.clone()),
             remotes::service(services.remotes.clone()),
+            settings::service(services.admin.clone()),
             sites::service(services.governance.clone()),
             upgrade::service(services.admin.clone()),
             servers::backup(backup.clone()),

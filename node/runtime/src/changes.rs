@@ -25,11 +25,12 @@ impl Announcer {
     }
 }
 
-pub(crate) struct Changes(watch::Receiver<bool>);
+/// A subscription to changes of leadership and of the replicated state.
+pub struct Changes(watch::Receiver<bool>);
 
 impl Changes {
     /// Waits until a change is announced or the polling interval has passed.
-    pub(crate) async fn next(&mut self) {
+    pub async fn next(&mut self) {
         let limit = if *self.0.borrow() {
             RECHECK_INTERVAL
         } else {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use self::pulse::Pulse;
 use crate::backlog::{Backlog, Estimator};
-use crate::changes::Announcer;
+use crate::changes::{Announcer, Changes};
 use crate::{Backoff, Clock, Shutdown};
 
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
@@ -78,6 +78,11 @@ impl Jobs {
     /// poll instead.
     pub fn announce_change(&self) {
         self.1.announce();
+    }
+
+    /// Subscribes to the changes that [`Jobs::announce_change`] announces.
+    pub fn changes(&self) -> Changes {
+        self.1.subscribe()
     }
 
     pub(crate) fn announcer(&self) -> Announcer {

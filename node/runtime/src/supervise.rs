@@ -40,7 +40,7 @@ pub fn try_supervise<K, T, F, E>(
 {
     let tasks = work.clone();
     let mut job = Job::new(work, name, "start and stop jobs", Duration::ZERO);
-    let mut changes = work.jobs().announcer().subscribe();
+    let mut changes = work.jobs().changes();
     let supervisor = async move {
         let mut running: HashMap<K, DropGuard> = HashMap::new();
         loop {

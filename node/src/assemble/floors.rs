@@ -13,7 +13,7 @@ use replication::objects::ObjectHolder;
 use replication::peers::BlobPeers;
 use replication::server::{BlobServer, ServerOptions, UploadHandler};
 use replication::{Replication, ReplicationOptions};
-use runtime::{Clients, Job, MemoryLimit, Shutdown};
+use runtime::{Clients, Job, Live, MemoryLimit, Shutdown};
 use storage::blob::BlobStore;
 use trust::Dialer;
 
@@ -39,7 +39,7 @@ pub(crate) struct Upper {
 
 /// Starts both on top of `raft`. `clients` are those the front will serve.
 pub(crate) fn start(
-    config: &Config,
+    live: &Live<Config>,
     raft: &Arc<RaftNode>,
     blobs: &Arc<dyn BlobStore>,
     dialer: &Dialer,
@@ -47,7 +47,7 @@ pub(crate) fn start(
     work: &Shutdown,
 ) -> Result<Upper, StartupError> {
     let log: Arc<dyn MetadataLog> = raft.clone();
-    let blobs = blobs.clone();
+    let (config, blobs) = (&*live.get(), blobs.clone());
     // As consensus has it: what is configured here wins over what the nodes told the cluster.
     let configured = config.raw.cluster.members.iter();
     let configured = configured.map(|member| (NodeId(member.id), member.grpc.clone()));
@@ -85,7 +85,7 @@ pub(crate) fn start(
         blobs.clone(),
         replication.clone(),
         peers.clone(),
-        registry_options(config),
+        live.map(registry_options),
         work.clone(),
     );
     report_blocked_links(&registry, raft, work);

@@ -106,6 +106,7 @@ impl Parts<'_> {
                 .chain(memory::warning(self.config, MemoryLimit::current()))
                 .chain(self.config.warnings.clone())
                 .collect(),
+            live: self.security.live.clone(),
             pending: self.remotes.pending.clone(),
         }
     }
@@ -292,7 +293,6 @@ fn front_options(config: &Config) -> FrontOptions {
         origin => Locations::External(origin.to_owned()),
     };
     FrontOptions {
-        manifest_max_bytes: raw.limits.manifest_max_bytes,
         page_max: raw.limits.page_max,
         header_max_bytes: raw.limits.header_max_bytes,
         request_deadline: Duration::from_millis(raw.limits.request_deadline_ms),

@@ -12,6 +12,7 @@ pub mod preflight;
 pub(crate) mod probes;
 pub(crate) mod remotes;
 pub(crate) mod security;
+mod settings;
 pub(crate) mod stores;
 
 use std::path::Path;
@@ -219,11 +220,18 @@ impl Node {
         let raft = open_raft(config, &disk, &credentials, &work).await?;
         let stores = disk.stores;
         tend_reserve(disk.reserve, &work);
-        let security = Security::start(config, &raft, &credentials, &work)?;
-        crate::services::backups::start(config, loopback, &security.admin, &credentials);
+        let security = Security::start(config, &disk.directory, &raft, &credentials, &work)?;
+        crate::services::backups::start(&security.live, loopback, &security.admin, &credentials);
         let keeper = serve_credentials(config, &raft, &credentials, socket, &work);
         let clients = Clients::default();
-        let upper = floors::start(config, &raft, &stores.blobs, &dialer, &clients, &work)?;
+        let upper = floors::start(
+            &security.live,
+            &raft,
+            &stores.blobs,
+            &dialer,
+            &clients,
+            &work,
+        )?;
         let remotes =
             crate::assemble::remotes::start(config, &raft, &upper, &security, &dialer, &work)?;
         let bucket = upper.bucket.as_ref().map(|(_, bucket)| bucket.clone());

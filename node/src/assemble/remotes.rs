@@ -35,7 +35,7 @@ pub(crate) fn start(
     dialer: &Dialer,
     work: &Shutdown,
 ) -> Result<Remotes, StartupError> {
-    let (raw, registry) = (&config.raw, &upper.registry);
+    let (raw, live, registry) = (&config.raw, &security.live, &upper.registry);
     let (own_names, name_warning) = names::of(config);
     let parts = Parts {
         log: raft.clone(),
@@ -48,10 +48,11 @@ pub(crate) fn start(
         connector: Connector {
             vault: security.access.vault().clone(),
             credential_helpers: raw.mirror.helpers()?,
-            manifest_max_bytes: usize::try_from(raw.limits.manifest_max_bytes)
-                .unwrap_or(usize::MAX),
+            manifest_max_bytes: live.map(|config| {
+                usize::try_from(config.raw.limits.manifest_max_bytes).unwrap_or(usize::MAX)
+            }),
         },
-        configured: raw.mirror.upstream()?,
+        configured: live.map(|config| config.upstream.clone()),
         spool_directory: raw.node.data_dir.clone(),
         own_names,
     };
@@ -65,7 +66,7 @@ pub(crate) fn start(
     let policies = Policies::start(
         local,
         cache.clone(),
-        crate::config::policy::options(raw)?,
+        live.map(|config| config.policy.clone()),
         work,
     );
     let takeover = Takeover {
@@ -73,6 +74,7 @@ pub(crate) fn start(
         raft,
         registry,
         admin: &security.admin,
+        live,
         bucket: upper.bucket.as_ref(),
     };
     Ok(Remotes {

@@ -8,13 +8,15 @@ use std::time::Duration;
 use access::vault::{SecretSource, Vault};
 use access::{Access, Mode};
 use admin::Admin;
+use admin::settings::Settings;
 use consensus::RaftNode;
-use runtime::{Job, Shutdown};
+use runtime::{Job, Live, Shutdown};
+use storage::layout::DataDir;
 use tls::Tls;
 use trust::{ClusterSecret, Dialer, LiveCredentials};
 use webhook::Dispatcher;
 
-use crate::assemble::{StartupError, opening};
+use crate::assemble::{StartupError, opening, settings};
 use crate::config::Config;
 use crate::http::{Expulsion, Gate, LastRefused};
 
@@ -23,6 +25,9 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Security {
     pub(crate) access: Arc<Access>,
     pub(crate) admin: Admin,
+    pub(crate) settings: Arc<Settings>,
+    /// The configuration in force, with the cluster's settings.
+    pub(crate) live: Live<Config>,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) refused: LastRefused,
 }
@@ -30,6 +35,7 @@ pub(crate) struct Security {
 impl Security {
     pub(crate) fn start(
         config: &Config,
+        directory: &DataDir,
         raft: &Arc<RaftNode>,
         credentials: &LiveCredentials,
         work: &Shutdown,
@@ -40,14 +46,20 @@ impl Security {
             ("login-files", "reload the login sources"),
             config.access.files(),
         );
-        let access = Arc::new(Access::new(
-            raft.clone(),
-            vault.clone(),
-            config.access.clone(),
-            work.clock().clone(),
-        )?);
-        let reloaded = access.clone();
-        files.on_change(work, move || reloaded.reload());
+        let (settings, live) = settings::start(config, directory.disk_id(), raft, &vault, work)?;
+        let (options, clock) = (live.get().access.clone(), work.clock().clone());
+        let access = Arc::new(Access::new(raft.clone(), vault.clone(), options, clock)?);
+        let reconfigured = access.clone();
+        live.follow(move |config| {
+            if let Err(error) = reconfigured.reconfigure(&config.access) {
+                tracing::error!(%error, "failed to apply the cluster's login sources");
+            }
+        });
+        let (reloaded, own, reported) = (access.clone(), config.clone(), settings.clone());
+        files.on_change(work, move || {
+            let shared = settings::reload(&own, &reported);
+            shared.and(reloaded.reload().map_err(|error| error.to_string()))
+        });
         Dispatcher {
             log: raft.clone(),
             vault: vault.clone(),
@@ -76,7 +88,10 @@ impl Security {
         }
         Ok(Security {
             tls: tls.transpose()?,
-            admin: Admin::start(raft.clone(), access.clone(), peers, work.clone()),
+            admin: Admin::start(raft.clone(), access.clone(), peers, work.clone())
+                .with_settings(settings.clone()),
+            settings,
+            live,
             access,
             refused: LastRefused::default(),
         })
@@ -102,7 +117,7 @@ impl Security {
     pub(crate) fn gate(&self, config: &Config, expulsion: Expulsion) -> Gate {
         Gate {
             access: self.access.clone(),
-            challenge: config.raw.auth.challenge,
+            settings: self.settings.clone(),
             open: config.raw.http.open,
             refused: self.refused.clone(),
             expulsion,

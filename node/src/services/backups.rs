@@ -10,6 +10,7 @@ use std::sync::Arc;
 use admin::Admin;
 use admin::backups::Runner;
 use proto::status::{BACKLOG_VARIABLE, BYTES_LEFT};
+use runtime::Live;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -39,11 +40,12 @@ pub(crate) fn clusterctl() -> PathBuf {
 
 /// Starts the scheduled backups. `loopback` is the gRPC server's additional address, if it has one.
 pub(crate) fn start(
-    config: &Config,
+    live: &Live<Config>,
     loopback: Option<SocketAddr>,
     admin: &Admin,
     credentials: &LiveCredentials,
 ) {
+    let config = live.get();
     let any = config
         .raw
         .grpc
@@ -60,7 +62,8 @@ pub(crate) fn start(
         credentials: credentials.clone(),
         identity: Arc::new(Mutex::new(identity)),
     };
-    admin.start_backups(Arc::new(runner), config.raw.backup.schedule());
+    let schedule = live.map(|config| config.raw.backup.schedule());
+    admin.start_backups(Arc::new(runner), schedule);
 }
 
 /// Returns the backup store that follows `--to` or `--from` in the arguments.

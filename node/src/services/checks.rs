@@ -90,6 +90,7 @@ pub(crate) struct Checks {
     pub(crate) credentials: LiveCredentials,
     /// The warnings about this node's configuration. Each continues a sentence that begins with the node's name.
     pub(crate) config_warnings: Vec<String>,
+    pub(crate) live: runtime::Live<crate::config::Config>,
     pub(crate) pending: Pending,
     /// This node's Raft timeouts as text, to be reported in [`proto::admin::StatusReply`].
     pub(crate) raft_timeouts: String,
@@ -239,8 +240,11 @@ impl Checks {
         let (proxy, address) = (self.proxies.warning(), self.address_warning());
         let is_open = matches!(self.access.mode(), Ok(access::Mode::Open));
         let refused = (self.refused.as_ref().filter(|_| is_open)).and_then(|last| last.warning());
+        let ldap = self.live.get().plain_ldap_warning().unwrap_or_default();
+        let ldap = ldap.filter(|text| !self.config_warnings.contains(text));
         for text in proxy
             .iter()
+            .chain(&ldap)
             .chain(&refused)
             .chain(&self.config_warnings)
             .chain(&address)

@@ -4,17 +4,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin::{Admin, AdminError, Principal};
+use admin::{Admin, AdminError};
 use bucket::{BucketError, Store};
 use consensus::RaftNode;
-use metadata::{log, query, resource};
+use metadata::{log, query};
 use mirror::import::Import;
 use proto::admin::AddWebhookRequest;
 use registry::Registry;
-use runtime::Shutdown;
+use runtime::{Live, Shutdown};
 use tokio::sync::watch;
 
-use crate::config::{Config, WEBHOOK_PREFIX};
+use crate::config::Config;
 use crate::http::Pending;
 use crate::services::journal::restore::Restorer;
 use crate::startup_error::StartupError;
@@ -24,6 +24,7 @@ const BUCKET_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Takeover<'a> {
     pub(crate) config: &'a Config,
+    pub(crate) live: &'a Live<Config>,
     pub(crate) raft: &'a Arc<RaftNode>,
     pub(crate) registry: &'a Arc<Registry>,
     pub(crate) admin: &'a Admin,
@@ -32,7 +33,7 @@ pub(crate) struct Takeover<'a> {
 
 impl Takeover<'_> {
     pub(crate) fn start(self, work: &Shutdown) -> Result<Pending, StartupError> {
-        let (import, webhooks) = (self.import()?, self.config.raw.notifications.webhooks()?);
+        let (import, webhooks) = (self.import()?, self.live.map(|all| all.webhooks.clone()));
         let (raft, admin, bucket) = (
             self.raft.clone(),
             self.admin.clone(),
@@ -42,7 +43,8 @@ impl Takeover<'_> {
         // Wait for the bucket if the registry is empty or an import is configured. An empty registry would look like
         // data loss while its content is still in the bucket. An import without the bucket could fill the local disk.
         let bucket = bucket.filter(|one| !one.bucket.is_in_use() && (is_empty || import.is_some()));
-        let holds = import.is_some() || bucket.is_some() || (is_empty && !webhooks.is_empty());
+        let holds =
+            import.is_some() || bucket.is_some() || (is_empty && !webhooks.get().is_empty());
         let (pending, receiver) = watch::channel(holds.then(|| "starting".to_owned()));
         // A single node waits until the bucket is in use, so that its first push is not stored only on the local disk.
         let is_alone = self.config.raw.cluster.members.len() <= 1;
@@ -55,17 +57,8 @@ impl Takeover<'_> {
             if let Some(import) = import {
                 import.run(&pending).await;
             }
-            loop {
-                match set_webhooks(&raft, &admin, &webhooks).await {
-                    Err(AdminError::Unavailable(_) | AdminError::Conflict) => {
-                        tokio::time::sleep(RETRY_INTERVAL).await
-                    }
-                    Err(error) => {
-                        break tracing::error!(%error, "failed to set up notifications.endpoints");
-                    }
-                    Ok(()) => break,
-                }
-            }
+            set_webhooks(&admin, &webhooks).await;
+            jobs.background("set up webhooks", follow_webhooks(admin, webhooks));
             pending.send_replace(None);
             if lacks_bucket {
                 let job = runtime::Job::new(
@@ -153,29 +146,25 @@ async fn await_bucket(
     }
 }
 
-async fn set_webhooks(
-    raft: &RaftNode,
-    admin: &Admin,
-    wanted: &[AddWebhookRequest],
-) -> admin::Result<()> {
-    for request in wanted {
-        admin.add_webhook(&Principal::Operator, request).await?;
+async fn follow_webhooks(admin: Admin, wanted: Live<Vec<AddWebhookRequest>>) {
+    let changes = wanted.clone();
+    changes.rerun(|_| set_webhooks(&admin, &wanted)).await;
+}
+
+async fn set_webhooks(admin: &Admin, wanted: &Live<Vec<AddWebhookRequest>>) {
+    loop {
+        match admin
+            .set_configured_webhooks(&|| wanted.get().to_vec())
+            .await
+        {
+            // Every node makes the same change, so another one may be faster.
+            Err(AdminError::Unavailable(_) | AdminError::Conflict | AdminError::NotFound(_)) => {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            Err(error) => {
+                return tracing::error!(%error, "failed to set up notifications.endpoints");
+            }
+            Ok(()) => return,
+        }
     }
-    let (existing, nodes) = log::read(raft, |view| {
-        Ok((
-            resource::list::<webhook::Webhooks>(view, WEBHOOK_PREFIX, None, usize::MAX)?,
-            query::nodes(view)?,
-        ))
-    })?;
-    // Remove webhooks that are no longer configured. In a multi-node cluster, a node with no configured webhooks
-    // removes nothing, because other nodes may have configured the existing webhooks.
-    for stale in existing.iter().filter(|one| {
-        (nodes.len() == 1 || !wanted.is_empty())
-            && wanted.iter().all(|request| request.name != one.name)
-    }) {
-        admin
-            .remove_webhook(&Principal::Operator, &stale.name)
-            .await?;
-    }
-    Ok(())
 }

@@ -80,7 +80,7 @@ ELSEWHERE = {"Access/Login", "Access/Logout", "Plans/Run"}
 OWN_TOKENS = {"Access/CreateToken", "Access/List", "Access/RevokeToken"}
 # These calls need `push`, and `maintain` only for a change that deletes a tag or restores an image, as in OPEN.
 ROLLBACKS = {"Gc/RestoreTag", "Policies/RollBackRelease"}
-AUDITORS = {"Admin/Status", "Events/Feed", "Maintenance/Status"}
+AUDITORS = {"Admin/Status", "Events/Feed", "Maintenance/Status", "Settings/List"}
 # These calls need the role admin.
 ADMINISTRATORS = {
     "Access": "AddMembers BindUser CanI GetAuth ImportUsers PutUser RemoveMembers RotateTokenKey",
@@ -95,6 +95,7 @@ ADMINISTRATORS = {
     "Policies": "ResumeRetention",
     "Remotes": "AddSync AddUpstream DismissSkipped ListSkipped ListSyncs ListUpstreams RemoveSync RemoveUpstream "
     "RunSync VerifySync",
+    "Settings": "Change",
     "Sites": "ExplainRoute ListMirrors",
     "Snapshot": "DistrustKey ListSnapshots TrustKey",
     "Upgrade": "Status",

@@ -99,6 +99,19 @@ def test_an_install_of_the_last_release_upgrades(release, tmp_path):
     assert release.secret("argosy-cluster") == before
 
 
+def test_an_upgrade_of_a_cluster_key_and_its_rollback_take_effect(release):
+    def wait_grace(value):
+        release.wait_rollout()
+        wait_for(lambda: release.clusterctl("config", "list", "gc.grace_ms")[0]["value"] == value, value, 30)
+
+    release.apply()
+    release.wait_voters(1, 2, 3)
+    release.apply(config={"gc": {"grace_ms": "2d"}})
+    wait_grace("2d")
+    release.api.helm("rollback", "argosy")
+    wait_grace("1d")
+
+
 def test_one_pod_serves_pulls_alone_and_a_reinstall_finds_everything(release):
     release.apply()
     release.wait_voters(1, 2, 3)

@@ -41,6 +41,7 @@ def test_the_document_is_valid_and_no_operation_is_open_by_mistake(node, secured
     special["/releases/rewind"] = {"repositories": "*", "to": "1h"}
     special["/repositories/private/-/description"] = {"description": "x"}
     special["/maintenance"] = {"message": "x"}
+    special["/settings"] = {"unset": ["scan.timeout_ms"]}
     callers = [(Api(node), 403), (Api(secured.nodes[0]), 401), (Api(secured.nodes[0], basic("guest")), 403)]
     digest = f"sha256:{'0' * 64}"
     for template, operations in document["paths"].items():

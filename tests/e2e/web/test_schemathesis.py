@@ -26,6 +26,8 @@ HARMLESS = {
     "POST /repositories/{name}/-/deleted/{digest}/restore",
     *(f"POST /repositories/{{name}}/-/images/{{reference}}/{verb}" for verb in ("scan", "copy", "block")),
     "POST /releases/rewind",
+    # The settings that take an address need an operator.
+    "POST /settings",
     "PUT /maintenance",
     "PUT /repositories/{name}/-/description",
     "PUT /users/{name}/password",

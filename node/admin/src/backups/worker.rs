@@ -11,7 +11,7 @@ use metadata::resource::{self, ABSENT, SINGLETON};
 use metadata::{log, query};
 use proto::resource::{BackupProgress, BackupSchedule};
 use proto::status::SLICE_VARIABLE;
-use runtime::{Job, JobProgress};
+use runtime::{Job, JobProgress, Live};
 
 use super::steps::{Step, VERIFY_INTERVAL_MS, due, note_backup, note_verification};
 use super::{Progress, SECRET, Schedule, fresh, has_backups};
@@ -87,7 +87,7 @@ async fn verify_slice(
 impl Admin {
     /// Starts the job that makes scheduled backups while this node is the leader. The job uses the stored schedule, or
     /// `configured` if none is stored.
-    pub fn start_backups(&self, runner: Arc<dyn Runner>, configured: Option<BackupSchedule>) {
+    pub fn start_backups(&self, runner: Arc<dyn Runner>, configured: Live<Option<BackupSchedule>>) {
         let (reader, admin) = (self.clone(), self.clone());
         // When the schedule changes, the job is restarted, which resets its retry backoff.
         let wanted = move || {
@@ -97,13 +97,13 @@ impl Admin {
                     resource::get::<Progress>(view, SINGLETON)?,
                 ))
             });
-            read.map(|read| match read {
-                (Some(stored), progress) => Vec::from_iter(
-                    progress.map(|_| (stored.revision, (stored.revision, Some(stored.body)))),
-                ),
-                (None, None) if configured.is_none() => Vec::new(),
-                (None, _) => vec![(ABSENT, (ABSENT, configured.clone()))],
-            })
+            let configured = Option::clone(&configured.get());
+            let job = read.map(|read| match read {
+                (Some(stored), progress) => progress.map(|_| (stored.revision, Some(stored.body))),
+                (None, None) if configured.is_none() => None,
+                (None, _) => Some((ABSENT, configured)),
+            });
+            job.map(|job| Vec::from_iter(job.map(|job| (job.clone(), job))))
         };
         runtime::try_supervise(
             &self.work,

@@ -127,7 +127,7 @@ impl Catalog {
             .as_ref()
             .and_then(|states| states.policies.scan_database());
         if let Some((_, reference)) = database.filter(|(holder, _)| *holder == name) {
-            planner.harm([plan::scan_database_warning(&name, reference)]);
+            planner.harm([plan::scan_database_warning(&name, &reference)]);
         }
         self.admin.admit(planner, false)?;
         let confirmed_at = (!self.admin.review.options().plan_id.is_empty()).then_some(planned_at);

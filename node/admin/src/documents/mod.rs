@@ -10,6 +10,7 @@ mod others;
 pub(crate) mod parse;
 mod policies;
 mod prune;
+mod settings;
 mod sites;
 #[cfg(test)]
 mod tests;
@@ -103,7 +104,7 @@ const fn codec<K: Described>() -> Codec {
     }
 }
 
-const CODECS: [Codec; 23] = [
+const CODECS: [Codec; 24] = [
     codec::<Immutables>(),
     codec::<Quotas>(),
     codec::<Retentions>(),
@@ -115,6 +116,7 @@ const CODECS: [Codec; 23] = [
     codec::<metadata::imageset::ImageSets>(),
     codec::<registry::routes::Routes>(),
     codec::<metadata::edges::EdgePolicies>(),
+    codec::<crate::settings::Commanded>(),
     codec::<TrustedKeys>(),
     codec::<Robots>(),
     codec::<Memberships>(),

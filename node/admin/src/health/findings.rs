@@ -45,6 +45,9 @@ impl Admin {
                     .push(format!("garbage collection is paused: {reason}"));
             }
             admin.look(|view| note_pauses(view, &mut findings))?;
+            if let Some(settings) = &admin.settings {
+                admin.look(|view| settings.note_findings(view, &mut findings))?;
+            }
             findings.cluster_warnings.extend(
                 admin.look(|view| Ok(policy::scan::stale_database(view, admin.now_ms())?))?,
             );

@@ -83,7 +83,7 @@ impl<'a> Expiry<'a> {
     /// Warns if retention will delete the scanner's database, and returns the pulls that the next run may break.
     pub(super) fn finish(self, policies: &Policies, planner: &mut Planner) -> Result<Pulls> {
         let [view, after] = self.states;
-        if let Some((name, Reference::Tag(tag))) = policies.scan_database()
+        if let Some((name, Reference::Tag(tag))) = &policies.scan_database()
             && let Some(rule) = retention::expiring_rule(after, name, tag)?
             && retention::expiring_rule(view, name, tag)?.is_none()
         {

@@ -280,7 +280,7 @@ impl Pulls {
             planner.harm(
                 assumed
                     .loses_scan_database(policies)
-                    .map(|(name, reference)| scan_database_warning(name, reference)),
+                    .map(|(name, reference)| scan_database_warning(&name, &reference)),
             );
         }
         let (unbound, mut passed) = (planner.hasher.clone(), Vec::new());

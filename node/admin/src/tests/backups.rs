@@ -92,7 +92,7 @@ impl Daily {
         let (fixture, runner) = (Fixture::default(), Arc::new(Recorder::default()));
         *runner.failing.lock().unwrap() = failing;
         let admin = start(&fixture);
-        admin.start_backups(runner.clone(), None);
+        admin.start_backups(runner.clone(), None.into());
         let request = SetScheduleRequest {
             schedule: Some(BackupSchedule {
                 store: "/backups".to_owned(),
@@ -221,7 +221,7 @@ async fn backups_and_pruning_continue_between_the_slices_of_a_verification() {
         keep: 7,
     };
     let admin = start(&fixture);
-    admin.start_backups(runner.clone(), Some(schedule));
+    admin.start_backups(runner.clone(), Some(schedule).into());
     while runner.commands.lock().unwrap().len() < 4 {
         tokio::time::sleep(Duration::from_millis(300)).await;
     }

@@ -34,7 +34,7 @@ use proto::mirror::{BlobFrame, FetchRequest, FetchedManifest};
 use proto::resource::{RemoteSecret, Upstream};
 use registry::Registry;
 use runtime::metrics::Counter;
-use runtime::{Shutdown, Turns};
+use runtime::{Live, Shutdown, Turns};
 
 pub use blobs::Blob;
 pub use download::{BlobRequest, Content, Presence, PullError};
@@ -47,7 +47,7 @@ pub use reach::Reach;
 pub use stored::Stored;
 pub use upstreams::{Target, Upstreams, secret_name};
 
-use self::upstreams::{Entry, Table};
+use self::upstreams::Table;
 use crate::local::Local;
 use crate::remote::Connector;
 
@@ -97,7 +97,7 @@ pub struct Parts {
     pub connector: Connector,
     /// The upstream from the node's configuration file, if any. It is used in addition to the upstreams in the
     /// replicated state.
-    pub configured: Option<Configured>,
+    pub configured: Live<Option<Configured>>,
     /// The directory for the temporary files that buffer running downloads.
     pub spool_directory: PathBuf,
     /// This cluster's own host names, used to recognize image names that refer to it.
@@ -109,8 +109,7 @@ pub struct Cache {
     local: Local,
     peers: Arc<dyn Peers>,
     connector: Connector,
-    configured: Option<Arc<Entry>>,
-    configured_secret: RemoteSecret,
+    configured: Live<Option<Configured>>,
     own_names: OwnNames,
     /// The repositories into which an image set is currently copying. Eviction skips them, because a set protects an
     /// image's platforms and signatures only once the image is complete.
@@ -125,10 +124,6 @@ pub struct Cache {
 impl Cache {
     /// Creates the cache and starts its background jobs, which run until `work` shuts down.
     pub fn start(parts: Parts, work: &Shutdown) -> Arc<Cache> {
-        let configured = parts
-            .configured
-            .map(|one| (Entry::new(one.name, one.upstream, None), one.secret));
-        let (configured, secret) = configured.unzip();
         let cache = Arc::new(Cache {
             local: Local {
                 log: parts.log,
@@ -137,8 +132,7 @@ impl Cache {
             },
             peers: parts.peers,
             connector: parts.connector,
-            configured,
-            configured_secret: secret.unwrap_or_default(),
+            configured: parts.configured,
             own_names: parts.own_names,
             copying: Turns::default(),
             table: RwLock::default(),
@@ -169,10 +163,9 @@ impl Cache {
     }
 
     /// Returns the name and settings of the upstream in the node's configuration file, if there is one.
-    pub fn configured(&self) -> Option<(&str, &Upstream)> {
-        self.configured
-            .as_ref()
-            .map(|entry| (entry.name.as_str(), &entry.settings))
+    pub fn configured(&self) -> Option<(String, Upstream)> {
+        let configured = Option::clone(&self.configured.get());
+        configured.map(|one| (one.name, one.upstream))
     }
 
     fn writer(&self, upstream: &str) -> Local {

@@ -13,10 +13,10 @@ use metadata::resource::{self, Invalid, Kind};
 use metadata::view::{MetadataView, ViewError};
 use oci::{DOCKER_HUB, RepositoryName, canonical_host};
 use parking_lot::Mutex;
-use proto::resource::Upstream;
+use proto::resource::{RemoteSecret, Upstream};
 use runtime::Job;
 
-use super::Cache;
+use super::{Cache, Configured};
 use crate::remote::Remote;
 use crate::{MirrorError, Result};
 
@@ -59,6 +59,8 @@ pub(super) struct Entry {
     /// The revision of the upstream's stored settings, or `None` if the upstream is defined in the node's configuration
     /// file.
     pub(super) revision: Option<LogIndex>,
+    /// The password of the upstream in the configuration. The passwords of other upstreams are in the vault.
+    secret: RemoteSecret,
     remote: OnceLock<Arc<Remote>>,
     /// The job entry that reports this upstream as failing. It is created when a request fails and removed when one
     /// succeeds.
@@ -67,7 +69,17 @@ pub(super) struct Entry {
 
 impl Entry {
     pub(super) fn new(name: String, settings: Upstream, revision: Option<LogIndex>) -> Arc<Entry> {
+        Entry::with_secret(name, settings, revision, RemoteSecret::default())
+    }
+
+    fn with_secret(
+        name: String,
+        settings: Upstream,
+        revision: Option<LogIndex>,
+        secret: RemoteSecret,
+    ) -> Arc<Entry> {
         Arc::new(Entry {
+            secret,
             name,
             host: canonical_host(&settings.namespace).into_owned(),
             settings,
@@ -100,6 +112,7 @@ impl Entry {
 #[derive(Default)]
 pub(super) struct Table {
     revision: Option<LogIndex>,
+    configured: Arc<Option<Configured>>,
     pub(super) entries: Vec<Arc<Entry>>,
     /// True if there are no upstreams or image sets, so that repository names need no resolution.
     pub(super) is_plain: bool,
@@ -275,10 +288,15 @@ impl Cache {
         self.local.look(|view| {
             let revision = Some(resource::revision(view)?);
             let known = self.table.read().clone();
-            if known.revision == revision {
+            let configured = self.configured.get();
+            let is_same = Arc::ptr_eq(&known.configured, &configured);
+            if known.revision == revision && is_same {
                 return Ok(known);
             }
-            let mut entries: Vec<_> = self.configured.iter().cloned().collect();
+            let mut entries = Vec::from_iter(Option::clone(&configured).map(|one| {
+                let same = known.entries.first().filter(|_| is_same).cloned();
+                same.unwrap_or_else(|| Entry::with_secret(one.name, one.upstream, None, one.secret))
+            }));
             for stored in resource::list::<Upstreams>(view, "", None, usize::MAX)? {
                 // Reuse the entry of an unchanged upstream, so that it keeps its connections and tokens.
                 let same = known.entries.iter().find(|entry| {
@@ -297,6 +315,7 @@ impl Cache {
                     Permissions::of_pushers(view)?
                 },
                 revision,
+                configured,
                 entries,
                 is_plain,
             });
@@ -375,7 +394,7 @@ impl Cache {
             Some(_) => self
                 .connector
                 .connect_stored(&endpoint, &secret_name(&entry.name))?,
-            None => self.connector.connect(&endpoint, &self.configured_secret)?,
+            None => self.connector.connect(&endpoint, &entry.secret)?,
         };
         let remote = remote.for_cache(&self.local.fingerprint()?, entry.namespace_to_send());
         Ok(entry.remote.get_or_init(|| Arc::new(remote)).clone())
@@ -394,6 +413,7 @@ mod tests {
             ..Upstream::default()
         };
         let table = Table {
+            configured: Arc::default(),
             entries: vec![Entry::new("corp".to_owned(), settings, Some(LogIndex(1)))],
             ..Table::default()
         };
@@ -440,6 +460,7 @@ mod tests {
             )
         };
         let table = Table {
+            configured: Arc::default(),
             pushers: Permissions::default(),
             is_plain: false,
             revision: None,

@@ -35,7 +35,7 @@ pub struct Connector {
     /// The paths of the credential helpers that this node may run, keyed by name.
     pub credential_helpers: BTreeMap<String, PathBuf>,
     /// The maximum size of a manifest that is read from a remote registry.
-    pub manifest_max_bytes: usize,
+    pub manifest_max_bytes: runtime::Live<usize>,
 }
 
 impl Connector {
@@ -147,7 +147,7 @@ impl Connector {
             client.build()?,
             parse_url(&endpoint.url)?,
             login,
-            self.manifest_max_bytes,
+            self.manifest_max_bytes.clone(),
         ))
     }
 }

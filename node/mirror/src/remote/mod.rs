@@ -68,7 +68,7 @@ pub(crate) struct Remote {
     /// The authenticators for other registries that this registry redirects to, keyed by origin.
     others: Arc<Cache<String, Arc<Authenticator>>>,
     is_pinged: Arc<AtomicBool>,
-    manifest_max_bytes: usize,
+    manifest_max_bytes: runtime::Live<usize>,
     reads: Arc<Semaphore>,
     downloads: Arc<Semaphore>,
     link: Arc<link::Link>,
@@ -107,7 +107,12 @@ fn timed_out(_: tokio::time::error::Elapsed) -> MirrorError {
 }
 
 impl Remote {
-    fn new(client: Client, base: Url, login: Login, manifest_max_bytes: usize) -> Remote {
+    fn new(
+        client: Client,
+        base: Url,
+        login: Login,
+        manifest_max_bytes: runtime::Live<usize>,
+    ) -> Remote {
         Remote {
             authenticator: Arc::new(Authenticator::new(login, base.clone())),
             others: Arc::new(Cache::new(OTHER_ORIGINS_MAX)),
@@ -311,7 +316,8 @@ impl Source for Remote {
             .await?;
         let content_type =
             http::header(&response, CONTENT_TYPE).and_then(|text| MediaType::parse(text).ok());
-        let body = http::read(response, self.manifest_max_bytes).await?;
+        let max_bytes = *self.manifest_max_bytes.get();
+        let body = http::read(response, max_bytes).await?;
         match Document::check(reference.digest(), content_type.as_ref(), body) {
             Ok(document) => Ok(document),
             Err(error) => Err(self.unless_outage(error).await),

@@ -84,7 +84,7 @@ pub fn stale_database(view: &dyn MetadataView, now_ms: u64) -> Read<Option<Strin
 }
 
 /// The settings for running Trivy on this node.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScannerOptions {
     /// The path of the Trivy executable.
     pub program: PathBuf,

@@ -38,7 +38,7 @@ struct Wanted {
 impl Policies {
     /// Returns true if the scanner has a newer database than the one that `result` was made with.
     fn has_newer_database(&self, view: &dyn MetadataView, result: &ScanResult) -> Read<bool> {
-        if let Some((name, reference)) = self.scan_database() {
+        if let Some((name, reference)) = &self.scan_database() {
             let digest = difference::resolve(view, name, reference)?;
             let manifest = digest.map(|digest| query::parsed_manifest(view, name, &digest));
             let layer = manifest

@@ -61,7 +61,8 @@ impl Site {
                 retention_interval: Duration::ZERO,
                 pull_interval: Duration::ZERO,
                 scanner: Some(scanner),
-            },
+            }
+            .into(),
             clock: fixture.work.clock().clone(),
             gates: Default::default(),
             pulls: Default::default(),

@@ -20,6 +20,7 @@ use proto::resource::{ScanDatabase, ScanResult};
 use runtime::{Job, JobProgress, Shutdown};
 use serde_json::json;
 
+use super::ScannerOptions;
 use super::attempts::{self, Attempt, Attempts};
 use super::due::Image;
 use super::queue::{BATCH, Queue};
@@ -54,11 +55,18 @@ enum RoundError {
 
 impl Policies {
     pub(crate) async fn scan_forever(self: Arc<Self>, work: Shutdown) {
+        let scanner = self.options.map(|options| options.scanner.clone());
+        scanner
+            .rerun(|scanner| self.scan_with(scanner, &work))
+            .await;
+    }
+
+    async fn scan_with(self: &Arc<Self>, scanner: Arc<Option<ScannerOptions>>, work: &Shutdown) {
         let log = self.local.log.clone();
-        let mut job = Job::new(&work, "scans", "scan images", POLL_INTERVAL)
+        let mut job = Job::new(work, "scans", "scan images", POLL_INTERVAL)
             .on_leader(move || Share::current(&*log).is_some())
             .retrying(ROUND_RETRY, ROUND_RETRY);
-        let Some(options) = &self.options.scanner else {
+        let Some(options) = &*scanner else {
             loop {
                 job.run(self.with_share(async |share| self.fail_requests(share).await))
                     .await;
@@ -72,7 +80,7 @@ impl Policies {
                 queue.assign(share);
                 self.fail_interrupted(share).await?;
                 let images = self
-                    .scan_round((&trivy, &work), &mut queue, options.parallel, &progress)
+                    .scan_round((&trivy, work), &mut queue, options.parallel, &progress)
                     .await?;
                 let is_busy = !images.is_empty();
                 self.check_failures(&mut failed, images)?;

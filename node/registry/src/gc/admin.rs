@@ -109,8 +109,8 @@ impl Registry {
     }
 
     /// What was configured.
-    pub fn gc_options(&self) -> &GcOptions {
-        &self.options.gc
+    pub fn gc_options(&self) -> GcOptions {
+        self.options.get().gc.clone()
     }
 
     /// How garbage collection is doing.
@@ -124,7 +124,7 @@ impl Registry {
             Ok(GcStatus {
                 cluster: query::gc(view)?,
                 now: query::time(view)?.0,
-                options: self.options.gc.clone(),
+                options: self.options.get().gc.clone(),
                 local,
             })
         })
@@ -187,7 +187,7 @@ impl Registry {
             }
             None => None,
         };
-        let rules = &self.options.gc.untagged;
+        let rules = &self.options.get().gc.untagged;
         self.gc_look(|view| {
             let now = query::time(view)?.0;
             let page = match rules.is_empty() {
@@ -228,7 +228,7 @@ impl Registry {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Listed<Candidate>, GcError> {
-        let options = &self.options.gc;
+        let options = &self.options.get().gc;
         self.gc_look(|view| {
             let limits = limits(options);
             let plan = query::gc_plan(view, &limits, options.quarantine_ms, after, limit)?;

@@ -65,7 +65,7 @@ impl Registry {
         }
         let words = Words {
             protections,
-            options: &self.options.gc,
+            options: &self.options.get().gc,
             now,
             gc: &gc,
         };

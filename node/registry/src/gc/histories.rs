@@ -32,9 +32,10 @@ impl Registry {
     ) -> Result<(), GcError> {
         let min_age_ms = self
             .options
+            .get()
             .gc
             .deleted_tag_ms
-            .max(self.options.gc.undelete_ms);
+            .max(self.options.get().gc.undelete_ms);
         let (now, record) = self.gc_look(|view| {
             let now = Now::read(view, self.shutdown.clock().unix_ms())?;
             Ok((now, now.record(view)?))

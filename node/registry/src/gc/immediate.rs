@@ -82,7 +82,7 @@ impl Registry {
             undelete_ms: 0,
             condemn_delay_ms: 0,
             quarantine_ms: 0,
-            ..self.options.gc.clone()
+            ..self.options.get().gc.clone()
         };
         self.purge_with_referrers(&options, gc.epoch, round).await?;
         let (purged, mut after) = (self.advance_log_time().await?, None);
@@ -97,7 +97,7 @@ impl Registry {
             }
             self.remove_links(gc.epoch, unused, round).await?;
         }
-        options.undelete_ms = self.options.gc.undelete_ms;
+        options.undelete_ms = self.options.get().gc.undelete_ms;
         self.steps(&options, gc.epoch, true, round).await?;
         self.delete_condemned(&options, gc.epoch, &mut Memory::default(), true, round)
             .await?;

@@ -20,7 +20,7 @@ use metadata::response::{GcStepped, Rejection, Response};
 use runtime::Age as _;
 use runtime::Job;
 use storage::failpoints::blob_hit;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::verifier::{Verdict, verify};
 use super::{GcError, GcRound, PROPOSAL_TIMEOUT, Reply};
@@ -45,51 +45,51 @@ pub(crate) struct Memory {
     histories: super::histories::Pass,
 }
 
-pub(super) fn start(registry: &Arc<Registry>, mut requests: mpsc::Receiver<Reply>) {
-    let options = &registry.options.gc;
-    let leads = metadata::log::leading(&registry.log);
-    let is_automatic = options.is_automatic;
-    let job = Job::new(
-        &registry.shutdown,
-        "gc",
-        "collect garbage",
-        options.interval,
-    );
-    let mut job = job
-        .on_leader(move || is_automatic && leads())
-        .delayed()
-        .steady();
-    let collected: Weak<Registry> = Arc::downgrade(registry);
-    registry
-        .shutdown
-        .background("garbage collection", async move {
-            let mut memory = Memory::default();
-            loop {
-                let reply = tokio::select! {
-                    request = requests.recv() => match request {
-                        Some(reply) => Some(reply),
-                        None => return,
-                    },
-                    is_due = job.wait() => if is_due { None } else { continue },
-                };
-                let Some(registry) = collected.upgrade() else {
-                    return;
-                };
-                if let Some(reply) = reply {
-                    // Whoever asked may have gone.
-                    drop(reply.send(registry.step(&mut memory, true).await));
-                    continue;
-                }
-                let round = async {
-                    match registry.step(&mut memory, false).await {
-                        // `health` has a warning of its own for a pause.
-                        Ok(_) | Err(GcError::Paused(_)) => Ok(()),
-                        Err(error) => Err(error),
-                    }
-                };
-                job.run(round).await;
+pub(super) fn start(registry: &Arc<Registry>, requests: mpsc::Receiver<Reply>) {
+    let (log, work) = (registry.log.clone(), registry.shutdown.clone());
+    let (collected, requests) = (Arc::downgrade(registry), Arc::new(Mutex::new(requests)));
+    // A change cancels the running round, so that nothing more is deleted under the old options.
+    let options = registry.options.map(|options| options.gc.clone());
+    let collection = options.rerun(move |options| {
+        let (leads, is_automatic) = (metadata::log::leading(&log), options.is_automatic);
+        let job = Job::new(&work, "gc", "collect garbage", options.interval);
+        let job = job.on_leader(move || is_automatic && leads());
+        collect(collected.clone(), job.delayed().steady(), requests.clone())
+    });
+    (registry.shutdown).background("garbage collection", collection);
+}
+
+async fn collect(
+    collected: Weak<Registry>,
+    mut job: Job,
+    requests: Arc<Mutex<mpsc::Receiver<Reply>>>,
+) {
+    let (mut memory, mut requests) = (Memory::default(), requests.lock().await);
+    loop {
+        let reply = tokio::select! {
+            request = requests.recv() => match request {
+                Some(reply) => Some(reply),
+                None => return,
+            },
+            is_due = job.wait() => if is_due { None } else { continue },
+        };
+        let Some(registry) = collected.upgrade() else {
+            return;
+        };
+        if let Some(reply) = reply {
+            // Whoever asked may have gone.
+            drop(reply.send(registry.step(&mut memory, true).await));
+            continue;
+        }
+        let round = async {
+            match registry.step(&mut memory, false).await {
+                // `health` has a warning of its own for a pause.
+                Ok(_) | Err(GcError::Paused(_)) => Ok(()),
+                Err(error) => Err(error),
             }
-        });
+        };
+        job.run(round).await;
+    }
 }
 
 impl Registry {
@@ -130,17 +130,23 @@ impl Registry {
         }
         let mut round = GcRound::default();
         self.collect_untagged(
-            &self.options.gc.untagged,
+            &self.options.get().gc.untagged,
             gc.epoch,
             memory,
             is_wanted,
             &mut round,
         )
         .await?;
-        self.steps(&self.options.gc, gc.epoch, is_wanted, &mut round)
+        self.steps(&self.options.get().gc, gc.epoch, is_wanted, &mut round)
             .await?;
-        self.delete_condemned(&self.options.gc, gc.epoch, memory, is_wanted, &mut round)
-            .await?;
+        self.delete_condemned(
+            &self.options.get().gc,
+            gc.epoch,
+            memory,
+            is_wanted,
+            &mut round,
+        )
+        .await?;
         self.forget_deleted_tags(gc.epoch, &mut memory.histories, is_wanted)
             .await?;
         if round != GcRound::default() {
@@ -329,7 +335,8 @@ impl Registry {
         manifests: &[UnneededManifest],
         round: &mut GcRound,
     ) -> Result<(), GcError> {
-        let budget = (self.options.gc.step_budget as usize).clamp(1, MAX_MANIFESTS_PER_COMMAND);
+        let budget =
+            (self.options.get().gc.step_budget as usize).clamp(1, MAX_MANIFESTS_PER_COMMAND);
         for batch in manifests.chunks(budget) {
             let command = Command::CollectManifests(CollectManifests {
                 epoch,

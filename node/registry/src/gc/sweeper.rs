@@ -78,13 +78,21 @@ enum Walk {
 }
 
 pub(super) fn start(registry: &Arc<Registry>) {
-    let interval = registry.options.gc.interval;
-    let job = Job::new(&registry.shutdown, "gc-sweep", "sweep blobs", interval).steady();
+    let (swept, work) = (Arc::downgrade(registry), registry.shutdown.clone());
     let progress = Arc::new(tokio::sync::Mutex::new(Progress::default()));
-    registry.repeat(job, move |registry| {
-        let progress = progress.clone();
-        async move { registry.sweep(&mut *progress.lock().await).await }
+    let interval = registry.options.map(|options| options.gc.interval);
+    let sweeps = interval.rerun(move |interval| {
+        let mut job = Job::new(&work, "gc-sweep", "sweep blobs", *interval).steady();
+        let (swept, progress) = (swept.clone(), progress.clone());
+        async move {
+            while job.wait().await
+                && let Some(registry) = swept.upgrade()
+            {
+                job.run(registry.sweep(&mut *progress.lock().await)).await;
+            }
+        }
     });
+    registry.shutdown.background("sweep blobs", sweeps);
 }
 
 impl Registry {
@@ -140,7 +148,7 @@ impl Registry {
             return Ok(true);
         }
         self.follow_rules(progress).await?;
-        let options = &self.options.gc;
+        let options = &self.options.get().gc;
         let is_over = |at: Option<Instant>, after: Duration| at.is_none_or(|at| at.age() >= after);
         if progress.walk.is_none() && is_over(progress.walked_at, options.walk_interval) {
             progress.walk = Some(Walk::Blobs(None));

@@ -32,7 +32,7 @@ impl Registry {
     /// deleted meanwhile would look lost, and every such copy would be looked at for nothing.
     /// Returns the pause before the next look.
     pub(crate) async fn check_if_current(self: &Arc<Self>) -> Result<Duration> {
-        let options = &self.options.heal;
+        let options = &self.options.get().heal;
         if let Err(error) = self.log.barrier(runtime::now() + CATCH_UP_TIME).await {
             tracing::debug!(%error, "check of local copies postponed until this node has caught up");
             return Ok(options.repair_interval.min(options.check_interval));

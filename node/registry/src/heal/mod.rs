@@ -143,7 +143,7 @@ impl Heal {
 
 /// Starts every job.
 pub(crate) fn start(registry: &Arc<Registry>) {
-    let (heal, round) = (&registry.heal, registry.options.heal.repair_interval);
+    let (heal, round) = (&registry.heal, registry.options.get().heal.repair_interval);
     let job = |name, action| registry.job(name, action, round);
     let repair = job("repair", "repair missing copies").woken_by(heal.repair_continued.clone());
     let rebalance = Job::new(&registry.shutdown, "rebalance", "rebalance", Duration::ZERO)
@@ -183,7 +183,7 @@ pub(crate) fn start(registry: &Arc<Registry>) {
         job("recount", "apply new placement rules"),
         |registry| async move { registry.recount_links().await },
     );
-    let interval = registry.options.heal.check_interval;
+    let interval = registry.options.get().heal.check_interval;
     let mut check = Job::new(
         &registry.shutdown,
         "check-copies",

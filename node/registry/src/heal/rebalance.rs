@@ -106,7 +106,7 @@ impl Registry {
     pub(super) async fn rebalance_if_wanted(self: &Arc<Self>) -> Result<Option<Duration>> {
         if self.is_rebalancing().await? {
             if self.awaits_offer().await {
-                return Ok(Some(self.options.heal.repair_interval));
+                return Ok(Some(self.options.get().heal.repair_interval));
             }
             self.rebalance().await?;
         }
@@ -133,7 +133,7 @@ impl Registry {
             });
             let wanted: Vec<_> = wanted.collect();
             let moves = futures::stream::iter(wanted).map(|(digest, blob)| self.take(digest, blob));
-            let moves = moves.buffer_unordered(self.options.heal.repair_parallel);
+            let moves = moves.buffer_unordered(self.options.get().heal.repair_parallel);
             let moves: Vec<Result<()>> = moves.collect().await;
             moves.into_iter().collect::<Result<()>>()?;
             if next.is_none() || !self.is_rebalancing().await? {

@@ -90,7 +90,7 @@ impl Registry {
             // A last copy cannot wait.
             blobs.retain(|blob| blob.live < 2);
         }
-        let width = Width::of(self.options.heal.repair_parallel, topology.up().len());
+        let width = Width::of(self.options.get().heal.repair_parallel, topology.up().len());
         let mut peers = self.peers.reachable();
         peers.retain(|node| !self.peers.refuses_copies(*node));
         let situation = Situation {

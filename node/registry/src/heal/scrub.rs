@@ -39,7 +39,7 @@ impl Registry {
         let last = self.blobs.scrub_progress().await.map_err(not_stored)?;
         let is_wanted = std::mem::take(&mut self.heal.memory().scrub_wanted);
         self.heal.memory().scrub = last;
-        let interval_ms = self.options.heal.scrub_interval.as_millis();
+        let interval_ms = self.options.get().heal.scrub_interval.as_millis();
         let pass = next_pass(
             last,
             is_wanted,
@@ -98,7 +98,7 @@ impl Registry {
     /// Reports the backlog of the pass, and returns the read rate in bytes per second. Both are estimates, because
     /// blobs are added and deleted during the pass, and because the state does not count an edge's cache.
     fn review_scrub(&self, progress: &ScrubProgress) -> Result<u64> {
-        let (me, options) = (self.log.node_id(), &self.options.heal);
+        let (me, options) = (self.log.node_id(), &self.options.get().heal);
         let held = self.look(|view| query::copies_on(view, me))?.value;
         let due_ms = u128::from(progress.started_at_ms) + options.scrub_interval.as_millis();
         let left_bytes = held.bytes.saturating_sub(progress.bytes);

@@ -80,7 +80,7 @@ impl Registry {
         {
             groups.retain(|(_, holders, _)| !holders.contains(&NodeId::BUCKET));
         }
-        let delay_ms = self.options.heal.trim_delay_ms;
+        let delay_ms = self.options.get().heal.trim_delay_ms;
         let due = self.heal.memory().surplus.due(groups, now_ms, delay_ms);
         match due.is_empty() {
             true => Ok(Vec::new()),

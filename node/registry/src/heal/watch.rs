@@ -97,7 +97,7 @@ impl Registry {
                 },
             })
             .collect();
-        let options = &self.options.heal;
+        let options = &self.options.get().heal;
         // Raft knows nothing of a node that has never responded to this leader, such as the one that it replaced.
         let ping_silence = |node| Some(self.peers.contact(node)?.silence());
         let changes = {

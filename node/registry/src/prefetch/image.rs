@@ -151,7 +151,7 @@ impl Registry {
         EdgeImage {
             name,
             digest,
-            platforms: self.options.prefetch.platforms.clone(),
+            platforms: self.options.get().prefetch.platforms.clone(),
         }
     }
 
@@ -272,7 +272,7 @@ impl Registry {
         });
         // Let all fetches finish before checking for errors, so that one failing blob does not cancel the others.
         let outcomes: Vec<_> = copies
-            .buffer_unordered(self.options.prefetch.parallel)
+            .buffer_unordered(self.options.get().prefetch.parallel)
             .collect()
             .await;
         Ok(outcomes

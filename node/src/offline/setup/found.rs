@@ -9,6 +9,7 @@ use consensus::{Formation, RaftNode};
 use metadata::log::MetadataLog as _;
 use metadata::profile::FEATURE_LEVEL;
 use runtime::Shutdown;
+use storage::layout::DataDir;
 use trust::{Dialer, LiveCredentials};
 
 use super::{SetupError, failed};
@@ -34,7 +35,15 @@ pub(super) async fn cluster(
         .await
         .map_err(failed)?;
     let work = Shutdown::new();
-    let outcome = secure(config, &raft, &credentials, &work, password).await;
+    let outcome = secure(
+        config,
+        &disk.directory,
+        &raft,
+        &credentials,
+        &work,
+        password,
+    )
+    .await;
     work.close_and_wait(TIMEOUT).await.map_err(failed)?;
     raft.shutdown(runtime::now() + TIMEOUT)
         .await
@@ -44,6 +53,7 @@ pub(super) async fn cluster(
 
 async fn secure(
     config: &Config,
+    directory: &DataDir,
     raft: &Arc<RaftNode>,
     credentials: &LiveCredentials,
     work: &Shutdown,
@@ -59,6 +69,7 @@ async fn secure(
             tls: None,
             ..config.clone()
         },
+        directory,
         raft,
         credentials,
         work,

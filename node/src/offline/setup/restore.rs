@@ -145,7 +145,7 @@ fn secluded(config: &Config, port: &TcpSocket) -> Result<Config, SetupError> {
     raw.grpc.listen = address.to_string();
     raw.http.listen = SocketAddr::new(address.ip(), 0).to_string();
     (raw.cluster.enroll, raw.cluster.wait_for_init) = (false, true);
-    (raw.retention.interval_ms, raw.limits.stop_notice_ms) = (0, 0);
+    raw.limits.stop_notice_ms = 0;
     Ok(config)
 }
 

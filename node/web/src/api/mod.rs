@@ -7,6 +7,7 @@ mod maintenance;
 mod operations;
 mod plans;
 mod policies;
+mod settings;
 mod stray;
 
 use axum::routing::get;
@@ -24,6 +25,7 @@ pub(super) fn router() -> (Router, Vec<Operation>) {
     let routes = content::routes()
         .merge(accounts::routes())
         .merge(maintenance::routes())
+        .merge(settings::routes())
         .merge(operations::routes())
         .merge(policies::routes());
     let (router, generated) = OpenApiRouter::new()

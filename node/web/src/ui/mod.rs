@@ -15,6 +15,7 @@ mod policies;
 mod releases;
 mod remotes;
 mod repositories;
+mod settings;
 mod show;
 mod sites;
 mod usage;
@@ -38,6 +39,7 @@ pub(super) fn router() -> Router {
         .merge(namespaces::routes())
         .merge(releases::routes())
         .merge(remotes::routes())
+        .merge(settings::routes())
         .merge(sites::routes())
         .merge(usage::routes())
 }

@@ -1,0 +1,64 @@
+//! Makes the webhooks of `notifications.endpoints` match that setting.
+
+use metadata::resource::{self, Stored};
+use prost::Message as _;
+use proto::admin::AddWebhookRequest;
+use proto::resource::{Webhook, WebhookSecret};
+use webhook::Webhooks;
+
+use crate::{Admin, Principal, Result};
+
+/// The name prefix that distinguishes webhooks defined in the configuration from webhooks added through the API.
+pub const WEBHOOK_PREFIX: &str = "config-";
+
+impl Admin {
+    /// Adds and replaces the webhooks that `wanted` returns. It removes the others only if the cluster has decided on
+    /// the setting, because until then another node's configuration may give them.
+    #[crate::boxed]
+    pub async fn set_configured_webhooks(
+        &self,
+        wanted: &(dyn Fn() -> Vec<AddWebhookRequest> + Send + Sync),
+    ) -> Result<()> {
+        let existing = self.read_unchecked(|view| {
+            Ok(resource::list::<Webhooks>(
+                view,
+                WEBHOOK_PREFIX,
+                None,
+                usize::MAX,
+            )?)
+        });
+        let existing = existing.await?;
+        self.refresh_settings()?;
+        let is_decided =
+            (self.settings.as_ref()).is_some_and(|one| one.is_decided("notifications"));
+        let wanted = wanted();
+        for request in &wanted {
+            let stored = existing.iter().find(|one| one.name == request.name);
+            if !stored.map_or(Ok(false), |stored| self.is_as_requested(stored, request))? {
+                self.add_webhook(&Principal::Operator, request).await?;
+            }
+        }
+        for stale in existing.iter().filter(|_| is_decided) {
+            if wanted.iter().all(|request| request.name != stale.name) {
+                self.remove_webhook(&Principal::Operator, &stale.name)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_as_requested(
+        &self,
+        stored: &Stored<Webhook>,
+        request: &AddWebhookRequest,
+    ) -> Result<bool> {
+        let secret = self
+            .access
+            .vault()
+            .get(&webhook::secret_name(&stored.name))?;
+        let secret = WebhookSecret::decode(&*secret.value.unwrap_or_default()).unwrap_or_default();
+        let wanted = webhook::new_secret(&request.url, &request.headers)?;
+        Ok(stored.body == webhook::definition(request)?
+            && (secret.url, secret.headers) == (wanted.url, wanted.headers))
+    }
+}

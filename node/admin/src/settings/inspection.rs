@@ -1,0 +1,134 @@
+//! Shows the settings, and the nodes that differ, without secrets.
+
+use metadata::ids::NodeId;
+use metadata::view::MetadataView;
+use oci::{Algorithm, Digest};
+use proto::admin::{DifferingSetting, Findings, ListedSetting, SettingList};
+
+use super::Settings;
+use super::keys::{self, HIDDEN, Values, part, setting_of};
+use super::rule::{State, settings_in};
+use crate::{Admin, Principal, Result};
+
+fn shown(key: &str, value: &str) -> String {
+    match value.parse() {
+        _ if value.is_empty() => String::new(),
+        _ if keys::is_secret(key) => HIDDEN.to_owned(),
+        _ if keys::is_file(key) => {
+            let digest = Digest::of(Algorithm::Sha256, value.as_bytes()).to_string();
+            format!("(a file, {digest:.19})")
+        }
+        Ok(ms) if key.ends_with("_ms") => input::show_duration(ms),
+        _ => input::without_password(value).into_owned(),
+    }
+}
+
+fn origin(state: &State, key: &str) -> &'static str {
+    let setting = setting_of(key);
+    let shared = part(&state.shared, setting);
+    let is_given = || (state.givers(setting).iter()).any(|(_, given)| *given == shared);
+    match shared.contains_key(key) {
+        true if is_given() => "files",
+        true => "kept",
+        false if shared.is_empty() && state.commanded.contains_key(key) => "command",
+        false => "default",
+    }
+}
+
+impl Settings {
+    fn state(&self, view: &dyn MetadataView) -> Result<State> {
+        let own = self.memory.lock().own.clone();
+        Ok(self.read(view, &own)?.1)
+    }
+
+    /// Returns the values that a node inherits, with the defaults.
+    fn inherited(&self, state: &State) -> Values {
+        let mut values = self.defaults.clone();
+        values.extend(self.normalized(state.in_force(&Values::new())));
+        values
+    }
+
+    /// Returns the holders whose configuration gives the key another value than `inherited`.
+    fn differing(&self, state: &State, key: &str, inherited: &Values) -> Vec<(NodeId, String)> {
+        let givers = state.givers(setting_of(key)).into_iter();
+        let differing = givers.filter_map(|(node, given)| {
+            let value = given.get(key).or(self.defaults.get(key));
+            let value = value.filter(|_| value != inherited.get(key))?;
+            Some((node, value.clone()))
+        });
+        differing.collect()
+    }
+
+    /// Adds a warning for each setting on which the holders differ, and a problem for each that this node cannot use.
+    pub(crate) fn note_findings(
+        &self,
+        view: &dyn MetadataView,
+        findings: &mut Findings,
+    ) -> Result<()> {
+        let own = self.log.node_id();
+        if self.node.ignores_stored {
+            findings.warnings.push(format!(
+                "node {own} ignores the cluster's settings; remove cluster.ignore_stored_settings from its configuration"
+            ));
+            return Ok(());
+        }
+        for (setting, cause) in &self.memory.lock().refused {
+            findings.problems.push(format!(
+                "node {own} cannot use the cluster's setting {setting}, and keeps its earlier value: {cause}"
+            ));
+        }
+        let state = self.state(view)?;
+        let inherited = self.inherited(&state);
+        let reported = state.reports.values().map(|report| &report.values);
+        for setting in settings_in(reported.filter(|_| state.awaited.is_empty())) {
+            let keys = part(&self.defaults, &setting).into_keys();
+            let differing = keys.flat_map(|key| self.differing(&state, &key, &inherited));
+            let mut nodes = Vec::from_iter(differing.map(|(node, _)| node));
+            nodes.sort();
+            nodes.dedup();
+            let effect = if keys::is_leaders(&setting) {
+                "so that value is not used"
+            } else {
+                "so the nodes behave differently"
+            };
+            let names = Vec::from_iter(nodes.iter().map(|node| format!("node {node}")));
+            findings.cluster_warnings.extend((!nodes.is_empty()).then(|| {
+                format!(
+                    "{setting} differs from the cluster's value in the configuration of {}, {effect}; see \
+                     `clusterctl config list`",
+                    names.join(" and ")
+                )
+            }));
+        }
+        Ok(())
+    }
+}
+
+impl Admin {
+    /// Returns every cluster key with its value, the value's origin, and the holders that differ.
+    #[crate::boxed]
+    pub async fn list_settings(&self, principal: &Principal) -> Result<SettingList> {
+        principal.authorize_reading()?;
+        let settings = self.settings()?;
+        let state = self.read_unchecked(|view| settings.state(view)).await?;
+        let inherited = settings.inherited(&state);
+        let listed = inherited.iter().map(|(key, value)| {
+            let differing = settings.differing(&state, key, &inherited).into_iter();
+            let differing = differing.map(|(node, value)| DifferingSetting {
+                node: node.0,
+                value: shown(key, &value),
+            });
+            ListedSetting {
+                key: key.clone(),
+                value: shown(key, value),
+                origin: origin(&state, key).to_owned(),
+                differing: differing.collect(),
+                needs_operator: keys::needs_operator(key),
+                command: keys::command_of(key).unwrap_or_default().to_owned(),
+            }
+        });
+        Ok(SettingList {
+            settings: listed.collect(),
+        })
+    }
+}
