@@ -91,9 +91,7 @@ impl TryFrom<RawConfig> for Config {
         let prefetch = edge::check(&raw)?;
         let (http_advertise, grpc_advertise) = advertised(&raw)?;
         Ok(Config {
-            upstream: raw.mirror.upstream()?,
             policy: super::policy::options(&raw)?,
-            webhooks: raw.notifications.webhooks()?,
             gc: raw.gc.check()?,
             heal: heal::check(&raw.repair, &raw.scrub)?,
             tls: super::tls::check(&raw, &http_advertise)?,
@@ -119,9 +117,7 @@ impl Config {
     pub(super) fn with_raw(self, raw: RawConfig) -> Result<Config, ConfigError> {
         check_cluster_keys(&raw)?;
         Ok(Config {
-            upstream: raw.mirror.upstream()?,
             policy: super::policy::options(&raw)?,
-            webhooks: raw.notifications.webhooks()?,
             gc: raw.gc.check()?,
             heal: heal::check(&raw.repair, &raw.scrub)?,
             access: super::auth::check(&raw)?,
@@ -131,11 +127,13 @@ impl Config {
     }
 }
 
-/// Checks the sections that have cluster keys, and that are not converted to options.
+/// Checks the sections that have cluster keys, and whose options [`Config`] does not hold.
 fn check_cluster_keys(raw: &RawConfig) -> Result<(), ConfigError> {
     check_limits(raw)?;
     check_times(raw)?;
     super::web::check(raw)?;
+    raw.mirror.upstream()?;
+    raw.notifications.webhooks()?;
     raw.backup.check()
 }
 

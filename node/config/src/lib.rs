@@ -78,10 +78,6 @@ pub struct Config {
     pub access: access::AccessOptions,
     /// The `[retention]` and `[scan]` sections, converted to the policies' options.
     pub policy: ::policy::Options,
-    /// The default upstream from the `[mirror]` section.
-    pub upstream: Option<::mirror::cache::Configured>,
-    /// The webhooks from `notifications.endpoints`.
-    pub webhooks: Vec<proto::admin::AddWebhookRequest>,
     /// The address ranges of trusted proxies, parsed from `http.trusted_proxies`.
     pub trusted_proxies: Vec<ipnet::IpNet>,
     /// The HTTP address that this node advertises to other nodes and to clients.

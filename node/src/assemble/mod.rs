@@ -221,21 +221,14 @@ impl Node {
         let stores = disk.stores;
         tend_reserve(disk.reserve, &work);
         let security = Security::start(config, &disk.directory, &raft, &credentials, &work)?;
-        crate::services::backups::start(&security.live, loopback, &security.admin, &credentials);
+        let (live, admin) = (&security.live, &security.admin);
+        crate::services::backups::start(live, loopback, admin, &credentials);
         let keeper = serve_credentials(config, &raft, &credentials, socket, &work);
         let clients = Clients::default();
-        let upper = floors::start(
-            &security.live,
-            &raft,
-            &stores.blobs,
-            &dialer,
-            &clients,
-            &work,
-        )?;
-        let remotes =
-            crate::assemble::remotes::start(config, &raft, &upper, &security, &dialer, &work)?;
+        let upper = floors::start(live, &raft, &stores.blobs, &dialer, &clients, &work)?;
+        let remotes = remotes::start(config, &raft, &upper, &security, &dialer, &work)?;
         let bucket = upper.bucket.as_ref().map(|(_, bucket)| bucket.clone());
-        crate::services::rollback::start(config, &raft, &security.admin, bucket.clone(), &work);
+        crate::services::rollback::start(config, &raft, admin, bucket.clone(), &work);
         let (grpc_stop, stopping) = (CancellationToken::new(), Arc::<AtomicBool>::default());
         let blob_services = (&upper.registry, &upper.replication);
         let membership = Membership::start(config, &raft, blob_services, &credentials, &work);

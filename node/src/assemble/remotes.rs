@@ -52,7 +52,7 @@ pub(crate) fn start(
                 usize::try_from(config.raw.limits.manifest_max_bytes).unwrap_or(usize::MAX)
             }),
         },
-        configured: live.map(|config| config.upstream.clone()),
+        configured: live.map(|config| config.raw.mirror.upstream().unwrap_or_default()),
         spool_directory: raw.node.data_dir.clone(),
         own_names,
     };

@@ -33,7 +33,8 @@ pub(crate) struct Takeover<'a> {
 
 impl Takeover<'_> {
     pub(crate) fn start(self, work: &Shutdown) -> Result<Pending, StartupError> {
-        let (import, webhooks) = (self.import()?, self.live.map(|all| all.webhooks.clone()));
+        let import = self.import()?;
+        let webhooks = (self.live).map(|all| all.raw.notifications.webhooks().unwrap_or_default());
         let (raft, admin, bucket) = (
             self.raft.clone(),
             self.admin.clone(),

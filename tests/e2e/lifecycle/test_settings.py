@@ -44,11 +44,12 @@ def test_commands_and_old_files_hold_after_every_machine_is_replaced(fleet, tmp_
         assert set(statuses) == {200}
         holds_everything(fleet, old[2])
 
-        new = [fleet.join() for _ in old]
+        new, voters = [], {1, 2, 3}
         for gone, node in enumerate(old, 1):
-            new[0].admin("member", "remove", gone, "--force")
+            new.append(fleet.join())
             node.kill()
-        new[0].wait_members({4, 5, 6})
+            voters = voters - {gone} | {gone + 3}
+            new[-1].wait_members(voters)
         for node in new:
             holds_everything(fleet, node)
     made = set(store.glob("backups/*/backup.json"))

@@ -130,7 +130,7 @@ async fn a_node_skips_only_the_setting_that_it_cannot_use() {
     let mut world = World::new(&[&format!("{helper}\nregistry.deletes_enabled = false")]).await;
     world.join("").await;
     let config = world.holders[1].config();
-    assert!(config.upstream.is_none() && !config.raw.registry.deletes_enabled);
+    assert!(config.raw.mirror.url.is_empty() && !config.raw.registry.deletes_enabled);
     assert!(!world.holders[1].settings.is_decided("mirror"));
 }
 
