@@ -36,6 +36,7 @@ import patches
 import policies
 import previous
 import searches
+import settings
 import sites
 import space
 import table
@@ -50,7 +51,7 @@ PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
 OWN_PARTS = {**tending.PARTS, **backlog.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **distance.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS,
              **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS, **crowds.PARTS, **patches.PARTS, **sites.PARTS,
-             **space.PARTS, **previous.PARTS, **fleet.PARTS, **terabytes.PARTS, **searches.PARTS}
+             **space.PARTS, **previous.PARTS, **fleet.PARTS, **terabytes.PARTS, **searches.PARTS, **settings.PARTS}
 
 
 class Bench:

@@ -180,7 +180,10 @@ impl Access {
     /// Reloads the files of the login sources with blocking I/O. After an error, the previous content stays in use.
     pub fn reload(&self) -> Result<(), SourceError> {
         let sources = self.sources.upgradable_read();
-        let loaded = Arc::new(Sources::load(sources.options.clone())?);
+        let loaded = Arc::new(Sources {
+            requests: sources.requests.clone(),
+            ..Sources::load(sources.options.clone())?
+        });
         *RwLockUpgradableReadGuard::upgrade(sources) = loaded;
         Ok(())
     }

@@ -26,7 +26,7 @@ pub(crate) struct Sources {
     pub(crate) oidc: Oidc,
     pub(crate) client_secret: Option<String>,
     pub(crate) token_server: Option<TokenServer>,
-    pub(crate) requests: Option<Limiter<String>>,
+    pub(crate) requests: Option<Arc<Limiter<String>>>,
 }
 
 impl Sources {
@@ -65,8 +65,12 @@ impl Sources {
             oidc: Oidc::new(roots.transpose()?.unwrap_or_default()),
             client_secret: secret.transpose()?,
             token_server: server.transpose()?,
-            requests: (rate > 0)
-                .then(|| Limiter::new(Duration::from_secs(1) / rate, rate.saturating_mul(2))),
+            requests: (rate > 0).then(|| {
+                Arc::new(Limiter::new(
+                    Duration::from_secs(1) / rate,
+                    rate.saturating_mul(2),
+                ))
+            }),
             options,
         })
     }

@@ -216,7 +216,7 @@ impl Admin {
             if let Some(last) = plan.last {
                 revision = admin.propose(last, &name).await?;
             }
-            admin.refresh_settings()?;
+            admin.refresh_settings();
             // A failure to save the change to the bucket is only a warning, because revoking access must work while the
             // bucket is down.
             if admin

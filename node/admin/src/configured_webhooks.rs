@@ -12,8 +12,8 @@ use crate::{Admin, Principal, Result};
 pub const WEBHOOK_PREFIX: &str = "config-";
 
 impl Admin {
-    /// Adds and replaces the webhooks that `wanted` returns. It removes the others only if the cluster has decided on
-    /// the setting, because until then another node's configuration may give them.
+    /// Adds and replaces the webhooks that `wanted` returns, and removes the others. While a holder has not reported its
+    /// configuration, a node that wants none removes none, because that holder may have configured them.
     #[crate::boxed]
     pub async fn set_configured_webhooks(
         &self,
@@ -28,17 +28,19 @@ impl Admin {
             )?)
         });
         let existing = existing.await?;
-        self.refresh_settings()?;
-        let is_decided =
-            (self.settings.as_ref()).is_some_and(|one| one.is_decided("notifications"));
-        let wanted = wanted();
+        self.refresh_settings();
+        let (settings, wanted) = (self.settings()?, wanted());
+        if !settings.follows("notifications") {
+            return Ok(());
+        }
+        let removes = *settings.all_reported().get() || !wanted.is_empty();
         for request in &wanted {
             let stored = existing.iter().find(|one| one.name == request.name);
             if !stored.map_or(Ok(false), |stored| self.is_as_requested(stored, request))? {
                 self.add_webhook(&Principal::Operator, request).await?;
             }
         }
-        for stale in existing.iter().filter(|_| is_decided) {
+        for stale in existing.iter().filter(|_| removes) {
             if wanted.iter().all(|request| request.name != stale.name) {
                 self.remove_webhook(&Principal::Operator, &stale.name)
                     .await?;

@@ -186,7 +186,8 @@ fn require_own_imports(view: &dyn MetadataView, name: &str, namespace: &str) -> 
 fn require_unconfigured(cache: &Cache, name: &str) -> Result<()> {
     if cache.configured().is_some_and(|(taken, _)| taken == name) {
         return Err(AdminError::Precondition(format!(
-            "the upstream {name} is set in the node's configuration, and can only be changed there"
+            "the upstream {name} comes from the setting `mirror`; change it in the nodes' configuration, or end it with \
+             `clusterctl config unset mirror`"
         )));
     }
     Ok(())

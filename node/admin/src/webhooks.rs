@@ -234,7 +234,14 @@ impl Admin {
             let name = name.as_str();
             let stored =
                 authority.managed::<Webhooks>(view, name, format!("the webhook {name}"))?;
+            let returns = name.starts_with(crate::WEBHOOK_PREFIX).then(|| {
+                format!(
+                    "the webhook {name} returns while the setting `notifications` names it; remove it from the nodes' \
+                     configuration, and run `clusterctl config unset notifications`"
+                )
+            });
             Ok(Proposal {
+                warnings: crate::plan::hints(returns),
                 last: Some(resource::delete_stored::<Webhooks>(&stored)),
                 ..Proposal::from(vec![
                     resource::delete::<Progress>(name, None),

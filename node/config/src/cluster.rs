@@ -33,7 +33,7 @@ fn text_of(raw: &RawConfig, table: &Table, key: &str) -> String {
     }
 }
 
-/// Returns what matters in a file, so that its line ends make no difference, and a private key is not shared.
+/// Returns a file's content with normalised line ends. Of a PEM file, it keeps only the certificates.
 fn content_of(key: &str, bytes: &[u8]) -> Result<String, ConfigError> {
     if keys::is_secret(key) || key.ends_with("jwks_file") {
         let text = input::lossy_text(bytes).replace("\r\n", "\n");
@@ -89,9 +89,11 @@ impl Config {
             ..RawConfig::deserialize(Value::Table(table))
                 .map_err(|error| refused("settings", error))?
         };
-        // A node must delete nothing while it is restored, or while it cannot see a setting that forbids it.
+        // Retention is off during a restore. A node that ignores the stored settings deletes nothing, because one of them
+        // may forbid it.
         let is_blind = self.raw.cluster.ignore_stored_settings;
         raw.gc.enabled &= !is_blind;
+        raw.registry.deletes_enabled &= !is_blind;
         if is_blind || self.is_secluded {
             raw.retention.interval_ms = 0;
         }
@@ -110,7 +112,7 @@ impl Config {
         Participant {
             disk_id,
             reports: self.raw.node.blobs == BlobDuty::Hold && !ignores_stored && !self.is_secluded,
-            // Such a node starts from its bucket with an empty disk, which must not count as a join.
+            // A single node that keeps its metadata in a bucket may start with an empty disk, which is not a join.
             is_complete: self.is_pod() || (is_alone && !cluster.enroll && self.raw.bucket.metadata),
             enrolls: cluster.enroll && cluster.waits_to_be_added(),
             is_alone,

@@ -89,7 +89,7 @@ impl Config {
         })
     }
 
-    /// Refuses plain LDAP that nobody has asked for, and returns a warning if somebody has.
+    /// Refuses plain LDAP unless `ldap.starttls` is set explicitly, and then returns a warning.
     pub fn plain_ldap_warning(&self) -> Result<Option<String>, ConfigError> {
         if self.sends_ldap_in_clear() && !self.is_set("ldap.starttls") {
             return invalid(

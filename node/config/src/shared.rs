@@ -1,5 +1,6 @@
 //! The settings that a join token passes on to a new node.
 
+use admin::settings::keys::is_cluster_key;
 use toml::{Table, Value};
 
 use super::RawConfig;
@@ -34,10 +35,6 @@ fn is_passed(section: &str, key: &str, value: &Value) -> bool {
         || PASSED.contains(&&*format!("{section}.{key}"))
 }
 
-fn is_own_or_inherited(section: &str, key: &str) -> bool {
-    OWN.contains(&section) || OWN.contains(&key) || admin::settings::keys::is_cluster_key(key)
-}
-
 fn keys(table: &Table) -> impl Iterator<Item = (&String, &String, &Value)> {
     table.iter().flat_map(|(section, keys)| {
         keys.as_table()
@@ -56,9 +53,12 @@ pub fn set(table: &mut Table, section: &str, key: &str, value: impl Into<Value>)
 
 /// Encodes the non-default settings that a join token passes to a new node, as TOML.
 ///
-/// The node inherits the cluster keys. Most other sections are not passed on, because they may contain secrets or file
-/// paths. If such a section was customised, only its name is included, so that the operator knows to copy it.
-pub fn encode(raw: &RawConfig) -> String {
+/// Most sections are not passed on, because they may contain secrets or file paths. If such a section was customised,
+/// only its name is included, so that the operator knows to copy it. A node that `inherits` needs no cluster key.
+pub fn encode(raw: &RawConfig, inherits: bool) -> String {
+    let is_needless = |section: &str, key: &str| {
+        OWN.contains(&section) || OWN.contains(&key) || (inherits && is_cluster_key(key))
+    };
     let [own, defaults] =
         [raw, &RawConfig::default()].map(|raw| Table::try_from(raw).unwrap_or_default());
     let (mut passed, mut others) = (Table::new(), Vec::new());
@@ -67,7 +67,7 @@ pub fn encode(raw: &RawConfig) -> String {
     {
         if is_passed(section, key, value) {
             set(&mut passed, section, key, value.clone());
-        } else if !is_own_or_inherited(section, &format!("{section}.{key}")) {
+        } else if !is_needless(section, &format!("{section}.{key}")) {
             others.push(section.clone());
         }
     }
@@ -106,7 +106,9 @@ mod tests {
         let text = format!(
             "{tls}[ldap]\nbind_dn = 'hidden'\n[scan]\ntrivy = 'hidden'\n[node]\nzone = 'a'\n[http]\nlisten = '10.0.0.1:1'"
         );
-        let encoded = encode(&toml::from_str(&text).unwrap());
+        let raw = toml::from_str(&text).unwrap();
+        assert_eq!(decode(&encode(&raw, false)).unwrap().1, "ldap, scan");
+        let encoded = encode(&raw, true);
         assert!(!encoded.contains("hidden"));
         assert_eq!(
             decode(&encoded),

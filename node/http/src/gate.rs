@@ -24,7 +24,7 @@ pub type Expulsion = Box<dyn Fn() -> Option<String> + Send + Sync>;
 pub struct Gate {
     /// The authenticator that checks credentials and permissions.
     pub access: Arc<Access>,
-    /// A node serves nobody until it has the cluster's settings, which may forbid what its own allow.
+    /// The cluster's settings. Requests get 503 until this node has received them.
     pub settings: Arc<admin::settings::Settings>,
     /// The clients that are served while authentication is off.
     pub open: Open,

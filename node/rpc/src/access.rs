@@ -234,7 +234,7 @@ impl Access for AccessService {
             .raft
             .wait_applied(revision, runtime::now() + CONFIRM_TIMEOUT);
         applied.await.map_err(|error| of_admin(error.into()))?;
-        self.admin.refresh_settings().map_err(of_admin)?;
+        self.admin.refresh_settings();
         Ok(Response::new(wire::AwaitRevisionReply {}))
     }
 }

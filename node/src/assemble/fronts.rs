@@ -154,7 +154,7 @@ pub(crate) fn services(
         grpc_address: config.grpc_advertise.clone(),
         checks: parts.checks(),
         autopilot: parts.membership.autopilot.clone(),
-        shared_settings: crate::config::shared::encode(&config.raw),
+        own_settings: Arc::new(config.raw.clone()),
         reporter: Reporter {
             harmless: crate::config::harmless::Harmless::of(&config.raw),
             collector: parts.collector(work),

@@ -75,6 +75,7 @@ pub(crate) fn start(
         registry,
         admin: &security.admin,
         live,
+        settings: &security.settings,
         bucket: upper.bucket.as_ref(),
     };
     Ok(Remotes {

@@ -26,7 +26,7 @@ pub(crate) struct Security {
     pub(crate) access: Arc<Access>,
     pub(crate) admin: Admin,
     pub(crate) settings: Arc<Settings>,
-    /// The configuration in force, with the cluster's settings.
+    /// The active configuration, with the cluster's settings.
     pub(crate) live: Live<Config>,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) refused: LastRefused,

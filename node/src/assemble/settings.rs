@@ -1,4 +1,4 @@
-//! Assembles the configuration that is in force, from this node's own and from the cluster's settings.
+//! Assembles the configuration that is active, from this node's own and from the cluster's settings.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use runtime::{Live, Shutdown};
 use crate::config::Config;
 use crate::startup_error::StartupError;
 
-/// Starts the service, and returns it with the configuration in force. Services read every cluster key from that
+/// Starts the service, and returns it with the active configuration. Services read every cluster key from that
 /// configuration, never from `own`.
 pub(super) fn start(
     own: &Config,

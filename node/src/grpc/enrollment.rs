@@ -6,6 +6,7 @@ use std::time::Duration;
 use autopilot::Admission;
 use consensus::Member;
 use metadata::entry::OPERATOR;
+use metadata::feature_level;
 use metadata::ids::NodeId;
 use metadata::log::{self, MetadataLog as _};
 use proto::admin as wire;
@@ -32,12 +33,15 @@ pub(super) fn service(parts: AdminParts) -> Handlers {
 #[tonic::async_trait]
 impl Enrollment for EnrollmentService {
     async fn invite(&self, request: Request<wire::InviteRequest>) -> Reply<wire::InviteReply> {
+        let inherits = metadata::log::read(&*self.0.raft, |view| {
+            feature_level::is_active(view, feature_level::SETTINGS_LEVEL)
+        });
         let token = self
             .0
             .tokens
             .invite(
                 Duration::from_millis(request.get_ref().valid_ms),
-                self.0.shared_settings.clone(),
+                crate::config::shared::encode(&self.0.own_settings, inherits.unwrap_or(false)),
             )
             .await?;
         Auditor::of(&request)

@@ -84,8 +84,8 @@ pub struct AdminParts {
     /// For its readiness and its findings.
     pub(crate) checks: crate::services::checks::Checks,
     pub(crate) autopilot: Arc<::autopilot::Autopilot>,
-    /// What join tokens pass on.
-    pub(crate) shared_settings: String,
+    /// The configuration from which join tokens pass settings on.
+    pub(crate) own_settings: Arc<crate::config::RawConfig>,
     pub(crate) reporter: diagnostics::Reporter,
     /// Ends long reads when the node stops.
     pub stop: CancellationToken,

@@ -25,6 +25,7 @@ const BUCKET_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Takeover<'a> {
     pub(crate) config: &'a Config,
     pub(crate) live: &'a Live<Config>,
+    pub(crate) settings: &'a admin::settings::Settings,
     pub(crate) raft: &'a Arc<RaftNode>,
     pub(crate) registry: &'a Arc<Registry>,
     pub(crate) admin: &'a Admin,
@@ -50,7 +51,7 @@ impl Takeover<'_> {
         // A single node waits until the bucket is in use, so that its first push is not stored only on the local disk.
         let is_alone = self.config.raw.cluster.members.len() <= 1;
         let lacks_bucket = self.bucket.is_none();
-        let jobs = work.clone();
+        let (jobs, reported) = (work.clone(), self.settings.all_reported().map(|all| *all));
         let prepare = async move {
             if let Some(bucket) = bucket {
                 await_bucket(&bucket, import.is_some() || is_alone, &pending).await;
@@ -58,8 +59,13 @@ impl Takeover<'_> {
             if let Some(import) = import {
                 import.run(&pending).await;
             }
-            set_webhooks(&admin, &webhooks).await;
-            jobs.background("set up webhooks", follow_webhooks(admin, webhooks));
+            if holds {
+                set_webhooks(&admin, &webhooks).await;
+            }
+            jobs.background(
+                "set up webhooks",
+                follow_webhooks(admin, webhooks, reported),
+            );
             pending.send_replace(None);
             if lacks_bucket {
                 let job = runtime::Job::new(
@@ -147,9 +153,14 @@ async fn await_bucket(
     }
 }
 
-async fn follow_webhooks(admin: Admin, wanted: Live<Vec<AddWebhookRequest>>) {
-    let changes = wanted.clone();
-    changes.rerun(|_| set_webhooks(&admin, &wanted)).await;
+/// Sets the webhooks up again whenever they change, and once the last holder has reported its configuration.
+async fn follow_webhooks(
+    admin: Admin,
+    wanted: Live<Vec<AddWebhookRequest>>,
+    all_reported: Live<bool>,
+) {
+    let follow = |_| wanted.clone().rerun(|_| set_webhooks(&admin, &wanted));
+    all_reported.rerun(follow).await;
 }
 
 async fn set_webhooks(admin: &Admin, wanted: &Live<Vec<AddWebhookRequest>>) {

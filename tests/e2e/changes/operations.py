@@ -228,6 +228,8 @@ OTHERS = [
 OPERATIONS = [*CONTENT, *RULES, *ACCESS, *OTHERS]
 # Each is `apply` or `Policies/Remove` of one entry, which needs a whole cluster, a locked name or single sign-on.
 SHORTHANDS = {"auth password-policy", "edge set", "user unlock", "user unbind"}
+# They concern the whole cluster, so operations/test_settings.py compares their doors.
+SETTINGS = {"config set", "config unset"}
 # They touch no tag and no rule of a repository. Those about the cluster have guards of their own.
 WITHOUT_PLANS = {
     *(

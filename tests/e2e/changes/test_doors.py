@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from e2e.changes.operations import OPERATIONS, RELEASE, RETENTION, SHORTHANDS, URL, WITHOUT_PLANS
+from e2e.changes.operations import OPERATIONS, RELEASE, RETENTION, SETTINGS, SHORTHANDS, URL, WITHOUT_PLANS
 from harness import artifacts, interface, pki
 from harness.cluster import binary
 from harness.governance import now
@@ -201,10 +201,10 @@ def test_a_form_without_a_plan_makes_its_change_and_refuses_a_preview(node, root
 def test_the_table_has_every_command_and_route_with_a_plan(node):
     pages = interface.help_pages()
     with_plans = {command.removeprefix("clusterctl ") for command, page in pages.items() if "--plan <ID>" in page}
-    assert with_plans == {one.command for one in OPERATIONS} | SHORTHANDS
+    assert with_plans == {one.command for one in OPERATIONS} | SHORTHANDS | SETTINGS
     api = Api(node)
     tried = {api.operation(one.rest[0], one.rest[1])["operationId"] for one in OPERATIONS if one.rest}
-    assert tried == {
+    assert tried | {"change_settings"} == {
         one["operationId"]
         for methods in api.document["paths"].values()
         for one in methods.values()

@@ -47,6 +47,7 @@ def test_commands_and_old_files_hold_after_every_machine_is_replaced(fleet, tmp_
         new, voters = [], {1, 2, 3}
         for gone, node in enumerate(old, 1):
             new.append(fleet.join())
+            fleet.token = new[-1].admin("member", "token")["token"]
             node.kill()
             voters = voters - {gone} | {gone + 3}
             new[-1].wait_members(voters)
@@ -58,6 +59,7 @@ def test_commands_and_old_files_hold_after_every_machine_is_replaced(fleet, tmp_
 
 def test_a_restored_cluster_has_the_settings_and_their_secrets(fleet, tmp_path):
     old, store = fleet.init(), tmp_path / "store"
+    old.config.write_text(old.config.read_text().replace('read_level = "tags"', 'read_level = "linearizable"'))
     with old.config.open("a") as file:
         file.write('\n[mirror]\nurl = "http://127.0.0.1:1"\nusername = "ann"\npassword = "a password"\n')
     old.start()
@@ -71,6 +73,10 @@ def test_a_restored_cluster_has_the_settings_and_their_secrets(fleet, tmp_path):
     new.wait_ready()
     found = {one["key"]: (one["value"], one["origin"]) for one in new.admin("config", "list")}
     assert (found["gc.enabled"], found["mirror.password"]) == (("false", "command"), ("(hidden)", "kept"))
+    assert found["registry.read_level"] == ("linearizable", "kept")
+    assert "config unset mirror" in new.attempt("upstream", "remove", "mirror", "--yes").stderr
+    plan = new.admin("config", "unset", "mirror", "--dry-run")["plan"]
+    assert ("shared-setting", "mirror.url") in [(one["kind"], one["name"]) for one in plan["changes"]]
     assert [one["name"] for one in new.admin("upstream", "list")] == ["mirror"]
     new.admin("config", "unset", "mirror")
     assert new.admin("upstream", "list") == []

@@ -73,6 +73,9 @@ def test_a_secret_is_never_shown_and_survives_get_and_apply(cluster, node, tmp_p
         keys = [f"oidc.issuer={server.url}", "oidc.client_id=argosy", f"oidc.client_secret_file={tmp_path}/secret"]
         said = [attempt(node, "config", "set", *keys, *flags) for flags in (["--dry-run"], [])]
         expect(server.sign_on(cluster.nodes[2], "1", "sam"), 303)
+    (tmp_path / "other").write_text("another secret")
+    replaced = attempt(node, "config", "set", f"oidc.client_secret_file={tmp_path}/other", "--dry-run")
+    assert "update setting oidc.client_secret_file" in replaced.stdout
     said += [attempt(node, *words.split()) for words in ("config list", "audit list", "get setting")]
     assert [(one.returncode, SECRET in one.stdout + one.stderr) for one in said] == [(0, False)] * 5
     entries = tomllib.loads(said[-1].stdout)["setting"]
@@ -111,6 +114,39 @@ def test_an_administrator_changes_all_but_the_safeguards_through_every_interface
     assert listed(node, "ui.session_lifetime_ms") == ("1h", "command")
 
 
+def test_every_interface_has_the_same_plan_and_a_missing_unit_is_noticed(node, tmp_path):
+    token, file = admin(node, "token", "create", "root")["token"], tmp_path / "settings.toml"
+    file.write_text('[[setting]]\nkey = "scan.timeout_ms"\nvalue = 5\n')
+    words = ["config", "set", "scan.timeout_ms=5", "--dry-run"]
+    plans = [
+        admin(node, *words),
+        json.loads(remote(node.url, token, "-o", "json", *words).stdout),
+        admin(node, "apply", "-f", file, "--dry-run"),
+        Api(node, basic("root")).call("POST", "settings", {"set": {"scan.timeout_ms": "5"}, "dry_run": True}),
+    ]
+    assert len({one["plan"]["id"] for one in plans}) == 1
+    assert "counts as 5 milliseconds" in attempt(node, "config", "set", "scan.timeout_ms=5", "--strict").stderr
+    assert listed(node, "scan.timeout_ms") == ("10m", "default")
+
+
+def test_apply_does_not_pass_while_the_files_override_it(cluster, node, tmp_path):
+    def restart(environment):
+        for voter in cluster.nodes[:2]:
+            voter.environment.pop("ARGOSY__AUTH__TOKEN_LIFETIME_MS", None)
+            voter.environment |= environment
+            voter.restart()
+        cluster.wait_ready()
+
+    file = tmp_path / "settings.toml"
+    file.write_text('[[setting]]\nkey = "auth.token_lifetime_ms"\nvalue = "10min"\n')
+    admin(node, "apply", "-f", file)
+    restart({"ARGOSY__AUTH__TOKEN_LIFETIME_MS": "20min"})
+    wait_for(lambda: listed(node, "auth.token_lifetime_ms") == ("20m", "files"), "the files agree", 10)
+    assert "gives another value" in attempt(node, "apply", "-f", file).stderr
+    restart({})
+    wait_for(lambda: listed(node, "auth.token_lifetime_ms") == ("10m", "command"), "the lines are gone", 10)
+
+
 def test_a_node_that_differs_is_named_and_blocks_a_command(cluster, node):
     other = cluster.nodes[1]
     other.environment["ARGOSY__GC__GRACE_MS"] = "1"
@@ -118,5 +154,5 @@ def test_a_node_that_differs_is_named_and_blocks_a_command(cluster, node):
     cluster.wait_ready()
     wait_for(lambda: admin(node, "config", "list", "gc.grace_ms")[0]["differing"], "the node has reported", 10)
     assert listed(other, "gc.grace_ms") == ("1d", "default")
-    assert any("gc.grace_ms differs" in line and "node 2" in line for line in admin(node, "health")["warnings"])
+    assert any("gc.grace_ms in the configuration of node 2 differs" in line for line in admin(node, "health")["warnings"])
     assert "node 2 gives another value" in attempt(node, "config", "set", "gc.grace_ms=2d").stderr

@@ -247,6 +247,12 @@ impl Admin {
                 None if resource::get::<Schedule>(view, SINGLETON)?.is_some() => {
                     resource::delete::<Schedule>(SINGLETON, None)
                 }
+                None if status(view)?.progress.is_some() => {
+                    return Err(AdminError::Precondition(
+                        "this schedule comes from the setting `backup`; remove it from the nodes' configuration, and run \
+                         `clusterctl config unset backup`".to_owned(),
+                    ));
+                }
                 None => {
                     return Err(AdminError::NotFound(
                         "a backup schedule created with `clusterctl backup schedule set`"

@@ -24,7 +24,11 @@ use crate::{Result, typos};
 const CACHE_MIN_BYTES: u64 = 10_000;
 
 // An edge policy needs no warnings, because it only decides when `health` reports an absent edge.
-without_remarks!(EdgePolicies, crate::settings::Commanded);
+without_remarks!(
+    EdgePolicies,
+    crate::settings::Commanded,
+    crate::settings::Shared
+);
 
 /// Returns a warning phrase if a URL changes from HTTPS to plain HTTP. There is no warning if the host and an explicit
 /// port stay the same. A port speaks only one of the two protocols, so such a change just corrects a wrong URL.

@@ -32,6 +32,8 @@ const WITHOUT_ENTRY: [&str; 21] = [
     // Secrets are compared by the operation that stores them, because a plan must not read the secrets of other
     // resources.
     "secret",
+    // The nodes derive these from their configurations, and `documents::compare` compares them all the same.
+    "shared-setting",
     // Each of these kinds is changed only by its own command, which has no plan and does nothing else.
     "auth",
     "audit-retention",
@@ -49,7 +51,6 @@ const WITHOUT_ENTRY: [&str; 21] = [
     "lost-regions",
     "release",
     "scan-source",
-    "shared-setting",
     "snapshot-export",
     "snapshot-import",
     "storage-import",

@@ -13,6 +13,7 @@ use super::{CODECS, Described, entry_of};
 use crate::Result;
 use crate::comparison::{self, Comparison};
 use crate::plan::{Planner, Warning};
+use crate::settings::Shared;
 
 const VALUE_MAX_CHARS: usize = 500;
 const PEM_START: &str = "-----BEGIN";
@@ -48,6 +49,8 @@ pub(crate) fn compare(
     for (kind, name) in puts.chain(change.deletes.iter().map(|one| (&one.kind, &one.name))) {
         if let Some(codec) = CODECS.iter().find(|codec| codec.kind == kind) {
             (codec.compare)(comparison, name, planner)?;
+        } else if kind == Shared::NAME {
+            one::<Shared>(comparison, name, planner)?;
         }
     }
     comparison.note_accounts(change, planner)

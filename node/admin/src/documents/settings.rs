@@ -11,6 +11,14 @@ use crate::settings::{Commanded, Shared, keys};
 use crate::teams::Delegated;
 
 impl Delegated for Commanded {}
+impl Delegated for Shared {}
+
+/// Shared values appear in plans, because a command can end them, but not in documents.
+impl Described for Shared {
+    fn write(key: &str, setting: &Setting) -> Value {
+        Commanded::write(key, setting)
+    }
+}
 
 impl Described for Commanded {
     fn read(fields: &mut Fields) -> Parsed<(String, Setting)> {

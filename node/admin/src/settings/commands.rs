@@ -8,19 +8,27 @@ use metadata::resource::{self, Invalid, Kind as _};
 use metadata::view::MetadataView;
 use metadata::{feature_level, query};
 use prost::Message as _;
-use proto::admin::ChangeSettingsRequest;
+use proto::admin::{AppliedResource, ChangeSettingsRequest, ResourceChange};
 use proto::resource::Setting;
 
+use super::effects::Effects;
+use super::inspection::names;
 use super::keys::{self, HIDDEN, Values, part, setting_of};
 use super::rule::{State, settings_in};
 use super::{Commanded, Settings};
 use crate::change::{Proposal, replanning};
 use crate::documents::Changes;
+use crate::plan::harms;
 use crate::{Admin, AdminError, Change, Principal, Result};
 
 /// The limit for a value that is not a file's content.
 const VALUE_MAX_BYTES: usize = 16 << 10;
-const LOGIN_SOURCES: [&str; 3] = ["ldap", "oidc", "token_server"];
+/// The sections that are login sources, each with the key of its address.
+const LOGIN_SOURCES: [(&str, &str); 3] = [
+    ("ldap", "ldap.url"),
+    ("oidc", "oidc.issuer"),
+    ("token_server", "token_server.realm"),
+];
 /// Each address, with the secret that is sent to it.
 const BOUND_SECRETS: [(&str, &str); 2] = [
     ("ldap.url", "ldap.bind_password_file"),
@@ -49,7 +57,7 @@ fn admit(principal: &Principal, key: &str, value: Option<&str>) -> Result<()> {
         (Some(text), _) if text.len() > limit_bytes => {
             format!("{key}: the value is longer than {limit_bytes} bytes")
         }
-        (Some(text), _) if text.trim().is_empty() => {
+        (Some(text), _) if text.trim().is_empty() && !keys::is_file(key) => {
             format!("{key}: the value is empty; write \"\" for an empty text, or unset the key")
         }
         (Some(text), _) if !keys::is_file(key) && text.trim().contains(char::is_control) => {
@@ -69,13 +77,13 @@ impl Settings {
         values
     }
 
-    /// Returns the log entry that makes the edits, or `None` if they change nothing, and the hints for the plan.
+    /// Returns the log entry that makes the edits, or `None` if they change nothing.
     fn edit(
         &self,
         view: &dyn MetadataView,
         principal: &Principal,
         edits: &Edits,
-    ) -> Result<(Option<ChangeResources>, Vec<String>)> {
+    ) -> Result<(Option<ChangeResources>, Effects)> {
         for (key, value) in edits {
             admit(principal, key, value.as_deref())?;
         }
@@ -85,8 +93,7 @@ impl Settings {
                     .to_owned(),
             ));
         }
-        let own = self.memory.lock().own.clone();
-        let (stored, before) = self.read(view, &own)?;
+        let (stored, before) = self.read(view)?;
         let running = query::nodes(view)?.into_iter();
         let running =
             BTreeSet::from_iter(running.filter(|one| !one.state.is_down).map(|one| one.node));
@@ -94,13 +101,22 @@ impl Settings {
         let edited = BTreeSet::from_iter(edits.keys().map(|key| setting_of(key)));
         for setting in &edited {
             let value = self.edited(&state, setting, edits)?;
-            hints.extend(self.overrider(&state, setting, &value, &running)?);
+            self.require_no_override(&state, setting, &value, &running)?;
+            let is_unset = value.is_empty();
             state.command(setting, value, &running);
+            let givers = state.givers(setting).into_iter().filter(|_| is_unset);
+            let givers = Vec::from_iter(givers.map(|(node, _)| node));
+            hints.extend((!givers.is_empty()).then(|| {
+                format!(
+                    "the configuration of {} still gives {setting}; remove it there too",
+                    names(&givers)
+                )
+            }));
         }
         self.check_everywhere(&state, &edited)?;
         if LOGIN_SOURCES
             .iter()
-            .any(|one| !part(&state.commanded, one).is_empty())
+            .any(|(_, address)| state.commanded.contains_key(*address))
             && !resource::is_login_required(view)?
         {
             hints.push(
@@ -109,18 +125,28 @@ impl Settings {
             );
         }
         let change = (state != before).then(|| stored.write(&state, &self.vault));
-        Ok((change.transpose()?, hints))
+        let mut effects = self.effects(&before, &state);
+        effects.hints.extend(hints);
+        Ok((change.transpose()?, effects))
+    }
+
+    /// Returns the value that a command has given to a key, if nodes inherit another one.
+    fn overridden(&self, view: &dyn MetadataView, key: &str) -> Result<Option<String>> {
+        let (_, state) = self.read(view)?;
+        let is_active =
+            self.normalized(state.commanded.clone()).get(key) == self.inherited(&state).get(key);
+        Ok(state.commanded.get(key).filter(|_| !is_active).cloned())
     }
 
     /// Returns the value that a command gives to a setting.
     fn edited(&self, state: &State, setting: &str, edits: &Edits) -> Result<Values> {
         let edits = Vec::from_iter(edits.iter().filter(|(key, _)| setting_of(key) == setting));
-        // One key of a section changes, and the others keep the values that are in force. An unset key does not copy
-        // them while a configuration gives them, because they would then outlive its lines.
+        // Editing one key copies the section's other keys from the active value. Unsetting does not copy them while a
+        // holder's configuration gives the section, because the copies would remain after it is removed there.
         let is_copied =
             edits.iter().any(|(_, text)| text.is_some()) || state.givers(setting).is_empty();
         let mut value = if is_copied {
-            part(&state.in_force(&Values::new()), setting)
+            part(&state.active(&Values::new()), setting)
         } else {
             part(&state.commanded, setting)
         };
@@ -133,49 +159,56 @@ impl Settings {
                 value.insert(key.clone(), if keys::is_file(key) { normal } else { typed });
             }
         }
+        if let Some((_, address)) = LOGIN_SOURCES.iter().find(|(name, _)| *name == setting)
+            && !value.is_empty()
+            && !value.contains_key(*address)
+        {
+            return Err(Invalid(format!(
+                "{setting} needs {address}; to remove the whole section, run `clusterctl config unset {setting}`"
+            ))
+            .into());
+        }
         let new = self.normalized(value.clone());
         for (address, secret) in BOUND_SECRETS {
             let has_secret = new.get(secret).is_some_and(|text| !text.is_empty());
-            let is_moved = new.contains_key(address) && old.get(address) != new.get(address);
+            let [from, to] =
+                [&old, &new].map(|values| values.get(address).map(|url| url.to_lowercase()));
+            let is_moved = to.is_some() && from != to;
             if has_secret && is_moved && edits.iter().all(|(key, _)| *key != secret) {
                 return Err(AdminError::Precondition(format!(
-                    "the stored {secret} is not sent to another server; give it again together with {address}"
+                    "changing {address} would send the stored {secret} to another server; give {secret} again in the \
+                     same command"
                 )));
             }
         }
         Ok(value)
     }
 
-    /// Refuses a value that a running holder's configuration would override. For an unset value, it returns a hint.
-    fn overrider(
+    /// Refuses a value that a running holder's configuration would override.
+    fn require_no_override(
         &self,
         state: &State,
         setting: &str,
         value: &Values,
         running: &BTreeSet<NodeId>,
-    ) -> Result<Option<String>> {
-        let (value, mut givers) = (
-            self.normalized(value.clone()),
-            state.givers(setting).into_iter(),
-        );
+    ) -> Result<()> {
+        let value = self.normalized(value.clone());
+        let mut givers = state.givers(setting).into_iter();
         match givers.find(|(node, given)| running.contains(node) && *given != value) {
-            None => Ok(None),
-            Some((node, _)) if value.is_empty() => Ok(Some(format!(
-                "the configuration of node {node} still gives {setting}; remove it there too"
-            ))),
-            Some((node, _)) => Err(AdminError::Precondition(format!(
+            Some((node, _)) if !value.is_empty() => Err(AdminError::Precondition(format!(
                 "the configuration of node {node} gives another value for {setting}, and would override this one; \
                  change it there, or remove it from every node's configuration first"
             ))),
+            _ => Ok(()),
         }
     }
 
     /// Checks the values of each holder, and those of a node that only inherits.
     fn check_everywhere(&self, state: &State, edited: &BTreeSet<&str>) -> Result<()> {
-        let refused = self.memory.lock().refused.clone();
+        let refused = self.refused.get();
         let reports = state.reports.values().map(|report| &report.values);
         for own in [&Values::new()].into_iter().chain(reports) {
-            let mut values = state.in_force(own);
+            let mut values = state.active(own);
             // A setting that is broken already must not keep the operator from changing another.
             for setting in settings_in([&values]) {
                 let is_unrelated = refused.contains_key(&setting) || setting == "mirror";
@@ -190,14 +223,16 @@ impl Settings {
 }
 
 impl Admin {
-    pub(super) fn settings(&self) -> Result<&Settings> {
-        let missing = || AdminError::Internal("this node keeps no settings".to_owned());
+    pub(crate) fn settings(&self) -> Result<&Settings> {
+        let missing =
+            || AdminError::Internal("the settings service is not running on this node".to_owned());
         self.settings.as_deref().ok_or_else(missing)
     }
 
-    /// Puts in force what this node has applied, so that a change holds as soon as it is confirmed.
-    pub fn refresh_settings(&self) -> Result<()> {
-        self.settings.as_ref().map_or(Ok(()), |one| one.refresh())
+    /// Activates the settings that this node has applied, so that a change holds as soon as it is confirmed.
+    pub fn refresh_settings(&self) {
+        // The settings job meets the same error, and reports it.
+        drop(self.settings.as_ref().map(|settings| settings.refresh()));
     }
 
     /// Sets and unsets cluster keys in one step.
@@ -218,17 +253,8 @@ impl Admin {
                 return Err(Invalid(format!("{key} is given twice")).into());
             }
         }
-        let plan = |view: &dyn MetadataView| {
-            let (change, hints) = self.settings()?.edit(view, principal, &edits)?;
-            let mut proposal = Proposal {
-                last: change.map(Command::ChangeResources),
-                ..Proposal::default()
-            };
-            proposal.hint(hints);
-            Ok(proposal)
-        };
         replanning(|| async {
-            match self.change(principal, plan).await {
+            match self.try_edits(principal, &edits).await {
                 Err(AdminError::Conflict) => Ok(None),
                 outcome => outcome.map(Some),
             }
@@ -236,7 +262,34 @@ impl Admin {
         .await
     }
 
-    /// Checks the settings in a document as a command's, and adds what follows from them.
+    async fn try_edits(&self, principal: &Principal, edits: &Edits) -> Result<Change> {
+        let mut effects = Effects::default();
+        let prepared = self.prepare(principal, |view| {
+            let change;
+            (change, effects) = self.settings()?.edit(view, principal, edits)?;
+            let secrets = edits.iter().filter(|(key, _)| keys::is_secret(key));
+            let mut proposal = Proposal {
+                last: change.map(Command::ChangeResources),
+                hidden: secrets.filter_map(|(_, text)| text.as_deref()).collect(),
+                ..Proposal::default()
+            };
+            proposal.hint(effects.hints.iter().chain(&effects.weakened).cloned());
+            Ok(proposal)
+        });
+        let mut prepared = prepared.await?;
+        prepared.planner.note(effects.notes);
+        for name in effects.new_secrets {
+            prepared.planner.change(ResourceChange {
+                kind: Commanded::NAME.to_owned(),
+                name,
+                action: "update".to_owned(),
+                fields: Vec::new(),
+            });
+        }
+        self.commit(principal, prepared).await
+    }
+
+    /// Validates a document's settings as `config set` does, and adds the resulting changes to the shared values.
     pub(crate) fn complete_settings(
         &self,
         view: &dyn MetadataView,
@@ -252,7 +305,8 @@ impl Admin {
             if keys::is_secret(&put.name) {
                 let key = put.name;
                 return Err(Invalid(format!(
-                    "{key} is a secret, so a file can only keep it, as {HIDDEN:?}; use `clusterctl config set`"
+                    "{key} is a secret and cannot be set from a file; write {HIDDEN:?} to leave it unchanged, or use \
+                     `clusterctl config set`"
                 ))
                 .into());
             }
@@ -260,12 +314,23 @@ impl Admin {
         }
         let deletes = (command.deletes).extract_if(.., |delete| delete.kind == Commanded::NAME);
         edits.extend(deletes.map(|delete| (delete.name, None)));
+        // An entry that equals the stored value is still a change if a shared value overrides it.
+        let is_kept =
+            |one: &&mut AppliedResource| one.kind == Commanded::NAME && one.action == "keep";
+        for kept in changes.listed.iter_mut().filter(is_kept) {
+            if let Some(value) = self.settings()?.overridden(view, &kept.name)? {
+                edits.insert(kept.name.clone(), Some(value));
+                "update".clone_into(&mut kept.action);
+            }
+        }
         if !edits.is_empty() {
-            let (change, hints) = self.settings()?.edit(view, principal, &edits)?;
+            let (change, effects) = self.settings()?.edit(view, principal, &edits)?;
             let change = change.unwrap_or_default();
             command.puts.extend(change.puts);
             command.deletes.extend(change.deletes);
-            changes.hint(hints);
+            changes.hint(effects.hints);
+            changes.warnings.extend(harms(effects.weakened));
+            changes.notes.extend(effects.notes);
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use super::keys::{self, HIDDEN, Values, part, setting_of};
 use super::rule::{State, settings_in};
 use crate::{Admin, Principal, Result};
 
-fn shown(key: &str, value: &str) -> String {
+pub(super) fn shown(key: &str, value: &str) -> String {
     match value.parse() {
         _ if value.is_empty() => String::new(),
         _ if keys::is_secret(key) => HIDDEN.to_owned(),
@@ -21,6 +21,10 @@ fn shown(key: &str, value: &str) -> String {
         Ok(ms) if key.ends_with("_ms") => input::show_duration(ms),
         _ => input::without_password(value).into_owned(),
     }
+}
+
+pub(super) fn names(nodes: &[NodeId]) -> String {
+    Vec::from_iter(nodes.iter().map(|node| format!("node {node}"))).join(" and ")
 }
 
 fn origin(state: &State, key: &str) -> &'static str {
@@ -36,15 +40,10 @@ fn origin(state: &State, key: &str) -> &'static str {
 }
 
 impl Settings {
-    fn state(&self, view: &dyn MetadataView) -> Result<State> {
-        let own = self.memory.lock().own.clone();
-        Ok(self.read(view, &own)?.1)
-    }
-
     /// Returns the values that a node inherits, with the defaults.
-    fn inherited(&self, state: &State) -> Values {
+    pub(super) fn inherited(&self, state: &State) -> Values {
         let mut values = self.defaults.clone();
-        values.extend(self.normalized(state.in_force(&Values::new())));
+        values.extend(self.normalized(state.active(&Values::new())));
         values
     }
 
@@ -72,31 +71,40 @@ impl Settings {
             ));
             return Ok(());
         }
-        for (setting, cause) in &self.memory.lock().refused {
-            findings.problems.push(format!(
+        for (setting, cause) in &*self.refused.get() {
+            // An edge or a witness may lack the holders' credential helper, and works without the mirror.
+            let lines = if setting == "mirror" && !self.node.reports {
+                &mut findings.warnings
+            } else {
+                &mut findings.problems
+            };
+            lines.push(format!(
                 "node {own} cannot use the cluster's setting {setting}, and keeps its earlier value: {cause}"
             ));
         }
-        let state = self.state(view)?;
+        let (_, state) = self.read(view)?;
         let inherited = self.inherited(&state);
         let reported = state.reports.values().map(|report| &report.values);
-        for setting in settings_in(reported.filter(|_| state.awaited.is_empty())) {
+        for setting in settings_in(reported) {
             let keys = part(&self.defaults, &setting).into_keys();
             let differing = keys.flat_map(|key| self.differing(&state, &key, &inherited));
             let mut nodes = Vec::from_iter(differing.map(|(node, _)| node));
             nodes.sort();
             nodes.dedup();
-            let effect = if keys::is_leaders(&setting) {
-                "so that value is not used"
-            } else {
-                "so the nodes behave differently"
+            let advice = match keys::command_of(&setting) {
+                _ if !keys::is_leaders(&setting) => "so the nodes behave differently".to_owned(),
+                Some(_) => format!(
+                    "so it is not used; if it is right, run `clusterctl config unset {setting}` to share it"
+                ),
+                None => {
+                    "so it is not used; if it is right, set it with `clusterctl config set` too"
+                        .to_owned()
+                }
             };
-            let names = Vec::from_iter(nodes.iter().map(|node| format!("node {node}")));
             findings.cluster_warnings.extend((!nodes.is_empty()).then(|| {
                 format!(
-                    "{setting} differs from the cluster's value in the configuration of {}, {effect}; see \
-                     `clusterctl config list`",
-                    names.join(" and ")
+                    "{setting} in the configuration of {} differs from the cluster's value in `clusterctl config list`, {advice}",
+                    names(&nodes)
                 )
             }));
         }
@@ -110,7 +118,7 @@ impl Admin {
     pub async fn list_settings(&self, principal: &Principal) -> Result<SettingList> {
         principal.authorize_reading()?;
         let settings = self.settings()?;
-        let state = self.read_unchecked(|view| settings.state(view)).await?;
+        let (_, state) = self.read_unchecked(|view| settings.read(view)).await?;
         let inherited = settings.inherited(&state);
         let listed = inherited.iter().map(|(key, value)| {
             let differing = settings.differing(&state, key, &inherited).into_iter();

@@ -2,6 +2,7 @@
 //! what its configuration omits.
 
 mod commands;
+mod effects;
 mod inspection;
 pub mod keys;
 mod rule;
@@ -69,15 +70,14 @@ struct Inputs {
     is_member: bool,
 }
 
+/// What the last refresh has found.
 #[derive(Default)]
 struct Memory {
-    own: Values,
     inputs: Option<Inputs>,
+    /// True if this node's report is not stored yet.
     has_news: bool,
+    /// True if the stored state differs from the derived one.
     is_outdated: bool,
-    is_agreed: bool,
-    /// The settings that this node cannot use, each with the cause.
-    refused: BTreeMap<String, String>,
 }
 
 /// Keeps one node's settings current.
@@ -89,8 +89,13 @@ pub struct Settings {
     node: Participant,
     is_joining: bool,
     has_inherited: AtomicBool,
+    /// A refresh reads the state while it holds this lock, so a reader of the state must not take it.
     memory: Mutex<Memory>,
+    own: Live<Values>,
     values: Live<Values>,
+    /// The settings that this node cannot use, each with the cause.
+    refused: Live<BTreeMap<String, String>>,
+    all_reported: Live<bool>,
 }
 
 impl Settings {
@@ -108,26 +113,28 @@ impl Settings {
             is_joining: is_new && node.enrolls,
             has_inherited: AtomicBool::new(!is_new || node.is_alone || node.ignores_stored),
             memory: Mutex::default(),
-            values: own.clone().into(),
+            own: own.clone().into(),
+            values: own.into(),
+            refused: BTreeMap::new().into(),
+            all_reported: false.into(),
             log,
             vault,
             schema,
             node,
         });
-        settings.set_own(own)?;
+        settings.refresh()?;
         Ok(settings)
     }
 
-    /// Returns the values in force on this node, without the defaults.
+    /// Returns the active values of this node, without the defaults.
     pub fn values(&self) -> &Live<Values> {
         &self.values
     }
 
     /// Replaces the values of this node's configuration, after a file has changed.
     pub fn set_own(&self, own: Values) -> Result<()> {
-        let mut memory = self.memory.lock();
-        (memory.own, memory.inputs) = (own, None);
-        drop(memory);
+        self.own.set(own);
+        self.memory.lock().inputs = None;
         self.refresh()
     }
 
@@ -135,13 +142,17 @@ impl Settings {
     pub fn obstacle(&self) -> Option<String> {
         let has_inherited = || self.has_inherited.load(Ordering::Acquire);
         let may_serve = has_inherited() || (self.refresh().is_ok() && has_inherited());
-        (!may_serve).then(|| "this node has not joined its cluster yet".to_owned())
+        (!may_serve).then(|| "this node has not received the cluster's settings yet".to_owned())
     }
 
-    /// Returns true if this node runs with the cluster's value of a setting, and all holders have had their say.
-    pub fn is_decided(&self, setting: &str) -> bool {
-        let memory = self.memory.lock();
-        memory.is_agreed && !memory.refused.contains_key(setting)
+    /// Returns whether all initial holders have reported, so that no configuration is unknown.
+    pub fn all_reported(&self) -> &Live<bool> {
+        &self.all_reported
+    }
+
+    /// Returns true unless this node ignores the cluster's value of a setting, or cannot use it.
+    pub fn follows(&self, setting: &str) -> bool {
+        !self.node.ignores_stored && !self.refused.get().contains_key(setting)
     }
 
     /// Starts the job that applies changes, reports this node's configuration, and derives the shared values.
@@ -179,9 +190,8 @@ impl Settings {
 
     async fn store(&self) -> Result<()> {
         self.log.barrier(deadline()).await?;
-        let own = self.memory.lock().own.clone();
         let change = log::read(&*self.log, |view| {
-            Ok(self.read(view, &own).and_then(|(stored, state)| {
+            Ok(self.read(view).and_then(|(stored, state)| {
                 let is_changed = state != stored.state || stored.revision == ABSENT;
                 let change = is_changed.then(|| stored.write(&state, &self.vault));
                 change.transpose()
@@ -195,13 +205,13 @@ impl Settings {
         Ok(())
     }
 
-    /// Brings the values in force up to date with this node's state. It is cheap if nothing has changed.
+    /// Brings the active values up to date with this node's state. It is cheap if nothing has changed.
     pub fn refresh(&self) -> Result<()> {
+        let mut memory = self.memory.lock();
         if self.node.ignores_stored {
-            self.values.set(self.memory.lock().own.clone());
+            self.apply(Values::clone(&self.own.get()));
             return Ok(());
         }
-        let mut memory = self.memory.lock();
         log::read(&*self.log, |view| Ok(self.refresh_from(view, &mut memory)))?
     }
 
@@ -211,17 +221,19 @@ impl Settings {
             return Ok(());
         }
         // This node's report counts before it is stored, so that a start without a quorum gives the same values.
-        let (stored, state) = self.read(view, &memory.own)?;
+        let (stored, state) = self.read(view)?;
         let (node, has_begun) = (self.log.node_id(), stored.revision != ABSENT);
         memory.is_outdated = state != stored.state || !has_begun;
         memory.has_news = state.reports.get(&node) != stored.state.reports.get(&node)
             || (stored.state.awaited.contains(&node) && self.node.reports);
-        memory.is_agreed = state.awaited.is_empty();
-        let mut wanted = state.in_force(&memory.own);
-        if !has_begun {
-            wanted.clone_from(&memory.own);
-        }
-        memory.refused = self.apply(wanted);
+        let own = self.own.get();
+        let wanted = if has_begun {
+            state.active(&own)
+        } else {
+            Values::clone(&own)
+        };
+        self.refused.set(self.apply(wanted));
+        self.all_reported.set(state.awaited.is_empty());
         self.has_inherited
             .fetch_or(inputs.is_member, Ordering::Release);
         // A secret becomes readable without a change of the settings when it is encrypted again.
@@ -248,7 +260,8 @@ impl Settings {
     }
 
     /// Returns the stored settings, and the state that follows from them with this node's report.
-    fn read(&self, view: &dyn MetadataView, own: &Values) -> Result<(Stored, State)> {
+    fn read(&self, view: &dyn MetadataView) -> Result<(Stored, State)> {
+        let own = &*self.own.get();
         let (stored, holders) = (Stored::read(view, &self.vault)?, self.inputs(view)?.holders);
         let (mut state, mut values) = (stored.state.clone(), own.clone());
         if stored.revision == ABSENT {
@@ -277,14 +290,14 @@ impl Settings {
         }
     }
 
-    /// Puts the values in force. A setting that this node cannot use keeps its last value, and is returned with the
+    /// Activates the values. A setting that this node cannot use keeps its last value, and is returned with the
     /// cause.
     fn apply(&self, wanted: Values) -> BTreeMap<String, String> {
         let (current, mut refused) = (self.values.get(), BTreeMap::new());
         let mut valid = wanted.clone();
         if wanted != *current && self.check(&wanted).is_err() {
             valid.clone_from(&current);
-            // The second pass admits a value that depends on a later one.
+            // Each setting is tried twice, because it may be valid only after a later one has changed.
             let settings = settings_in([&wanted, &*current]);
             for setting in settings.iter().chain(&settings) {
                 let mut tried = valid.clone();

@@ -1,4 +1,4 @@
-//! Decides which value of a cluster key is in force. This module does no I/O.
+//! Decides which value of a cluster key is active. This module does no I/O.
 //!
 //! Later layers override earlier ones: the default, the value from a command, the shared value on which the holders'
 //! configurations last agreed, and the node's own configuration.
@@ -32,7 +32,8 @@ pub(super) struct State {
     /// The shared settings that stay when no holder gives them.
     pub(super) kept: BTreeSet<String>,
     pub(super) reports: BTreeMap<NodeId, Report>,
-    /// The first holders that have not reported yet. No agreement is known until they have.
+    /// The holders that were members when the cluster began to store settings, and have not reported yet. Until they
+    /// have, the shared values are derived afresh from the reports so far.
     pub(super) awaited: BTreeSet<NodeId>,
 }
 
@@ -43,7 +44,7 @@ pub(super) fn settings_in<'a>(layers: impl IntoIterator<Item = &'a Values>) -> B
 }
 
 /// Ranks the values of a key of `gc` or `retention`. The highest deletes least.
-fn caution(key: &str, value: &str) -> i128 {
+pub(super) fn caution(key: &str, value: &str) -> i128 {
     let number = value.parse::<i128>().unwrap_or_default();
     match key {
         "gc.enabled" | "gc.referrers" => (value == "false").into(),
@@ -62,8 +63,8 @@ fn is_rotation(old: &Values, new: &Values) -> bool {
 }
 
 impl State {
-    /// Returns the values in force on a node whose configuration gives `own`. Defaults are left out.
-    pub(super) fn in_force(&self, own: &Values) -> Values {
+    /// Returns the active values of a node whose configuration gives `own`. Defaults are left out.
+    pub(super) fn active(&self, own: &Values) -> Values {
         let mut own = own.clone();
         own.retain(|key, _| !keys::is_leaders(key));
         let mut values = self.commanded.clone();
@@ -78,7 +79,7 @@ impl State {
     }
 
     /// Takes in the current holders and one holder's report, and derives the shared values. A node that `is_joining`
-    /// inherits, even if it arrives before the first holders have reported.
+    /// inherits, even if it arrives before the initial holders have reported.
     pub(super) fn update(
         &mut self,
         holders: &BTreeSet<NodeId>,
@@ -88,11 +89,14 @@ impl State {
     ) {
         let is_beginning = !self.awaited.is_empty();
         let node = own.as_ref().map(|(node, _)| *node);
+        let is_initial = node.is_some_and(|node| {
+            self.reports.contains_key(&node) || (self.awaited.contains(&node) && !is_joining)
+        });
         self.awaited
             .retain(|one| holders.contains(one) && Some(*one) != node);
         self.reports.retain(|one, _| holders.contains(one));
         if is_beginning {
-            self.reports.extend(own.take_if(|_| !is_joining));
+            self.reports.extend(own.take_if(|_| is_initial));
             self.begin(defaults);
             self.derive();
         }
@@ -150,17 +154,18 @@ impl State {
         }
     }
 
-    /// Shares the values of `gc` and `retention` that delete least, because the first holders may disagree.
+    /// Forgets the provisional shared values, and shares the values of `gc` and `retention` that delete least, because
+    /// the initial holders may disagree.
     fn begin(&mut self, defaults: &Values) {
         let given = settings_in(self.reports.values().map(|report| &report.values));
-        for key in given.iter().filter(|key| keys::is_leaders(key)) {
+        for key in &given {
             let fallback = self.commanded.get(key).or(defaults.get(key));
             let values = self.reports.values();
             let values = values.filter_map(|report| report.values.get(key).or(fallback));
             let safest = values.max_by_key(|value| caution(key, value));
             // Lists of rules have no order, so they apply only if all holders agree.
-            let safest = safest.filter(|_| safest != fallback && key != "gc.untagged");
-            // A whole section, such as `backup`, is cleared here, so that the order of the reports does not matter.
+            let is_ranked = keys::is_leaders(key) && key != "gc.untagged";
+            let safest = safest.filter(|_| is_ranked && safest != fallback);
             let value = Values::from_iter(safest.map(|value| (key.clone(), value.clone())));
             self.share(key, value, self.may_keep());
         }
@@ -168,7 +173,7 @@ impl State {
 
     fn derive(&mut self) {
         let reported = self.reports.values().map(|report| &report.values);
-        let is_known = self.awaited.is_empty() && !self.reports.is_empty();
+        let is_known = !self.reports.is_empty();
         for setting in settings_in(reported.chain([&self.shared])) {
             let given = Vec::from_iter(self.givers(&setting).into_iter().map(|(_, value)| value));
             let is_on = |value: &Values| {

@@ -199,6 +199,7 @@ impl Stored {
 
 pub(super) fn unreadable(key: &str) -> Invalid {
     Invalid(format!(
-        "{key}: the stored secret is encrypted with another cluster secret; set it again"
+        "{key}: the stored secret is encrypted with another cluster secret; give it again with `clusterctl config set` \
+         or in the nodes' configuration, or unset it"
     ))
 }

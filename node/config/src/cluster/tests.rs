@@ -74,12 +74,7 @@ async fn a_secret_is_inherited_follows_its_file_and_is_never_stored_in_the_clear
         world.remove(0).await;
     }
     let moved = world.set("oidc.issuer", "https://127.0.0.1").await;
-    assert!(
-        moved
-            .unwrap_err()
-            .to_string()
-            .contains("is not sent to another server")
-    );
+    assert!(moved.unwrap_err().to_string().contains("to another server"));
     assert!(!world.stores("second secret") && world.stores("https://[::1]"));
     assert!(!format!("{:?}", world.list().await).contains("second secret"));
 }
@@ -109,6 +104,7 @@ async fn an_invalid_value_is_refused_with_its_cause() {
         ("gc.enabled", " ", "the value is empty"),
         ("http.listen", "a:1", "belongs to one node"),
         ("backup.to", "/a", "backup schedule set"),
+        ("ldap.user_base", "dc=a", "ldap needs ldap.url"),
         (
             "oidc.issuer",
             "https://[::1]",
@@ -131,7 +127,7 @@ async fn a_node_skips_only_the_setting_that_it_cannot_use() {
     world.join("").await;
     let config = world.holders[1].config();
     assert!(config.raw.mirror.url.is_empty() && !config.raw.registry.deletes_enabled);
-    assert!(!world.holders[1].settings.is_decided("mirror"));
+    assert!(!world.holders[1].settings.follows("mirror"));
 }
 
 #[tokio::test]
@@ -142,9 +138,47 @@ async fn a_node_that_ignores_the_stored_settings_deletes_nothing_and_can_unset_t
         .restart(0, "cluster.ignore_stored_settings = true")
         .await;
     let raw = world.holders[0].config().raw;
-    assert_eq!(raw.auth.requests_per_second, 0);
+    assert_eq!(
+        (raw.auth.requests_per_second, raw.registry.deletes_enabled),
+        (0, false)
+    );
+    let settings = &world.holders[0].settings;
+    let before = settings.values().get();
+    settings.update().await.unwrap();
+    assert!(
+        std::sync::Arc::ptr_eq(&before, &settings.values().get()),
+        "the job would wake itself"
+    );
     assert_eq!((raw.gc.enabled, raw.retention.interval_ms), (false, 0));
     world.unset("auth.requests_per_second").await.unwrap();
     world.restart(0, "").await;
     assert_eq!(world.holders[0].value("auth.requests_per_second"), "0");
+}
+
+#[tokio::test]
+async fn a_holder_that_never_reports_does_not_keep_the_others_values_from_a_new_node() {
+    let file = "registry.deletes_enabled = false";
+    let mut world = World::of(&[file, file], false, 1).await;
+    world.join("").await;
+    assert_eq!(world.holders[2].value("registry.deletes_enabled"), "false");
+    assert!(!*world.holders[0].settings.all_reported().get());
+}
+
+#[tokio::test]
+async fn a_plan_names_what_ends_with_a_kept_value() {
+    let file = "gc.enabled = false\nscan.timeout_ms = 1000\nbackup.to = '/a'";
+    let mut world = World::new(&[file]).await;
+    world.join("").await;
+    world.stop(0).await;
+    let said = world.unset("backup").await.unwrap();
+    assert!(said[0].contains("node 1 still gives backup"), "{said:?}");
+    world.remove(0).await;
+    for (key, text) in [
+        ("gc", "deletes more, or sooner"),
+        ("backup", "no more backups"),
+        ("scan", r#"scan.timeout_ms changes from "1s" to "10m""#),
+    ] {
+        let said = world.unset(key).await.unwrap();
+        assert!(said.len() == 1 && said[0].contains(text), "{said:?}");
+    }
 }

@@ -413,7 +413,6 @@ mod tests {
             ..Upstream::default()
         };
         let table = Table {
-            configured: Arc::default(),
             entries: vec![Entry::new("corp".to_owned(), settings, Some(LogIndex(1)))],
             ..Table::default()
         };

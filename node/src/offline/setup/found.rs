@@ -96,7 +96,7 @@ pub(super) async fn invite(
 ) -> Result<String, SetupError> {
     let tokens = Tokens::new(raft.clone(), credentials.clone());
     let token = tokens
-        .invite(TOKEN_LIFETIME, shared::encode(&config.raw))
+        .invite(TOKEN_LIFETIME, shared::encode(&config.raw, true))
         .await;
     token.map_err(|status| failed(status.message()))
 }

@@ -182,6 +182,14 @@ impl<'a> Installation<'a> {
         Ok(())
     }
 
+    /// Removes `registry.read_level` from the configuration file, so that the node inherits it.
+    pub(super) fn omit_read_level(&mut self) {
+        let lines = self.text.split_inclusive('\n');
+        self.text = lines
+            .filter(|line| !line.starts_with("read_level = "))
+            .collect();
+    }
+
     pub(super) fn write_authority(&mut self, pem: &str) -> Result<PathBuf, SetupError> {
         let [.., path] = self.files();
         self.write(path.clone(), pem, 0o644).map(|()| path)

@@ -46,6 +46,8 @@ pub struct Restored {
 }
 
 struct Outcome {
+    /// True if the restored cluster has a read level that the new configuration must not override.
+    has_read_level: bool,
     token: String,
     authority: Option<String>,
     notes: Vec<String>,
@@ -199,6 +201,9 @@ async fn commit(
         released.map_err(|error| failed(format!("failed to keep the bucket's lease: {error}")))?;
         between_steps()?;
     }
+    if outcome.has_read_level {
+        installation.omit_read_level();
+    }
     let authority = outcome
         .authority
         .map(|pem| installation.write_authority(&pem));
@@ -330,7 +335,11 @@ async fn complete(
         .map_err(failed)?;
     let secret = ClusterSecret::load(&config.raw.cluster.secret_file)?;
     let credentials = LiveCredentials::new(crate::services::credentials::issue(config, &secret)?)?;
+    node.security.admin.refresh_settings();
+    let read_level = node.security.live.get().raw.registry.read_level;
+    let is_stored = node.security.live.get().is_set("registry.read_level");
     Ok(Outcome {
+        has_read_level: is_stored && read_level != config.raw.registry.read_level,
         token: found::invite(config, &node.raft, &credentials).await?,
         authority,
         notes,

@@ -227,7 +227,7 @@ proptest! {
         let files = Vec::from_iter(first.iter().map(|one| key.file(if is_chart { first[0] } else { *one })));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         runtime.block_on(async {
-            let world = World::of(&Vec::from_iter(files.iter().map(String::as_str)), is_chart).await;
+            let world = World::of(&Vec::from_iter(files.iter().map(String::as_str)), is_chart, 0).await;
             let plain = key.file(first[0].filter(|_| is_chart));
             let mut run = Run { key, world, plain, is_chart, commanded: key.1[0] };
             run.check().await;

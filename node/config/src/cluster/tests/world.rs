@@ -62,11 +62,11 @@ pub(super) struct World {
 
 impl World {
     pub(super) async fn new(files: &[&str]) -> World {
-        World::of(files, false).await
+        World::of(files, false, 0).await
     }
 
-    /// Starts a cluster that has just reached the feature level of the settings.
-    pub(super) async fn of(files: &[&str], is_chart: bool) -> World {
+    /// Starts a cluster that has just reached the feature level of the settings. `absent` more holders never start.
+    pub(super) async fn of(files: &[&str], is_chart: bool, absent: usize) -> World {
         let fixture = Fixture::default();
         let (vault, clock) = (fixture.vault.clone(), fixture.work.clock().clone());
         let access = Access::new(fixture.log(), vault, AccessOptions::default(), clock);
@@ -79,6 +79,9 @@ impl World {
             last_id: 0,
         };
         let ids = Vec::from_iter(files.iter().map(|_| world.register()));
+        for _ in 0..absent {
+            world.register();
+        }
         let holders = ids.into_iter().zip(files);
         world.holders = holders.map(|(id, file)| world.start(id, file)).collect();
         world.settle().await;
@@ -176,22 +179,22 @@ impl World {
         self.admin.clone().with_settings(settings)
     }
 
-    async fn change(&self, request: ChangeSettingsRequest) -> Result<(), AdminError> {
+    async fn change(&self, request: ChangeSettingsRequest) -> Result<Vec<String>, AdminError> {
         let admin = self.admin();
-        admin
+        let change = admin
             .change_settings(&Principal::Operator, &request)
             .await?;
         self.settle().await;
-        Ok(())
+        Ok(change.warnings)
     }
 
-    pub(super) async fn set(&self, key: &str, value: &str) -> Result<(), AdminError> {
+    pub(super) async fn set(&self, key: &str, value: &str) -> Result<Vec<String>, AdminError> {
         let set = [(key.to_owned(), value.to_owned())].into();
         let unset = Vec::new();
         self.change(ChangeSettingsRequest { set, unset }).await
     }
 
-    pub(super) async fn unset(&self, key: &str) -> Result<(), AdminError> {
+    pub(super) async fn unset(&self, key: &str) -> Result<Vec<String>, AdminError> {
         let (set, unset) = (Default::default(), vec![key.to_owned()]);
         self.change(ChangeSettingsRequest { set, unset }).await
     }
