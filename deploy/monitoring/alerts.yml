@@ -324,6 +324,16 @@ groups:
           description: Run `clusterctl health` to see each node's value. Then correct the files, and restart those nodes.
           runbook: deploy/docs/configuration.md#settings-that-should-agree
 
+      - alert: ArgosyClusterSettingOverridden
+        expr: argosy_settings_differing > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: The configuration of {{ $labels.instance }} differs from the cluster's settings.
+          description: Run `clusterctl config list` to see the values. Then correct that node's file, or the cluster's value.
+          runbook: deploy/docs/settings.md#which-value-applies
+
       - alert: ArgosyNodeCertificateExpiring
         expr: argosy_trust_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         for: 15m

@@ -601,6 +601,25 @@ tests:
           - labels: '{alertname="ArgosySettingDiffers", severity="warning", job="argosy", key="http.prefix"}'
             value: 1
 
+  - name: one node overrides a cluster setting
+    interval: 1m
+    input_series:
+      - series: up{job="argosy", instance="a"}
+        values: 1x120
+      - series: argosy_settings_differing{job="argosy", instance="a"}
+        values: 1x70
+      - series: argosy_settings_differing{job="argosy", instance="b"}
+        values: 0x70
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 55m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 65m
+        exp_samples:
+          - labels: '{alertname="ArgosyClusterSettingOverridden", severity="warning", job="argosy", instance="a"}'
+            value: 1
+
   - name: certificates with 29 and 13 days left, and none from ACME
     interval: 1m
     input_series:

@@ -20,7 +20,8 @@ def settings(bench: Any) -> None:
             seconds.append(time.monotonic() - started)
             if change["unconfirmed_nodes"]:
                 raise SystemExit(f"the nodes {change['unconfirmed_nodes']} did not confirm a change")
-    say("config set on three nodes", f"{statistics.median(seconds) * 1000:.0f} ms, at most {max(seconds) * 1000:.0f} ms")
+    median_ms, longest_ms = statistics.median(seconds) * 1000, max(seconds) * 1000
+    say("config set on three nodes", f"{median_ms:.0f} ms, at most {longest_ms:.0f} ms")
 
 
 PARTS: dict[str, Callable[[Any], None]] = {"settings": settings}

@@ -65,6 +65,7 @@ impl Collector {
         );
         collection(&mut page, &self.raft, &self.registry)?;
         maintenance(&mut page, &self.raft)?;
+        differing_settings(&mut page, &self.checks.admin)?;
         webhooks(&mut page, &self.raft)?;
         backups(&mut page, &self.raft)?;
         quotas::add(&mut page, &self.raft)?;
@@ -180,6 +181,17 @@ fn maintenance(page: &mut Page, raft: &RaftNode) -> Result<(), String> {
     let mode = log::read(raft, metadata::maintenance::get).map_err(|error| error.to_string())?;
     let help = "1 while maintenance mode is on.";
     page.gauge("argosy_maintenance", help, u8::from(mode.is_some()));
+    Ok(())
+}
+
+fn differing_settings(page: &mut Page, admin: &admin::Admin) -> Result<(), String> {
+    let count = admin.count_differing_settings();
+    let help = "The cluster settings for which this node's configuration gives another value.";
+    page.gauge(
+        "argosy_settings_differing",
+        help,
+        count.map_err(|error| error.to_string())? as u64,
+    );
     Ok(())
 }
 

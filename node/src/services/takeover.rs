@@ -50,7 +50,7 @@ impl Takeover<'_> {
         let (pending, receiver) = watch::channel(holds.then(|| "starting".to_owned()));
         // A single node waits until the bucket is in use, so that its first push is not stored only on the local disk.
         let is_alone = self.config.raw.cluster.members.len() <= 1;
-        let lacks_bucket = self.bucket.is_none();
+        let (lacks_bucket, is_secluded) = (self.bucket.is_none(), self.config.is_secluded);
         let (jobs, reported) = (work.clone(), self.settings.all_reported().map(|all| *all));
         let prepare = async move {
             if let Some(bucket) = bucket {
@@ -59,13 +59,14 @@ impl Takeover<'_> {
             if let Some(import) = import {
                 import.run(&pending).await;
             }
-            if holds {
-                set_webhooks(&admin, &webhooks).await;
+            // During a restore, the secrets of the restored webhooks may not be readable yet.
+            if !is_secluded {
+                if holds {
+                    set_webhooks(&admin, &webhooks).await;
+                }
+                let following = follow_webhooks(admin, webhooks, reported);
+                jobs.background("set up webhooks", following);
             }
-            jobs.background(
-                "set up webhooks",
-                follow_webhooks(admin, webhooks, reported),
-            );
             pending.send_replace(None);
             if lacks_bucket {
                 let job = runtime::Job::new(

@@ -3,6 +3,8 @@
 import re
 import threading
 
+import pytest
+
 from harness.cluster import wait_for
 from harness.provider import provider
 
@@ -15,6 +17,7 @@ def holds_everything(fleet, node):
     assert {"200", "429"} == set(re.findall(r"status (\d+)", burst))
 
 
+@pytest.mark.full
 def test_commands_and_old_files_hold_after_every_machine_is_replaced(fleet, tmp_path):
     first, store, stop = fleet.init(), tmp_path / "store", threading.Event()
     with first.config.open("a") as file:

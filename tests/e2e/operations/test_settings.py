@@ -8,7 +8,7 @@ import pytest
 
 from harness.cluster import wait_for
 from harness.logins import add_user, basic, caller, remote
-from harness.probes import admin, attempt, wait_for_level
+from harness.probes import admin, attempt, samples, wait_for_level
 from harness.provider import provider
 from harness.regions import regions
 from harness.registry import expect
@@ -154,5 +154,6 @@ def test_a_node_that_differs_is_named_and_blocks_a_command(cluster, node):
     cluster.wait_ready()
     wait_for(lambda: admin(node, "config", "list", "gc.grace_ms")[0]["differing"], "the node has reported", 10)
     assert listed(other, "gc.grace_ms") == ("1d", "default")
-    assert any("gc.grace_ms in the configuration of node 2 differs" in line for line in admin(node, "health")["warnings"])
+    assert "gc.grace_ms in the configuration of node 2 differs" in " ".join(admin(node, "health")["warnings"])
+    assert [samples(one)["argosy_settings_differing"] for one in cluster.nodes] == [0, 1, 0]
     assert "node 2 gives another value" in attempt(node, "config", "set", "gc.grace_ms=2d").stderr

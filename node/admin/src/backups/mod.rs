@@ -81,6 +81,19 @@ pub(crate) fn resumption(view: &dyn MetadataView, now_ms: u64) -> Result<Option<
     )?))
 }
 
+/// Explains why there is no stored schedule to remove.
+fn missing_schedule(status: &BackupScheduleStatus) -> AdminError {
+    if status.schedule.is_none() && status.progress.is_none() {
+        let what = "a backup schedule created with `clusterctl backup schedule set`";
+        return AdminError::NotFound(what.to_owned());
+    }
+    AdminError::Precondition(
+        "this schedule comes from the setting `backup`; remove it from the nodes' configuration, and run \
+         `clusterctl config unset backup`"
+            .to_owned(),
+    )
+}
+
 fn has_backups(progress: &BackupProgress) -> bool {
     progress.has_earlier_backups || !progress.last_id.is_empty()
 }
@@ -247,18 +260,7 @@ impl Admin {
                 None if resource::get::<Schedule>(view, SINGLETON)?.is_some() => {
                     resource::delete::<Schedule>(SINGLETON, None)
                 }
-                None if status(view)?.progress.is_some() => {
-                    return Err(AdminError::Precondition(
-                        "this schedule comes from the setting `backup`; remove it from the nodes' configuration, and run \
-                         `clusterctl config unset backup`".to_owned(),
-                    ));
-                }
-                None => {
-                    return Err(AdminError::NotFound(
-                        "a backup schedule created with `clusterctl backup schedule set`"
-                            .to_owned(),
-                    ));
-                }
+                None => return Err(missing_schedule(&status(view)?)),
             };
             if request.keeps_variables
                 && request.variables.is_empty()

@@ -22,7 +22,7 @@ use crate::plan::harms;
 use crate::{Admin, AdminError, Change, Principal, Result};
 
 /// The limit for a value that is not a file's content.
-const VALUE_MAX_BYTES: usize = 16 << 10;
+const VALUE_MAX_BYTES: u64 = 16 << 10;
 /// The sections that are login sources, each with the key of its address.
 const LOGIN_SOURCES: [(&str, &str); 3] = [
     ("ldap", "ldap.url"),
@@ -46,7 +46,7 @@ fn admit(principal: &Principal, key: &str, value: Option<&str>) -> Result<()> {
         )));
     }
     let limit_bytes = if keys::is_file(key) {
-        trust::pem::FILE_MAX_BYTES as usize
+        trust::pem::FILE_MAX_BYTES
     } else {
         VALUE_MAX_BYTES
     };
@@ -54,7 +54,7 @@ fn admit(principal: &Principal, key: &str, value: Option<&str>) -> Result<()> {
         (Some(_), Some(command)) => {
             format!("{key} has a command of its own; use `clusterctl {command}`")
         }
-        (Some(text), _) if text.len() > limit_bytes => {
+        (Some(text), _) if text.len() as u64 > limit_bytes => {
             format!("{key}: the value is longer than {limit_bytes} bytes")
         }
         (Some(text), _) if text.trim().is_empty() && !keys::is_file(key) => {

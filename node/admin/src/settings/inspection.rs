@@ -1,5 +1,7 @@
 //! Shows the settings, and the nodes that differ, without secrets.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use metadata::ids::NodeId;
 use metadata::view::MetadataView;
 use oci::{Algorithm, Digest};
@@ -58,6 +60,19 @@ impl Settings {
         differing.collect()
     }
 
+    /// Returns each setting on which holders differ from the cluster's value, with those holders.
+    fn differences(&self, view: &dyn MetadataView) -> Result<BTreeMap<String, Vec<NodeId>>> {
+        let (_, state) = self.read(view)?;
+        let (inherited, mut found) = (self.inherited(&state), BTreeMap::new());
+        for setting in settings_in(state.reports.values().map(|report| &report.values)) {
+            let keys = part(&self.defaults, &setting).into_keys();
+            let differing = keys.flat_map(|key| self.differing(&state, &key, &inherited));
+            let nodes = BTreeSet::from_iter(differing.map(|(node, _)| node));
+            found.extend((!nodes.is_empty()).then(|| (setting, Vec::from_iter(nodes))));
+        }
+        Ok(found)
+    }
+
     /// Adds a warning for each setting on which the holders differ, and a problem for each that this node cannot use.
     pub(crate) fn note_findings(
         &self,
@@ -82,15 +97,7 @@ impl Settings {
                 "node {own} cannot use the cluster's setting {setting}, and keeps its earlier value: {cause}"
             ));
         }
-        let (_, state) = self.read(view)?;
-        let inherited = self.inherited(&state);
-        let reported = state.reports.values().map(|report| &report.values);
-        for setting in settings_in(reported) {
-            let keys = part(&self.defaults, &setting).into_keys();
-            let differing = keys.flat_map(|key| self.differing(&state, &key, &inherited));
-            let mut nodes = Vec::from_iter(differing.map(|(node, _)| node));
-            nodes.sort();
-            nodes.dedup();
+        for (setting, nodes) in self.differences(view)? {
             let advice = match keys::command_of(&setting) {
                 _ if !keys::is_leaders(&setting) => "so the nodes behave differently".to_owned(),
                 Some(_) => format!(
@@ -101,18 +108,23 @@ impl Settings {
                         .to_owned()
                 }
             };
-            findings.cluster_warnings.extend((!nodes.is_empty()).then(|| {
-                format!(
+            findings.cluster_warnings.push(format!(
                     "{setting} in the configuration of {} differs from the cluster's value in `clusterctl config list`, {advice}",
                     names(&nodes)
-                )
-            }));
+                ));
         }
         Ok(())
     }
 }
 
 impl Admin {
+    /// Counts the settings in which this node's configuration differs from the cluster's value.
+    pub fn count_differing_settings(&self) -> Result<usize> {
+        let (settings, own) = (self.settings()?, self.log.node_id());
+        let found = self.look(|view| settings.differences(view))?;
+        Ok(found.values().filter(|nodes| nodes.contains(&own)).count())
+    }
+
     /// Returns every cluster key with its value, the value's origin, and the holders that differ.
     #[crate::boxed]
     pub async fn list_settings(&self, principal: &Principal) -> Result<SettingList> {

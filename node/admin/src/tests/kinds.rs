@@ -36,6 +36,7 @@ const DOCUMENT: &str = r#"
     sync = [{name='copy', to='https://far.invalid', repositories='app'}]
     imageset = [{name='app.live', images='app:v1', team='app*'}]
     route = [{network='10.0.0.0/8', region='east'}]
+    setting = [{key='scan.timeout_ms', value='1min'}]
     edge-policy = [{max_absence='3d'}]
     trusted-key = [{name='hq', key='7Bcrk61eVjv0kyxw4SRQNMNUZ+8u/U1k6/gZaDRn4r8=', repositories='app'}]
     robot = [{name='app.ci', team='app*'}, {name='old'}]

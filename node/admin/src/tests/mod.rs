@@ -11,8 +11,10 @@ mod usage;
 
 use access::AccessOptions;
 use fixture::Fixture;
+use metadata::resource::Invalid;
 
 use super::*;
+use crate::settings::{Participant, Schema, Settings, Values};
 
 const OPERATOR: &Principal = &Principal::Operator;
 
@@ -26,6 +28,23 @@ impl Peers for Alone {
 
     async fn login_sources(&self) -> Vec<(NodeId, Option<Vec<String>>)> {
         Vec::new()
+    }
+}
+
+/// The real schema is in the crate `config`, which tests the settings.
+struct AnyValue;
+
+impl Schema for AnyValue {
+    fn defaults(&self) -> Values {
+        Values::new()
+    }
+
+    fn normalize(&self, _: &str, text: &str) -> std::result::Result<String, Invalid> {
+        Ok(text.to_owned())
+    }
+
+    fn check(&self, _: &Values) -> std::result::Result<(), Invalid> {
+        Ok(())
     }
 }
 
@@ -58,5 +77,14 @@ fn start_governance(fixture: &Fixture) -> Governance {
     };
     let cache = fixture.cache(&registry);
     let policies = policy::Policies::start(local, cache.clone(), options, &fixture.work);
-    Governance::new(start(fixture), registry, cache, policies)
+    let (vault, node) = (fixture.vault.clone(), Participant::default());
+    let settings = Settings::new(
+        fixture.log(),
+        vault,
+        Box::new(AnyValue),
+        node,
+        Values::new(),
+    );
+    let admin = start(fixture).with_settings(settings.unwrap());
+    Governance::new(admin, registry, cache, policies)
 }
