@@ -129,7 +129,7 @@ impl Admin {
                 return Err(AdminError::Precondition(format!(
                     "cannot disable authentication: a login source ({source}) of node {node} \
                      keeps authentication on; remove that source from every node's configuration \
-                     first"
+                     first, or with `clusterctl config unset`"
                 )));
             } else if let Some(node) = all.unreachable.first() {
                 return Err(AdminError::Precondition(format!(
