@@ -34,7 +34,7 @@ def configuration(cluster, port, socket_path):
     for number, node in enumerate(cluster.nodes, 1):
         text, count = re.subn(rf"server (node|any|live){number} \S+", rf"server \g<1>{number} {node.host}", text)
         check(count == 3, f"deploy/haproxy.cfg does not have node {number} three times")
-    text, count = re.subn(r"bind :5000", f"bind 127.0.0.1:{port}", text)
+    text, count = re.subn(r"bind :5000.*", f"bind 127.0.0.1:{port}", text)
     check(count == 1, "deploy/haproxy.cfg does not bind :5000")
     text, count = re.subn(r"(?m)^global$", f"global\n    stats socket {socket_path}", text)
     check(count == 1, "deploy/haproxy.cfg has no global section")

@@ -43,6 +43,7 @@ def configuration(cluster, port, directory):
     text = SHIPPED.read_text()
     for number, node in enumerate(cluster.nodes, 1):
         text = replaced(text, rf"server 127\.0\.0\.1:500{number} ", f"server {node.host} ", 2)
+    text = replaced(text, r"listen \[::\]:5000;", "")
     text = replaced(text, r"listen 5000;",
                     f"listen 127.0.0.1:{port};\n        add_header X-Served-By $upstream_addr always;")
     text = replaced(text, r"pid /run/nginx.pid;", f"pid {directory}/pid;")

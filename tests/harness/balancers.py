@@ -20,11 +20,14 @@ def edits(file: str, listen: str, machine: Machine, fleet: Fleet) -> dict[str, s
     """The changes that load-balancing.md and tls.md ask for."""
     server, own = machine.server, machine.directory
     if file == FORWARDS_TCP:
-        return {"bind :443\n    bind :5000": f"bind {listen}", "retries 3": f"retries 3\n    source {SOURCE}"}
+        return {
+            "bind :443,:5000,[::]:443,[::]:5000 v6only": f"bind {listen}",
+            "retries 3": f"retries 3\n    source {SOURCE}",
+        }
     if file == "haproxy.cfg":
         (own / "registry.pem").write_text(server.file.read_text() + server.key_file.read_text())
         return {
-            "bind :5000": f"bind {listen} ssl crt {own}/registry.pem",
+            "bind :5000,[::]:5000 v6only": f"bind {listen} ssl crt {own}/registry.pem",
             "retries 3": f"retries 3\n    source {SOURCE}",
             "rise 2 maxconn 2048": f"rise 2 maxconn 2048 ssl verify required ca-file {fleet.ca}",
         }
@@ -33,6 +36,7 @@ def edits(file: str, listen: str, machine: Machine, fleet: Fleet) -> dict[str, s
     return {
         "pid /run/nginx.pid;": f"pid {own}/nginx.pid; daemon off; user root;",
         "access_log off;": f"access_log off; client_body_temp_path {own}/body; proxy_temp_path {own}/proxy;",
+        "listen [::]:5000;": "",
         "listen 5000;": f"listen {listen} ssl; proxy_bind {SOURCE}; {tls}",
         "proxy_pass http://nodes": "proxy_pass https://nodes",
     }

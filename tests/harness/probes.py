@@ -26,9 +26,9 @@ def leader_of(nodes: list[Node]) -> Node:
     return next(node for node in nodes if samples(node)["argosy_consensus_leader"])
 
 
-def attempt(node: Node, *arguments: object) -> Any:
+def attempt(node: Node, *arguments: object, stdin: str = "") -> Any:
     """The completed process of a clusterctl command that may fail."""
-    return run(binary("clusterctl"), "--endpoints", node.grpc, *arguments, check=False, stdin="")
+    return run(binary("clusterctl"), "--endpoints", node.grpc, *arguments, check=False, stdin=stdin)
 
 
 def readyz(node: Node, query: str = "") -> int:

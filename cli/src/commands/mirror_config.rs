@@ -115,8 +115,8 @@ fn check_mirrors(listed: &Mirrors) -> Result<(), CommandError> {
             "warning",
             &format!(
                 "the upstream {name} is left out, because clients select a mirror by host name and \
-                 the upstream has none; repeat its `upstream add` command with all of its options, \
-                 plus --replace --namespace HOST"
+                 the upstream has none; if it mirrors a whole registry, repeat its `upstream add` command with \
+                 --replace --namespace HOST, where HOST names that registry"
             ),
         );
     }

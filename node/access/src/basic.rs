@@ -38,7 +38,11 @@ pub(crate) struct Refusal {
 /// password `NAME:TOKEN`.
 pub(crate) fn without_kind<'a>(user: &'a str, password: &'a str) -> (&'a str, &'a str) {
     let is_token = |secret| personal::id_of(secret).is_some() || jwt::header(secret).is_ok();
-    match password.split_once(':') {
+    // A token that was pasted may end in a space. A password keeps its spaces.
+    let password = Some(password.trim())
+        .filter(|text| is_token(text))
+        .unwrap_or(password);
+    match password.trim().split_once(':') {
         Some((name, secret)) if matches!(user, "robot" | "user") && is_token(secret) => {
             (name, secret)
         }

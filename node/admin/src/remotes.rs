@@ -13,7 +13,7 @@ use metadata::resource::{self, ABSENT, Invalid, Kind};
 use metadata::view::MetadataView;
 use mirror::cache::{self, Cache, Upstreams};
 use mirror::sync::{self, Progress, Rules};
-use mirror::{MirrorError, normalize_endpoint};
+use mirror::{MirrorError, normalize_upstream};
 use prost::Message as _;
 use proto::admin::{AddUpstreamRequest, UpstreamStatus};
 use proto::resource::{RemoteEndpoint, RemoteSecret, SyncProgress, SyncRule, Upstream};
@@ -330,7 +330,7 @@ impl Remotes {
             proxy: request.proxy,
             ..RemoteSecret::default()
         };
-        let namespace = normalize_endpoint(upstream.endpoint.get_or_insert_default())?;
+        let namespace = normalize_upstream(upstream.endpoint.get_or_insert_default())?;
         if request.replace {
             self.keep_upstream(&name, &mut upstream, &mut login).await?;
         }

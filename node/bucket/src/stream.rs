@@ -5,6 +5,7 @@
 //! blob the object holds.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
@@ -30,6 +31,9 @@ use crate::{Bucket, BucketError, Result, keys};
 /// must exceed the size of one part, plus the received bytes that are still in write buffers and cannot be read back
 /// yet.
 const LEAD_BYTES: u64 = 4 * PART_BYTES;
+/// A client that has waited this long for the bucket may send this many more bytes. Otherwise a load balancer would
+/// treat the closed TCP window as a dead machine.
+const TRICKLE: (u64, Duration) = (1 << 20, Duration::from_secs(4));
 
 /// The hash of the bytes sent to the bucket. An unfinished upload has no checksums on disk yet, so its bytes are hashed
 /// again to detect corruption.
@@ -41,6 +45,8 @@ pub(crate) struct Streaming {
     key: String,
     hashed: Hashed,
     sent_parts: watch::Receiver<u64>,
+    /// The client need not wait until it has sent this many bytes.
+    admitted_bytes: u64,
     stop: CancellationToken,
     task: AbortOnDropHandle<Result<Multipart>>,
 }
@@ -124,6 +130,7 @@ impl Streaming {
             key,
             hashed,
             sent_parts,
+            admitted_bytes: 0,
             stop,
             task,
         }
@@ -178,12 +185,15 @@ impl Streaming {
 #[async_trait]
 impl ObjectUpload for Streaming {
     async fn keep_up(&mut self, received_bytes: u64) {
+        if received_bytes <= self.admitted_bytes {
+            return;
+        }
         // The wait fails if the upload to the bucket has ended. Ignore that, and let the client continue.
-        drop(
-            self.sent_parts
-                .wait_for(|parts| parts * PART_BYTES + LEAD_BYTES >= received_bytes)
-                .await,
-        );
+        let caught_up =
+            (self.sent_parts).wait_for(|parts| parts * PART_BYTES + LEAD_BYTES >= received_bytes);
+        if tokio::time::timeout(TRICKLE.1, caught_up).await.is_err() {
+            self.admitted_bytes = received_bytes + TRICKLE.0;
+        }
     }
 
     async fn finish(self: Box<Self>, blob: &BlobReader) -> bool {

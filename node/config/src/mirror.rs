@@ -90,7 +90,7 @@ impl MirrorSection {
             credential_helper: self.credential_helper.clone(),
             ca_pem: String::new(),
         };
-        let namespace = mirror::normalize_endpoint(&mut endpoint)
+        let namespace = mirror::normalize_upstream(&mut endpoint)
             .or_else(|error| invalid("mirror", "url", error.0))?;
         let secret = RemoteSecret {
             password: self.password.0.clone(),

@@ -105,7 +105,7 @@ impl Front {
             RangeSet::Full => {
                 builder = builder.status(StatusCode::OK);
                 // ollama fetches its ranges from there.
-                if self.options.locations != Locations::Relative {
+                if *self.options.locations.for_client(&head.parts) != Locations::Relative {
                     let path = headers::blob_path(repository, digest);
                     builder = builder.header(LOCATION, value(&path));
                 }

@@ -267,7 +267,8 @@ async fn distribution(State(front): State<Arc<Front>>, request: Request<Body>) -
         .parts
         .headers
         .contains_key(http::header::EXPECT);
-    let origin = front.options.locations.origin(&exchange.head.parts);
+    let locations = front.options.locations.for_client(&exchange.head.parts);
+    let origin = locations.origin(&exchange.head.parts);
     let outcome = front.answer(&mut exchange.head, &mut body).await;
     if outcome.is_err() && !waits_to_send && !http_body::Body::is_end_stream(&body) {
         request::drain(body);
@@ -290,7 +291,7 @@ async fn distribution(State(front): State<Arc<Front>>, request: Request<Body>) -
         origin.zip(headers::text(answered, LOCATION).filter(|path| path.starts_with('/')))
     {
         answered.insert(LOCATION, headers::value(&format!("{origin}{path}")));
-        if front.options.locations == Locations::OfRequest {
+        if *locations == Locations::OfRequest {
             answered.append(http::header::VARY, location::SOURCES);
         }
     }

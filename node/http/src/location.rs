@@ -10,7 +10,7 @@ use super::peer::Peer;
 /// The request headers from which `Location` is built. They are listed in `Vary`, so that an HTTP cache does not serve
 /// one client's `Location` to another.
 pub(super) const SOURCES: HeaderValue =
-    HeaderValue::from_static("Forwarded, X-Forwarded-Host, X-Forwarded-Proto");
+    HeaderValue::from_static("Forwarded, X-Forwarded-Host, X-Forwarded-Proto, User-Agent");
 
 /// The form of the URLs in `Location` headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,6 +25,25 @@ pub enum Locations {
 }
 
 impl Locations {
+    /// Returns the form for the client of a request. Neither ollama nor Charliecloud can resolve a relative URL.
+    /// Charliecloud sends only the name of its HTTP library.
+    pub(super) fn for_client(&self, request: &Parts) -> &Locations {
+        let needs_absolute = |agent: &str| {
+            ["ollama/", "python-requests/"]
+                .iter()
+                .any(|name| agent.starts_with(name))
+        };
+        match self {
+            Locations::Relative
+                if headers::text(&request.headers, http::header::USER_AGENT)
+                    .is_some_and(needs_absolute) =>
+            {
+                &Locations::OfRequest
+            }
+            _ => self,
+        }
+    }
+
     /// Returns the `scheme://host` to put before a path. Returns `None` if URLs are configured to be relative, or if
     /// the request has no valid host.
     pub(super) fn origin(&self, request: &Parts) -> Option<String> {

@@ -56,7 +56,10 @@ const READ_BUFFER_BYTES: usize = 512 * 1024;
 /// The maximum number of concurrent requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 128;
 /// The memory that is reserved for an HTTP/2 connection with [`STREAMS_MAX`] streams and their unread bodies.
-const MULTIPLEXING_BYTES: usize = 2 << 20;
+const MULTIPLEXING_BYTES: usize = 4 << 20;
+/// The receive windows of an HTTP/2 connection and of each stream. Five paused uploads leave room for other requests.
+const WINDOW_BYTES: u32 = 3 << 20;
+const STREAM_WINDOW_BYTES: u32 = 512 << 10;
 /// The limits of an HTTP/2 connection that gets no such reservation.
 const FRUGAL_STREAMS_MAX: u32 = 8;
 const FRUGAL_WINDOW_BYTES: u32 = 65_535;
@@ -183,7 +186,6 @@ fn connection_builder(options: ServeOptions) -> Builder<TokioExecutor> {
         .header_read_timeout(options.header_timeout)
         .max_headers(HEADERS_MAX)
         .max_buf_size(READ_BUFFER_BYTES.max(options.header_max_bytes))
-        .half_close(true)
         // `send_file` needs vectored writes, because hyper must never copy the buffers that it is given to write. For
         // the same reason, `pipeline_flush` must stay off.
         .writev(true);
@@ -192,7 +194,11 @@ fn connection_builder(options: ServeOptions) -> Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .max_header_list_size(u32::try_from(options.header_max_bytes).unwrap_or(u32::MAX))
         .max_concurrent_streams(STREAMS_MAX)
-        .keep_alive_interval(Duration::from_secs(30));
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .keep_alive_interval(Duration::from_secs(30))
+        // The answer to a ping waits behind all data that a proxy has buffered for a slow client.
+        .keep_alive_timeout(Duration::from_millis(STALL_MS.into()));
     builder
 }
 
@@ -200,6 +206,7 @@ fn frugal(mut builder: Builder<TokioExecutor>) -> Builder<TokioExecutor> {
     builder
         .http2()
         .max_concurrent_streams(FRUGAL_STREAMS_MAX)
+        .initial_stream_window_size(FRUGAL_WINDOW_BYTES / 2)
         .initial_connection_window_size(FRUGAL_WINDOW_BYTES);
     builder
 }

@@ -23,6 +23,15 @@ use super::request::Head;
 
 const STALE_WARNING: &str = "110 - \"the upstream is unavailable, so the tag may be out of date\"";
 
+const PARTIAL_WARNING: &str =
+    "110 - \"the upstream is unavailable, so only the cached entries are listed\"";
+
+fn partial(mut response: Response) -> Response {
+    let warning = HeaderValue::from_static(PARTIAL_WARNING);
+    response.headers_mut().insert(WARNING, warning);
+    response
+}
+
 fn failure(error: PullError) -> HttpError {
     match error {
         PullError::Registry(error) => error.into(),
@@ -80,8 +89,8 @@ impl Front {
                 ..
             } => match cache.referrers(target, &digest).await? {
                 Some(found) => self.referrer_list(found, artifact_type),
-                None => {
-                    self.list_referrers(
+                None => self
+                    .list_referrers(
                         head.renewed(self),
                         &target.local,
                         &digest,
@@ -89,7 +98,7 @@ impl Front {
                         &page,
                     )
                     .await
-                }
+                    .map(partial),
             },
             _ => Err(oci::RouteError::NotFound.into()),
         }
@@ -194,9 +203,14 @@ impl Front {
         // If the upstream is down and nothing is cached, report "unavailable" rather than "not found": the repository
         // may exist upstream.
         let unknown = "the upstream is unavailable, and no content of this repository is cached";
-        let tags = cache.tags_of(places).await?;
-        let tags = tags.ok_or_else(|| MirrorError::Unavailable(unknown.to_owned()))?;
-        self.tag_page(requested, &tags, page)
+        let list = cache.tags_of(places, page.last.is_none()).await?;
+        let list = list.ok_or_else(|| MirrorError::Unavailable(unknown.to_owned()))?;
+        let response = self.tag_page(requested, &list.tags, page)?;
+        Ok(if list.is_partial {
+            partial(response)
+        } else {
+            response
+        })
     }
 
     fn referrer_list(

@@ -75,6 +75,9 @@ pub const MAINTENANCE_LEVEL: u32 = 8;
 /// From this level on, holders report their cluster keys, and every node inherits those that it lacks.
 pub const SETTINGS_LEVEL: u32 = 8;
 
+/// The level from which an upstream's URL may have a path. Older nodes refuse such a URL.
+pub const UPSTREAM_PATHS_LEVEL: u32 = 8;
+
 crate::plain_kind! {
     /// Keeps the level from rising. The leader raises a hold that is below [`FLOOR`], so this kind must be writable there.
     pub Hold(UpgradeHold) = "upgrade-hold",

@@ -305,7 +305,7 @@ impl<'a> Copier<'a> {
             .await?;
         if is_missing {
             if let Some((cache, target)) = self.cache {
-                cache.record_use(target, &document.digest).await?;
+                cache.record_fetch(target, &document.digest).await?;
             }
             let left_out = Vec::from_iter(self.platforms.left_out(manifest));
             match self

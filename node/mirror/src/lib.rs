@@ -28,7 +28,7 @@ pub use age::{TAG_TIME_HEADER, dated, known_age, last_change};
 pub use assumed::Assumed;
 pub use error::{MirrorError, optional};
 pub use local::Local;
-pub use remote::{Challenge, Connector, normalize_endpoint};
+pub use remote::{Challenge, Connector, normalize_endpoint, normalize_upstream};
 pub use store::{ByteStream, Destination, Document, Source};
 
 /// A result whose error type is [`MirrorError`].

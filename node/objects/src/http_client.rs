@@ -72,7 +72,9 @@ pub(crate) fn build(
     }
     if let Some(url) = text(Key::ProxyUrl) {
         let excluded = text(Key::ProxyExcludes).and_then(|hosts| NoProxy::from_string(&hosts));
-        builder = builder.proxy(Proxy::all(url).map_err(invalid)?.no_proxy(excluded));
+        builder = builder
+            .no_proxy()
+            .proxy(Proxy::all(url).map_err(invalid)?.no_proxy(excluded));
     }
     for (key, set) in DURATIONS {
         if let Some(value) = duration(options, key)? {

@@ -289,6 +289,7 @@ impl Transport {
             || (status == StatusCode::CONFLICT && operation != "get")
             || is_imds;
         if !is_expected {
+            let pause = trust::web::retry_after(response.headers());
             let mut refusal = self.refusal(response).await;
             refusal.lacks_checksum = lacks_checksum;
             let kind = match *failure.insert(refusal.failure()) {
@@ -296,6 +297,10 @@ impl Transport {
                 _ if refusal.is_full() => HttpErrorKind::Unknown,
                 _ => HttpErrorKind::Request,
             };
+            // `object_store` retries on a schedule of its own, so the pause that the store asks for is spent here.
+            if let Some(pause) = pause.filter(|_| kind == HttpErrorKind::Request) {
+                tokio::time::sleep(pause).await;
+            }
             return Err(HttpError::new(kind, refusal));
         }
         let start = self.require_no_page(operation, &mut response).await?;

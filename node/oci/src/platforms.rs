@@ -1,6 +1,6 @@
 //! Selects platforms from a multi-platform index.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::{Descriptor, Digest, Manifest, Platform};
@@ -206,29 +206,25 @@ impl Platforms {
 }
 
 impl Manifest {
-    /// Returns each manifest that this index lists, together with a name for the manifest's role. That name stays the
-    /// same from one build of the image to the next. It identifies a platform or the attestation of a platform, and is
-    /// empty if the index gives neither.
-    pub fn children_by_role(&self) -> Vec<(Digest, String)> {
+    /// Returns each manifest that this index lists, together with the name of its platform, which is empty if the index
+    /// gives none. Attestations are left out.
+    pub fn children_by_platform(&self) -> Vec<(Digest, String)> {
         let platform_of = |child: &Descriptor| {
             child.platform.as_ref().map_or(String::new(), |platform| {
                 let architecture = architecture(&platform.architecture);
-                format!("{}/{architecture}/{}", platform.os, variant_of(platform))
+                // The fourth part of a Windows version changes with each monthly build.
+                let parts = platform.os_version.iter().flat_map(|text| text.split('.'));
+                let version = Vec::from_iter(parts.take(3)).join(".");
+                format!(
+                    "{}/{architecture}/{}/{version}",
+                    platform.os,
+                    variant_of(platform)
+                )
             })
         };
-        let platforms = BTreeMap::from_iter(
-            self.manifests()
-                .map(|child| (child.digest, platform_of(child))),
-        );
-        let role_of = |child: &Descriptor| {
-            let attested = child.annotations.get(ATTESTED);
-            match attested.and_then(|text| platforms.get(&Digest::parse(text).ok()?)) {
-                Some(platform) => format!("attestation of {platform}"),
-                None => platform_of(child),
-            }
-        };
         self.manifests()
-            .map(|child| (child.digest, role_of(child)))
+            .filter(|child| !child.annotations.contains_key(ATTESTED))
+            .map(|child| (child.digest, platform_of(child)))
             .collect()
     }
 }

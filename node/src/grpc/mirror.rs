@@ -7,10 +7,8 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use metadata::ids::NodeId;
-use mirror::MirrorError;
 use mirror::cache::{Cache, Peers};
 use parking_lot::Mutex;
-use proto::mirror::blob_frame::Frame;
 use proto::mirror::mirror_client::MirrorClient;
 use proto::mirror::mirror_server::{Mirror, MirrorServer};
 use proto::mirror::{BlobFrame, FetchRequest, FetchedManifest};
@@ -122,15 +120,7 @@ impl Peers for MirrorPeers {
             .await
             .ok()?
             .into_inner();
-        let broken = move |_| BlobFrame {
-            frame: Some(Frame::Failure(
-                MirrorError::Unavailable(format!("lost the connection to node {node}")).into(),
-            )),
-        };
-        Some(
-            frames
-                .map(move |frame| frame.unwrap_or_else(broken))
-                .boxed(),
-        )
+        // A message without a frame makes the cache ask the next node.
+        Some(frames.map(Result::unwrap_or_default).boxed())
     }
 }

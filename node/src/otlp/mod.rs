@@ -227,6 +227,7 @@ impl Target {
                 timeout_ms.unwrap_or(EXPORT_TIMEOUT_MS),
             ))
             .redirect(reqwest::redirect::Policy::none())
+            .proxy(trust::web::proxy())
             .tls_certs_only(trust::web::certificates(&self.authorities()?));
         if let Some(base) = &self.endpoint {
             builder = builder.with_endpoint(format!("{base}/v1/{}", self.signal.to_lowercase()));

@@ -119,6 +119,16 @@ impl Checks {
             .or_else(|| awaits_logins.then(|| crate::http::PENDING.to_owned()))
     }
 
+    fn note_ldap(&self, findings: &mut Findings, node: NodeId) {
+        if let Some(cause) = self.access.ldap_refusal() {
+            (findings.problems).push(format!("LDAP logins fail on node {node}: {cause}"));
+        } else if let Some(cause) = self.access.ldap_failure() {
+            findings.warnings.push(format!(
+                "the last LDAP query of node {node} failed; check ldap.url, ldap.user_base and ldap.group_base: {cause:.200}"
+            ));
+        }
+    }
+
     fn note_authority(&self, findings: &mut Findings) {
         if self.tls_hosts.is_empty() {
             return;
@@ -260,6 +270,7 @@ impl Checks {
             findings.problems.push(rival.describe());
         }
         self.note_authority(&mut findings);
+        self.note_ldap(&mut findings, node);
         let is_unusable = |tls: &Arc<Tls>| {
             tls.certificate()
                 .is_none_or(|leaf| leaf.not_after_ms < self.access.clock().unix_ms())

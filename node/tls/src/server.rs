@@ -1,13 +1,16 @@
 //! Accepts TLS connections with the node's current certificate.
 
 use std::io;
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use access::vault::Vault;
 use metadata::log::MetadataLog;
 use parking_lot::Mutex;
+use runtime::Age as _;
 use runtime::Shutdown;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
@@ -80,6 +83,9 @@ impl Active {
     }
 }
 
+/// Anybody can cause a refusal, so at most one is logged in this time.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
 /// One node's TLS server.
 pub struct Tls {
     options: TlsOptions,
@@ -87,6 +93,8 @@ pub struct Tls {
     active: Mutex<Active>,
     /// Announces each reload of the files to the connections that have a client certificate.
     reloads: watch::Sender<()>,
+    /// When a refused client certificate was last logged.
+    refusal_logged_at: Mutex<Option<Instant>>,
 }
 
 impl TlsOptions {
@@ -118,6 +126,7 @@ impl Tls {
             active: Mutex::new(Active::load(&options, None)?),
             challenges: acme.is_some().then(|| Challenges::new(log.clone())),
             reloads: watch::Sender::new(()),
+            refusal_logged_at: Mutex::default(),
             options,
         });
         if let CertificateSource::Cluster(hosts) = tls.options.certificate.clone() {
@@ -229,6 +238,7 @@ impl Tls {
         stream: TcpStream,
         offers_http2: bool,
     ) -> io::Result<Option<Accepted>> {
+        let address = stream.peer_addr()?.ip();
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let hello = start.client_hello();
         let is_challenge = hello.alpn().into_iter().flatten().eq([challenge::PROTOCOL]);
@@ -258,10 +268,30 @@ impl Tls {
         if prefers_chacha(hello.cipher_suites()) {
             Arc::make_mut(&mut config).ignore_client_order = false;
         }
-        let stream = start.into_stream(config).await?;
+        let stream = start.into_stream(config).await;
+        let stream = stream.inspect_err(|error| self.log_refusal(address, error))?;
         let chain = stream.get_ref().1.peer_certificates();
         let client = chain.and_then(|chain| Certificate::parse(chain.first()?));
         Ok(Some(Accepted { stream, client }))
+    }
+
+    /// Logs why a client's certificate was refused, because the client gets only a TLS alert.
+    fn log_refusal(&self, address: IpAddr, error: &io::Error) {
+        let cause = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(rustls::Error::NoCertificatesPresented) => "the client sent none".to_owned(),
+            Some(rustls::Error::InvalidCertificate(cause)) => format!("{:.300}", cause.to_string()),
+            _ => return,
+        };
+        let mut logged_at = self.refusal_logged_at.lock();
+        if logged_at.is_none_or(|at| at.age() >= REFUSAL_LOG_INTERVAL) {
+            *logged_at = Some(runtime::now());
+            tracing::warn!(
+                client = %address,
+                cause,
+                "refused a client certificate; a client needs a valid certificate of version 3 that is not a CA, from a CA \
+                 in tls.client_ca_file"
+            );
+        }
     }
 }
 

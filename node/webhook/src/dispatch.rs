@@ -12,6 +12,7 @@ use metadata::view::{MetadataView, ViewError};
 use proto::resource::{Webhook, WebhookProgress};
 use runtime::Age as _;
 use runtime::{Clock, Job, Shutdown};
+use tokio::time::Instant;
 
 use crate::endpoint::{DeliveryError, Endpoint};
 use crate::envelope::{Format, Message, Source};
@@ -25,6 +26,8 @@ const BATCH_TIME: Duration = Duration::from_secs(2);
 /// The pause between batches. It lets events accumulate, so that a busy registry does not commit the cursor after every
 /// event.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The time between two chat messages. Slack accepts about one a second.
+const CHAT_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_WAIT: Duration = Duration::from_secs(10);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -63,6 +66,7 @@ impl Dispatcher {
                 dispatcher: self.clone(),
                 webhook,
                 endpoint: None,
+                quiet_until: Instant::now(),
                 clock: tasks.clock().clone(),
             }
             .run(tasks.clone())
@@ -75,6 +79,8 @@ struct Worker {
     dispatcher: Dispatcher,
     webhook: Stored<Webhook>,
     endpoint: Option<Endpoint>,
+    /// No message is sent before this time.
+    quiet_until: Instant,
     clock: Clock,
 }
 
@@ -100,6 +106,7 @@ impl Worker {
         .advisory(!self.webhook.body.team.is_empty())
         .on_leader(log::leading_original(&self.dispatcher.log));
         loop {
+            tokio::time::sleep_until(self.quiet_until).await;
             job.run(self.step()).await;
         }
     }
@@ -124,7 +131,7 @@ impl Worker {
         let outcome = if messages.is_empty()
             || log::read(&*log, |view| AllowedHosts::allow_delivery(view, webhook))?
         {
-            self.deliver(&messages, end, &mut progress).await
+            self.deliver(&messages, format, end, &mut progress).await
         } else {
             Err(DeliveryError::HostNotAllowed)
         };
@@ -185,6 +192,7 @@ impl Worker {
     async fn deliver(
         &mut self,
         messages: &[Message],
+        format: Format,
         end: u64,
         progress: &mut WebhookProgress,
     ) -> Result<(), DeliveryError> {
@@ -194,8 +202,21 @@ impl Worker {
             if started.age() > BATCH_TIME {
                 return Ok(());
             }
+            if self.quiet_until > Instant::now() {
+                tokio::time::sleep_until(self.quiet_until).await;
+            }
             let now_ms = self.clock.unix_ms();
-            self.endpoint()?.post(message, now_ms).await?;
+            let posted = self.endpoint()?.post(message, now_ms).await;
+            match &posted {
+                Err(DeliveryError::RetryAfter(_, pause)) => {
+                    self.quiet_until = Instant::now() + *pause
+                }
+                _ if matches!(format, Format::Slack) => {
+                    self.quiet_until = Instant::now() + CHAT_INTERVAL
+                }
+                _ => {}
+            }
+            posted?;
             progress.delivered += 1;
             (progress.failures, progress.last_error) = (0, String::new());
             progress.last_success_unix_ms = Some(self.clock.unix_ms());

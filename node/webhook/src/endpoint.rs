@@ -35,6 +35,9 @@ pub enum DeliveryError {
     /// The response's status was not 2xx.
     #[error("the endpoint responded with {0}")]
     Status(StatusCode),
+    /// The response's status was not 2xx, and the response asks for a pause.
+    #[error("the endpoint responded with {0}")]
+    RetryAfter(StatusCode, Duration),
     /// The request got no response.
     #[error("{0}")]
     Transport(String),
@@ -170,9 +173,14 @@ impl Endpoint {
             .header("webhook-id", &message.id)
             .header("webhook-timestamp", timestamp)
             .header("webhook-signature", format!("v1,{signature}"));
-        match request.body(message.body.clone()).send().await?.status() {
-            status if status.is_success() => Ok(()),
-            status => Err(DeliveryError::Status(status)),
+        let response = request.body(message.body.clone()).send().await?;
+        match (
+            response.status(),
+            trust::web::retry_after(response.headers()),
+        ) {
+            (status, _) if status.is_success() => Ok(()),
+            (status, Some(pause)) => Err(DeliveryError::RetryAfter(status, pause)),
+            (status, None) => Err(DeliveryError::Status(status)),
         }
     }
 }

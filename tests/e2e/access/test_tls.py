@@ -95,6 +95,7 @@ def test_client_certificates(tmp_path, setting, without, signed):
         for issuer, expected in [(ca, signed), (stranger, "0 000")]:
             ann = pki.issue(tmp_path, "Ann", issuer)
             assert curl(node, ca.file, "/v2/a/tags/list", "--cert", ann.file, "--key", ann.key_file) == expected
+        wait_for(lambda: "refused a client certificate" in node.log.read_text(), "the cause is logged", 10)
         ann = pki.issue(tmp_path, "Ann", ca)
         (tmp_path / "frame").write_bytes(bytes(5))
         login = ["--cert", ann.file, "--key", ann.key_file, "--data-binary", f"@{tmp_path}/frame"]
@@ -106,7 +107,8 @@ def test_client_certificates(tmp_path, setting, without, signed):
 @contextlib.contextmanager
 def pebble(directory, ca, port, challenge_port, seconds):
     """Yields the root of its certificates. Every name resolves to loopback."""
-    server, (management, dns, dns_management) = pki.issue(directory, "pebble", ca, ("localhost",)), free_ports(3)
+    server = pki.issue(directory, "pebble", ca, ("localhost", "ca.test"))
+    management, dns, dns_management = free_ports(3)
     config = {
         "listenAddress": f"127.0.0.1:{port}",
         "managementListenAddress": f"127.0.0.1:{management}",
@@ -210,16 +212,18 @@ def test_acme_uses_the_proxy_follows_renewal_information_and_registers_again(tmp
         def do_GET(self):
             page = {"suggestedWindow": {"start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z"}}
             if self.path == "/dir":
-                page = json.loads(run("curl", "-s", "--cacert", ca.file, f"https://localhost:{port}/dir"))
+                # Loopback names are never proxied.
+                listed = run("curl", "-s", "--cacert", ca.file, f"https://localhost:{port}/dir")
+                page = json.loads(listed.replace("//localhost:", "//ca.test:"))
                 page["renewalInfo"] = f"https://{self.headers['Host']}/renewal"
             body = json.dumps(page)
             self.wfile.write(
                 f"HTTP/1.0 200 OK\r\nRetry-After: 60\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
             )
 
-    with serving(Proxy) as proxy, serving(Directory, pki.issue(tmp_path, "front", ca, ("localhost",))) as front:
+    with serving(Proxy) as proxy, serving(Directory, pki.issue(tmp_path, "front", ca, ("ca.test",))) as front:
         settings = f'[acme]\ndomains = "{NAME}"\naccept_terms = true\nca_file = "{ca.file}"\n'
-        with Cluster(1, f'{settings}directory_url = "https://localhost:{front}/dir"\n', start=False) as cluster:
+        with Cluster(1, f'{settings}directory_url = "https://ca.test:{front}/dir"\n', start=False) as cluster:
             (node,) = cluster.nodes
             node.environment = {"HTTPS_PROXY": f"http://127.0.0.1:{proxy}", "NO_PROXY": "", "no_proxy": ""}
             # The second CA knows no account, and the first certificate is due only by the renewal information.

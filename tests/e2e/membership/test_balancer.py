@@ -22,7 +22,7 @@ def test_clients_keep_the_certificate_and_their_address_and_find_their_request(f
     first.wait_ready()
     nodes, (port,) = [first, fleet.join(), fleet.join()], free_ports(1)
     text = re.sub(r"127\.0\.0\.1:500([123])", lambda found: nodes[int(found[1]) - 1].host, SHIPPED.read_text())
-    (tmp_path / "haproxy.cfg").write_text(text.replace("bind :443\n    bind :5000", f"bind 127.0.0.1:{port}"))
+    (tmp_path / "haproxy.cfg").write_text(re.sub("bind :443.*", f"bind 127.0.0.1:{port}", text))
     served = {}
 
     def reaches_every_node():

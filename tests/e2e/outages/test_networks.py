@@ -78,7 +78,7 @@ def test_haproxy_ends_transfers_with_a_machine_that_has_lost_power(tmp_path):
             node.wait_ready()
             node.registry().push_blob("app", layer)
             text = re.sub(r"127\.0\.0\.1:500[123]", node.host, (DEPLOY / "haproxy.cfg").read_text())
-            (tmp_path / "haproxy.cfg").write_text(text.replace("bind :5000", f"bind 127.0.0.1:{port}"))
+            (tmp_path / "haproxy.cfg").write_text(re.sub("bind :5000.*", f"bind 127.0.0.1:{port}", text))
             with daemon(tmp_path / "log", ("127.0.0.1", port), "haproxy", "-db", "-f", tmp_path / "haproxy.cfg"):
                 download, upload = (http.client.HTTPConnection("127.0.0.1", port, timeout=200) for _ in range(2))
                 download.connect()

@@ -51,7 +51,6 @@ def test_a_model_from_a_local_file_is_pushed_and_pulled(tmp_path):
     with Machines("198.19.34", (1,)) as machines, Apart(machines) as cluster:
         machines.plug_this_process(254)
         (node,) = cluster.nodes
-        node.environment = {"ARGOSY__HTTP__ABSOLUTE_URLS": "true"}
         cluster.start()
         model = f"{node.host}/team/tiny:v1"
         with ollama(machines.names[1], tmp_path / "pusher") as pusher:

@@ -13,7 +13,12 @@ use toml::{Table, Value};
 use super::existing::{self, get, inline, items};
 use super::files::{CA_FILE, Content, Entry, File, Generated, Target, is_loopback};
 
+const MAIN_FILE: &str = "registries.conf";
 const DROP_INS: &str = "registries.conf.d";
+/// Podman 6 also reads these directories, and its packages put their files into the last one.
+const ROOTFUL_DROP_INS: &str = "registries.rootful.conf.d";
+const ROOTLESS_DROP_INS: &str = "registries.rootless.conf.d";
+const PACKAGED: &str = "usr/share/containers";
 const OWN_FILE: &str = "argosy.conf";
 /// The most common ports for a second registry that runs under the same host name as a mirrored registry.
 const USUAL_PORTS: [u16; 2] = [443, 5000];
@@ -110,17 +115,32 @@ fn matched_length(prefix: &str, name: &str) -> Option<usize> {
 }
 
 impl Machine {
-    /// Reads the machine's `registries.conf` and its drop-in files. Fails with the path of the first file that is absent
-    /// or cannot be read.
+    /// Reads the machine's `registries.conf` and its drop-in files. Fails with the path of the first file that cannot be
+    /// read, or if there is none.
     fn read(directory: &Path) -> Result<Machine, PathBuf> {
-        let mut paths = vec![(directory.join("registries.conf"), false)];
-        for name in existing::names_in(&directory.join(DROP_INS)) {
-            if name.ends_with(".conf") && name != OWN_FILE {
-                paths.push((
-                    directory.join(DROP_INS).join(&name),
-                    name.as_str() > OWN_FILE,
-                ));
+        let packaged = directory
+            .ends_with("etc/containers")
+            .then(|| directory.ancestors().nth(2));
+        let packaged = packaged.flatten().map(|root| root.join(PACKAGED));
+        let directories = Vec::from_iter(packaged.into_iter().chain([directory.to_owned()]));
+        // A file hides the packaged one of the same name, and the names give the order.
+        let (mut main, mut drop_ins) = (None, BTreeMap::new());
+        for directory in directories {
+            main = Some(directory.join(MAIN_FILE))
+                .filter(|file| file.exists())
+                .or(main);
+            for folder in
+                [DROP_INS, ROOTLESS_DROP_INS, ROOTFUL_DROP_INS].map(|name| directory.join(name))
+            {
+                let names = existing::names_in(&folder).into_iter();
+                let names = names.filter(|name| name.ends_with(".conf") && name != OWN_FILE);
+                drop_ins.extend(names.map(|name| (name.clone(), folder.join(name))));
             }
+        }
+        let drop_ins = (drop_ins.into_iter()).map(|(name, file)| (file, name.as_str() > OWN_FILE));
+        let paths = Vec::from_iter(main.map(|file| (file, false)).into_iter().chain(drop_ins));
+        if paths.is_empty() {
+            return Err(directory.join(MAIN_FILE));
         }
         let mut machine = Machine {
             mentions: existing::names_in(&directory.join("certs.d")).join(" "),
@@ -389,5 +409,30 @@ fn explain(
             registry.file.display(),
             target.host
         ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn podman_6_has_drop_ins_without_a_main_file() {
+        let root = tempfile::tempdir().unwrap();
+        for (folder, host) in [
+            ("usr/share/containers/registries.conf.d", "packaged.test"),
+            ("etc/containers/registries.rootful.conf.d", "site.test"),
+        ] {
+            let (folder, text) = (
+                root.path().join(folder),
+                format!("[[registry]]\nlocation = '{host}'"),
+            );
+            std::fs::create_dir_all(&folder).unwrap();
+            std::fs::write(folder.join(format!("{host}.conf")), text).unwrap();
+        }
+        let machine = Machine::read(&root.path().join("etc/containers")).unwrap();
+        assert!(
+            machine.mentions.contains("packaged.test") && machine.mentions.contains("site.test")
+        );
     }
 }

@@ -32,6 +32,9 @@ spec:
         - {group: "", kind: Service, name: {{ $name }}, port: {{ .Values.service.port }}, weight: 1}
 {{- if eq (include "argosy.scheme" .) "https" }}
 {{- $backend := $route.backendTLS | default dict }}
+{{- if hasPrefix "*" ($backend.hostname | default $host) }}
+{{- fail "httpRoute.backendTLS.hostname must be a name without a wildcard; set it if httpRoute.host has one" }}
+{{- end }}
 ---
 apiVersion: gateway.networking.k8s.io/v1
 kind: BackendTLSPolicy

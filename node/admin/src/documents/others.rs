@@ -8,8 +8,8 @@ use access::{Name, Subject};
 use input::show_duration;
 use metadata::resource::{Invalid, SINGLETON};
 use mirror::cache::Upstreams;
-use mirror::normalize_endpoint;
 use mirror::sync::Rules;
+use mirror::{normalize_endpoint, normalize_upstream};
 use proto::resource as pb;
 use serde_json::{Value, json};
 use trust::signing::PublicKey;
@@ -119,16 +119,14 @@ impl Described for Robots {
     }
 }
 
-/// Parses the connection settings of a remote registry. Also returns the host name by which clients refer to that
-/// registry.
-fn endpoint(fields: &mut Fields, url: String) -> Parsed<(pb::RemoteEndpoint, String)> {
-    let mut endpoint = pb::RemoteEndpoint {
+/// Parses the connection settings of a remote registry.
+fn endpoint(fields: &mut Fields, url: String) -> Parsed<pb::RemoteEndpoint> {
+    Ok(pb::RemoteEndpoint {
         url,
         username: fields.text("username")?,
         credential_helper: fields.text("credential_helper")?,
         ca_pem: fields.text("ca")?,
-    };
-    normalize_endpoint(&mut endpoint).map(|namespace| (endpoint, namespace))
+    })
 }
 
 fn with_endpoint(mut entry: Value, key: &str, endpoint: Option<pb::RemoteEndpoint>) -> Value {
@@ -163,7 +161,8 @@ impl Described for Upstreams {
 
     fn read(fields: &mut Fields) -> Parsed<(String, pb::Upstream)> {
         let url = fields.required("url")?;
-        let (endpoint, namespace) = endpoint(fields, url)?;
+        let mut endpoint = endpoint(fields, url)?;
+        let namespace = normalize_upstream(&mut endpoint)?;
         let upstream = pb::Upstream {
             endpoint: Some(endpoint),
             namespace: fields
@@ -201,8 +200,10 @@ impl Described for Rules {
                 "a sync rule needs exactly one direction; set either from or to".to_owned(),
             ));
         }
+        let mut endpoint = endpoint(fields, if is_push { to } else { from })?;
+        normalize_endpoint(&mut endpoint)?;
         let rule = pb::SyncRule {
-            endpoint: Some(endpoint(fields, if is_push { to } else { from })?.0),
+            endpoint: Some(endpoint),
             is_push,
             repositories: fields.list("repositories")?,
             tags: fields.list("tags")?,

@@ -2,7 +2,7 @@
 
 use metadata::resource;
 use mirror::cache::{self, Upstreams};
-use mirror::normalize_endpoint;
+use mirror::normalize_upstream;
 use mirror::sync::{self, Rules};
 use prost::Message as _;
 use proto::resource::{RemoteEndpoint, RemoteSecret, SyncRule, Upstream};
@@ -29,7 +29,7 @@ impl Remotes {
         review.keep("max_size", &mut new.max_bytes, &old.max_bytes);
         review.keep("max_idle", &mut new.max_idle_ms, &old.max_idle_ms);
         // A namespace that was derived from the old URL follows the new URL.
-        if normalize_endpoint(&mut endpoint)? != old.namespace {
+        if normalize_upstream(&mut endpoint)? != old.namespace {
             review.keep("namespace", &mut new.namespace, &old.namespace);
         }
         let new = new.endpoint.get_or_insert_default();

@@ -1,37 +1,36 @@
 //! Fetches blobs from upstream registries. The cluster downloads each blob once, and streams it to clients while
 //! storing it.
 
-use std::collections::HashMap;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use metadata::ids::{LogIndex, NodeId};
 use metadata::query;
 use oci::{Digest, RepositoryName};
-use parking_lot::{Mutex, MutexGuard};
 use proto::mirror::blob_frame::{Frame, Start};
 use proto::mirror::{BlobFrame, FetchRequest};
+use registry::Caller;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use super::flights::{Flights, stopping};
 use super::owners::unless_silent;
+use super::ranges::NEAR_BYTES;
 use super::spool::{self, Spool};
 use super::{Cache, Target};
-use crate::store::{ByteStream, part};
+use crate::store::{ByteStream, skipping};
 use crate::{MirrorError, Result};
 
 const DOWNLOADS_AT_ONCE: usize = 64;
-/// The maximum number of blob downloads, both running and queued.
-const FILLS_MAX: usize = 4096;
+/// The maximum number of times that one stream resumes from another node.
+const HANDOVERS_MAX: u32 = 3;
 /// The maximum number of clients that stream from downloads in progress. Further clients wait until their blob is
 /// stored.
 const READERS_MAX: usize = 256;
-/// A range that starts within this many bytes of the blob's start is served from the running download of the whole
-/// blob. A later range is requested from the upstream separately.
-const NEAR_BYTES: u64 = 4 << 20;
 /// How long this node waits for the next frame from the node that downloads a blob (the blob's owner). The timeout is
 /// longer than the time that the owner spends trying to resume a stalled download.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(300);
@@ -43,7 +42,7 @@ pub enum Blob {
     /// The blob is stored in the repository as of this log index.
     Stored(LogIndex),
     /// The blob is being downloaded. Holds its size, if the upstream announced it, and its content. The stream fails
-    /// before its end if the digest does not match.
+    /// before its end if the digest does not match. A stream that resumes from another node is not verified as a whole.
     Arriving(Option<u64>, ByteStream),
 }
 
@@ -58,16 +57,13 @@ enum Stage {
 #[derive(Clone)]
 struct Fill {
     repository: RepositoryName,
-    stage: watch::Receiver<Stage>,
-    /// True if the download had already failed when this client joined it. A client that retries immediately can find
-    /// its own failed download, and must then start a new one.
-    had_failed: bool,
+    stage: Stage,
 }
 
 pub(super) struct State {
     directory: PathBuf,
     /// The downloads in progress, keyed by upstream name and digest.
-    fills: Mutex<HashMap<(String, Digest), Fill>>,
+    fills: Flights<(String, Digest), Fill>,
     downloads: Semaphore,
     readers: Arc<Semaphore>,
 }
@@ -76,27 +72,24 @@ impl State {
     pub(super) fn new(directory: PathBuf) -> State {
         State {
             directory,
-            fills: Mutex::default(),
+            fills: Flights::default(),
             downloads: Semaphore::new(DOWNLOADS_AT_ONCE),
             readers: Arc::new(Semaphore::new(READERS_MAX)),
         }
     }
+}
 
-    fn fills(&self) -> MutexGuard<'_, HashMap<(String, Digest), Fill>> {
-        self.fills.lock()
-    }
+/// The offset at which to read a blob, and whether to wait until it is stored.
+#[derive(Clone, Copy, Default)]
+struct BlobRead {
+    waits: bool,
+    offset: u64,
+    /// The number of nodes that have left this stream unfinished.
+    handovers: u32,
 }
 
 fn framed(frame: Frame) -> BlobFrame {
     BlobFrame { frame: Some(frame) }
-}
-
-fn unframed(frame: BlobFrame) -> Result<bytes::Bytes> {
-    match frame.frame {
-        Some(Frame::Data(bytes)) => Ok(bytes),
-        Some(Frame::Failure(failure)) => Err(failure.into()),
-        _ => Err(MirrorError::unavailable("unexpected frame")),
-    }
 }
 
 impl Cache {
@@ -108,43 +101,146 @@ impl Cache {
         digest: &Digest,
         waits: bool,
     ) -> Result<Blob> {
-        let request = FetchRequest {
-            repository: target.local.to_string(),
-            reference: digest.to_string(),
+        let read = BlobRead {
             waits,
-            reports_progress: true,
+            ..BlobRead::default()
         };
-        for owner in self.owners(target, &request.reference)? {
-            if let Some(outcome) = self.ask_for_blob(owner, request.clone()).await {
+        self.blob_as(target, digest, read).await
+    }
+
+    /// Returns the bytes of a blob from `offset` on, whether it is stored or not. Some chunks may be empty.
+    pub(super) async fn blob_from(
+        self: &Arc<Self>,
+        target: &Target,
+        digest: &Digest,
+        offset: u64,
+    ) -> Result<ByteStream> {
+        let read = BlobRead {
+            offset,
+            ..BlobRead::default()
+        };
+        self.clone().rest_of(target.clone(), *digest, read).await
+    }
+
+    fn rest_of(
+        self: Arc<Self>,
+        target: Target,
+        digest: Digest,
+        read: BlobRead,
+    ) -> BoxFuture<'static, Result<ByteStream>> {
+        Box::pin(async move {
+            let revision = match self.blob_as(&target, &digest, read).await? {
+                Blob::Arriving(_, bytes) => return Ok(bytes),
+                Blob::Stored(revision) => revision,
+            };
+            let caller = Caller {
+                min_revision: Some(revision),
+                ..Caller::until(runtime::now() + FRAME_TIMEOUT)
+            };
+            let blob = self
+                .local
+                .registry
+                .open_blob(&caller, &target.local, &digest)
+                .await?;
+            Ok(blob.value.stream(read.offset, u64::MAX).err_into().boxed())
+        })
+    }
+
+    async fn blob_as(
+        self: &Arc<Self>,
+        target: &Target,
+        digest: &Digest,
+        read: BlobRead,
+    ) -> Result<Blob> {
+        for owner in self.owners(target, &digest.to_string())? {
+            if let Some(outcome) = self.ask_for_blob(owner, (target, *digest), read).await {
                 return outcome;
             }
         }
-        self.fetch_blob(target, digest, waits).await
+        self.fetch_blob(target, digest, read).await
     }
 
-    /// Forwards a blob cache miss to `owner`. Returns `None` if the owner does not accept it, or goes silent.
-    async fn ask_for_blob(&self, owner: NodeId, request: FetchRequest) -> Option<Result<Blob>> {
-        let peers = self.peers.clone();
-        let call = peers.blob(owner, request);
-        let mut frames = unless_silent(&*peers, owner, FRAME_TIMEOUT, call).await??;
-        let size_bytes = loop {
-            let frame = unless_silent(&*peers, owner, FRAME_TIMEOUT, frames.next()).await??;
+    /// Forwards a blob cache miss to `owner`. Returns `None` if the owner does not accept it, stops or goes silent.
+    async fn ask_for_blob(
+        self: &Arc<Self>,
+        owner: NodeId,
+        (target, digest): (&Target, Digest),
+        read: BlobRead,
+    ) -> Option<Result<Blob>> {
+        let request = FetchRequest {
+            repository: target.local.to_string(),
+            reference: digest.to_string(),
+            waits: read.waits,
+            reports_progress: true,
+            offset: read.offset,
+        };
+        let (peers, call) = (&*self.peers, self.peers.blob(owner, request));
+        let mut frames = unless_silent(peers, owner, FRAME_TIMEOUT, call).await??;
+        let start = loop {
+            let frame = unless_silent(peers, owner, FRAME_TIMEOUT, frames.next()).await??;
             match frame.frame? {
                 Frame::StoredAt(index) => return Some(Ok(Blob::Stored(LogIndex(index)))),
                 Frame::Failure(failure) => return Some(Err(failure.into())),
-                Frame::Start(start) => break start.size_bytes,
+                Frame::Start(start) => break start,
                 // A data frame that arrives before the `Start` frame is only a progress report.
                 Frame::Data(_) => {}
             }
         };
-        let bytes = stream::try_unfold((frames, peers), move |(mut frames, peers)| async move {
-            let silent =
-                || MirrorError::Unavailable(format!("node {owner} stopped sending a blob"));
-            let frame = unless_silent(&*peers, owner, FRAME_TIMEOUT, frames.next()).await;
-            let bytes = frame.ok_or_else(silent)?.map(unframed).transpose()?;
-            Ok(bytes.map(|bytes| (bytes, (frames, peers))))
+        let sent = BlobRead {
+            offset: start.offset,
+            ..read
+        };
+        let bytes = self
+            .clone()
+            .receive(owner, frames, (target.clone(), digest), sent);
+        let bytes = skipping(bytes, read.offset.saturating_sub(start.offset));
+        Some(Ok(Blob::Arriving(start.size_bytes, bytes)))
+    }
+
+    /// Returns the data in `frames`. If the owner stops or goes silent, the stream continues from the next node.
+    fn receive(
+        self: Arc<Self>,
+        owner: NodeId,
+        frames: BoxStream<'static, BlobFrame>,
+        blob: (Target, Digest),
+        read: BlobRead,
+    ) -> ByteStream {
+        let parts = stream::try_unfold(Some((self, frames, blob, read)), move |state| async move {
+            let Some((cache, mut frames, blob, mut read)) = state else {
+                return Ok(None);
+            };
+            let frame = unless_silent(&*cache.peers, owner, FRAME_TIMEOUT, frames.next()).await;
+            match frame.map(|frame| frame.map(|frame| frame.frame)) {
+                Some(None) => Ok(None),
+                Some(Some(Some(Frame::Failure(failure)))) => Err(failure.into()),
+                Some(Some(Some(Frame::Data(bytes)))) => {
+                    read.offset += bytes.len() as u64;
+                    Ok(Some((
+                        stream::iter([Ok(bytes)]).left_stream(),
+                        Some((cache, frames, blob, read)),
+                    )))
+                }
+                _ if read.handovers < HANDOVERS_MAX => {
+                    read.handovers += 1;
+                    // The next node downloads from the start, and a proxy would not wait for it to catch up.
+                    if read.offset > NEAR_BYTES
+                        && let Some(rest) = cache
+                            .separate_range(&blob.0, &blob.1, read.offset..u64::MAX)
+                            .await
+                    {
+                        return Ok(Some((rest.right_stream(), None)));
+                    }
+                    Ok(Some((
+                        cache.rest_of(blob.0, blob.1, read).await?.right_stream(),
+                        None,
+                    )))
+                }
+                _ => Err(MirrorError::Unavailable(format!(
+                    "node {owner} stopped sending a blob"
+                ))),
+            }
         });
-        Some(Ok(Blob::Arriving(size_bytes, bytes.boxed())))
+        parts.try_flatten().boxed()
     }
 
     /// Requests a blob's size from the upstream with a HEAD request.
@@ -166,7 +262,12 @@ impl Cache {
         );
         let remote = self.remote(&target.upstream).ok();
         let remote = remote.filter(|_| request.reports_progress);
-        let fetch = Box::pin(self.clone().blob_frames(target, digest, request.waits));
+        let read = BlobRead {
+            waits: request.waits,
+            offset: request.offset,
+            handovers: 0,
+        };
+        let fetch = Box::pin(self.clone().blob_frames(target, digest, read));
         let Some(remote) = remote else {
             return Some(fetch.await);
         };
@@ -187,27 +288,37 @@ impl Cache {
         self: Arc<Self>,
         target: Target,
         digest: Digest,
-        waits: bool,
+        read: BlobRead,
     ) -> BoxStream<'static, BlobFrame> {
-        let (first, bytes) = match self.fetch_blob(&target, &digest, waits).await {
-            Ok(Blob::Stored(index)) => (Frame::StoredAt(index.0), None),
+        let (first, bytes) = match self.fetch_blob(&target, &digest, read).await {
+            Ok(Blob::Stored(index)) => (Ok(Frame::StoredAt(index.0)), None),
             Ok(Blob::Arriving(size_bytes, bytes)) => {
-                (Frame::Start(Start { size_bytes }), Some(bytes))
+                let offset = read.offset;
+                (Ok(Frame::Start(Start { size_bytes, offset })), Some(bytes))
             }
-            Err(error) => (Frame::Failure(error.into()), None),
+            Err(error) => (Err(error), None),
         };
-        let rest = stream::iter(bytes)
-            .flatten()
-            .map(|bytes| bytes.map_or_else(|error| Frame::Failure(error.into()), Frame::Data));
-        stream::iter([first]).chain(rest).map(framed).boxed()
+        let (rest, stop) = (
+            stream::iter(bytes).flatten().map_ok(Frame::Data),
+            self.work.token(),
+        );
+        let frames = stream::iter([first])
+            .chain(rest)
+            .map(move |frame| match frame {
+                // A message without a frame makes the caller ask the next node.
+                Err(_) if stop.is_cancelled() => BlobFrame::default(),
+                frame => framed(frame.unwrap_or_else(|error| Frame::Failure(error.into()))),
+            });
+        frames.boxed()
     }
 
     async fn fetch_blob(
         self: &Arc<Self>,
         target: &Target,
         digest: &Digest,
-        waits: bool,
+        read: BlobRead,
     ) -> Result<Blob> {
+        let waits = read.waits;
         let reader = self
             .blobs
             .readers
@@ -216,27 +327,26 @@ impl Cache {
             .ok()
             .filter(|_| !waits);
         loop {
-            let Fill {
-                repository,
-                mut stage,
-                had_failed,
-            } = self.join_fill(target, digest)?;
+            let (mut fill, joined) = self.join_fill(target, digest)?;
+            // A client that retries immediately can find its own failed download, and must then start a new one.
+            let had_failed =
+                matches!(&joined.stage, Stage::Arriving(_, spool) if spool.has_failed());
             // If the running download is for another repository, it does not prove that this repository has the blob
             // upstream. Wait for that download to end. The next iteration then checks with a HEAD request and mounts
             // the blob.
-            let is_own = repository == target.local && !had_failed;
+            let is_own = joined.repository == target.local && !had_failed;
             let streams = is_own && reader.is_some();
-            let reached = stage.wait_for(|stage| {
+            let reached = fill.wait_for(|Fill { stage, .. }| {
                 matches!(stage, Stage::Done(..))
                     || (streams && matches!(stage, Stage::Arriving(..)))
             });
             let reached = reached
                 .await
-                .map(|stage| stage.clone())
-                .map_err(|_| MirrorError::unavailable("the node is shutting down"))?;
+                .map(|fill| fill.stage.clone())
+                .map_err(stopping)?;
             match reached {
                 Stage::Arriving(size_bytes, spool) => {
-                    let bytes = spool.read().inspect_ok(move |_| {
+                    let bytes = spool.read_from(read.offset).inspect_ok(move |_| {
                         let _held = &reader;
                     });
                     return Ok(Blob::Arriving(size_bytes, bytes.boxed()));
@@ -246,7 +356,9 @@ impl Cache {
                         "the blob cannot be cached; check the disks and quotas",
                     ));
                 }
-                Stage::Done(Ok(None)) => return self.pass_through(target, digest, reader).await,
+                Stage::Done(Ok(None)) => {
+                    return self.pass_through(target, digest, read.offset, reader).await;
+                }
                 Stage::Done(Ok(Some(index))) if is_own => return Ok(Blob::Stored(index)),
                 Stage::Done(Err(error)) if is_own => return Err(error),
                 _ => {}
@@ -259,100 +371,73 @@ impl Cache {
         &self,
         target: &Target,
         digest: &Digest,
+        offset: u64,
         reader: Option<OwnedSemaphorePermit>,
     ) -> Result<Blob> {
         let reader =
             reader.ok_or_else(|| MirrorError::unavailable("too many blobs are being fetched"))?;
+        if offset > 0
+            && let Some(bytes) = self.separate_range(target, digest, offset..u64::MAX).await
+        {
+            return Ok(Blob::Arriving(None, bytes));
+        }
         let (size_bytes, bytes) = self
             .remote(&target.upstream)?
             .download(&target.remote, digest)
             .await?;
-        let bytes = spool::verified(*digest, bytes).inspect_ok(move |_| {
+        let bytes = skipping(spool::verified(*digest, bytes), offset).inspect_ok(move |_| {
             let _held = &reader;
         });
         Ok(Blob::Arriving(size_bytes, bytes.boxed()))
     }
 
-    /// Returns a byte range of a blob that is still being downloaded through the stream `arriving`. A range cannot be
-    /// checked against the digest, so verification is left to the client.
-    pub async fn blob_range(
+    /// Requests a range from the upstream by itself. Returns `None` if that is not possible now.
+    pub(super) async fn separate_range(
         &self,
         target: &Target,
         digest: &Digest,
         wanted: Range<u64>,
-        arriving: ByteStream,
-    ) -> Result<ByteStream> {
-        if wanted.start > NEAR_BYTES
-            && let Ok(reader) = self.blobs.readers.clone().try_acquire_owned()
-            && let Ok(Some(bytes)) = self
-                .remote(&target.upstream)?
-                .download_range(&target.remote, digest, wanted.clone())
-                .await
-        {
-            return Ok(bytes
+    ) -> Option<ByteStream> {
+        let reader = self.blobs.readers.clone().try_acquire_owned().ok()?;
+        let remote = self.remote(&target.upstream).ok()?;
+        let bytes = remote
+            .download_range(&target.remote, digest, wanted)
+            .await
+            .ok()??;
+        Some(
+            bytes
                 .inspect_ok(move |_| {
                     let _held = &reader;
                 })
-                .boxed());
-        }
-        let parts = stream::try_unfold(
-            (arriving, 0, wanted),
-            async |(mut bytes, offset, wanted)| {
-                let chunk = if offset < wanted.end {
-                    bytes.try_next().await?
-                } else {
-                    None
-                };
-                Ok(chunk.map(|chunk| {
-                    (
-                        part(&chunk, offset, &wanted),
-                        (bytes, offset + chunk.len() as u64, wanted),
-                    )
-                }))
-            },
-        );
-        Ok(parts
-            .try_filter(|part| std::future::ready(!part.is_empty()))
-            .boxed())
+                .boxed(),
+        )
     }
 
-    fn join_fill(self: &Arc<Self>, target: &Target, digest: &Digest) -> Result<Fill> {
-        let (key, mut fills) = ((target.upstream.name.clone(), *digest), self.blobs.fills());
-        if let Some(fill) = fills.get(&key) {
-            // Read the stage while holding the lock: a download cannot reach `Done` while it is still in the map.
-            let had_failed =
-                matches!(&*fill.stage.borrow(), Stage::Arriving(_, spool) if spool.has_failed());
-            return Ok(Fill {
-                had_failed,
-                ..fill.clone()
-            });
-        } else if fills.len() >= FILLS_MAX {
-            return Err(MirrorError::unavailable("too many blobs are being fetched"));
-        }
-        let (sender, stage) = watch::channel(Stage::Starting);
-        let fill = Fill {
-            repository: target.local.clone(),
-            stage,
-            had_failed: false,
+    fn join_fill(
+        self: &Arc<Self>,
+        target: &Target,
+        digest: &Digest,
+    ) -> Result<(watch::Receiver<Fill>, Fill)> {
+        let (cache, target, digest) = (self.clone(), target.clone(), *digest);
+        let (key, repository) = ((target.upstream.name.clone(), digest), target.local.clone());
+        let first = Fill {
+            repository,
+            stage: Stage::Starting,
         };
-        fills.insert(key.clone(), fill.clone());
-        let (cache, target) = (self.clone(), target.clone());
-        self.work.background("cache a blob", async move {
-            let outcome = cache.fill(&target, &key.1, &sender).await;
+        self.blobs.fills.join(&self.work, key, first, async move |sender| {
+            let outcome = cache.fill(&target, &digest, &sender).await;
             if let Err(error @ (MirrorError::Invalid(_) | MirrorError::Unavailable(_))) = &outcome {
-                tracing::warn!(repository = %target.local, digest = %key.1, %error, "failed to cache a blob");
+                tracing::warn!(repository = %target.local, %digest, %error, "failed to cache a blob");
             }
-            cache.blobs.fills().remove(&key);
-            sender.send_replace(Stage::Done(outcome));
-        });
-        Ok(fill)
+            Fill { repository: target.local, stage: Stage::Done(outcome) }
+        })
     }
 
     async fn fill(
         &self,
         target: &Target,
         digest: &Digest,
-        stage: &watch::Sender<Stage>,
+        fill: &watch::Sender<Fill>,
     ) -> Result<Option<LogIndex>> {
         let (local, remote) = (
             self.writer(&target.upstream.name),
@@ -386,7 +471,7 @@ impl Cache {
             return Ok(None);
         }
         let (spool, download) = Spool::new(self.blobs.directory.clone(), *digest, bytes).await?;
-        stage.send_replace(Stage::Arriving(size_bytes, spool.clone()));
+        fill.send_modify(|fill| fill.stage = Stage::Arriving(size_bytes, spool.clone()));
         let store = local.store_blob(&target.local, digest, size_bytes, spool.read());
         if size_bytes.is_none() {
             // The size is unknown, so abort the download if storing fails. Only the store's size limit and free space

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::age::{Now, Stamp};
-use metadata::cached::{self, Cached};
+use metadata::cached::{self, Cached, Pullable};
 use metadata::command::{Command, DeleteManifest, UnlinkBlob};
 use metadata::ids::LogTime;
 use metadata::imageset::{ImageSets, Keepers};
@@ -57,18 +57,17 @@ fn keep_earlier_images(
     items: &mut [Item],
     max_idle_ms: u64,
 ) -> std::result::Result<(), ViewError> {
-    for (_, current, whole) in cached::incomplete_tags(view, name)? {
+    for (_, current, Pullable { whole, fallback }) in cached::incomplete_tags(view, name)? {
         let Some(used) = items.iter().find(|item| item.digest == current) else {
             continue;
         };
         let idle_ms = used.idle_ms;
         for item in items.iter_mut().filter(|item| item.digest != current) {
-            // Once clients have pulled some platforms of a newer image, the older, complete image expires after
-            // `max_idle_ms` without a pull. Otherwise a single pull of a rare platform would keep the older image as
-            // the tag's fallback for ever.
-            let has_expired = whole.partial.is_some() && (1..item.idle_ms).contains(&max_idle_ms);
+            // Once clients have pulled a newer image, the whole image expires after `max_idle_ms` without a pull.
+            // Otherwise a single pull of a rare platform would keep that platform in use for ever.
+            let has_expired = (1..item.idle_ms).contains(&max_idle_ms);
             let is_needed =
-                whole.partial == Some(item.digest) || (whole.digest == item.digest && !has_expired);
+                fallback.digest == item.digest || (whole.digest == item.digest && !has_expired);
             if is_needed && idle_ms <= item.idle_ms {
                 (item.idle_ms, item.is_earlier) = (idle_ms, true);
             }
@@ -359,7 +358,7 @@ mod tests {
             let cache = |put: metadata::command::PutManifest, used_unix_ms| {
                 let digest = put.digest;
                 images.push(put);
-                images.apply(resource::put::<Cached>(&format!("hub/app@{digest}"), CachedManifest { used_unix_ms, used_log_time_ms: None }, None).unwrap());
+                images.apply(resource::put::<Cached>(&format!("hub/app@{digest}"), CachedManifest { used_unix_ms, ..CachedManifest::default() }, None).unwrap());
                 digest
             };
             let mut wholes = Vec::new();

@@ -1,60 +1,125 @@
 //! Lists tags and referrers by querying the upstream, because the cache holds only some of them.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use metadata::query;
 use oci::{Descriptor, Digest, Tag};
+use quick_cache::Weighter;
+use quick_cache::sync::Cache as Lru;
+use runtime::Age as _;
 
+use super::flights::Shared;
+use super::manifests::{Key, key};
 use super::names::is_imported_tag;
 use super::tags::CHECK_TIMEOUT;
 use super::{Cache, Place, Target};
-use crate::store::Source as _;
 use crate::{MirrorError, Result};
 
-/// How long to wait for the upstream's list before falling back to the cached entries.
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// How long an upstream's list serves a client's further pages.
+const PAGING_TIME: Duration = Duration::from_secs(120);
+/// The number of tags in all lists that are kept for further pages.
+const KEPT_TAGS: u64 = 200_000;
 
-/// Awaits a request to the upstream for up to `limit`.
-async fn within<T>(limit: Duration, list: impl Future<Output = Result<T>>) -> Result<T> {
-    let outcome = tokio::time::timeout(limit, list).await;
-    outcome.unwrap_or_else(|_| Err(MirrorError::unavailable("the upstream timed out")))
+type Listed = Arc<[Tag]>;
+
+#[derive(Clone)]
+struct ByLength;
+
+impl Weighter<Key, (Instant, Listed)> for ByLength {
+    fn weight(&self, _: &Key, (_, tags): &(Instant, Listed)) -> u64 {
+        tags.len() as u64 + 16
+    }
 }
 
-/// Returns `None` if the upstream is down, too slow or rate limiting this cluster.
-fn unless_down<T>(outcome: Result<T>) -> Result<Option<T>> {
-    match outcome {
-        Err(error) if error.is_retryable() => Ok(None),
-        outcome => outcome.map(Some),
+pub(super) struct State {
+    reads: Shared<Key, Option<Listed>>,
+    recent: Lru<Key, (Instant, Listed), ByLength>,
+}
+
+impl Default for State {
+    fn default() -> State {
+        State {
+            reads: Shared::default(),
+            recent: Lru::with_weighter(16, KEPT_TAGS, ByLength),
+        }
     }
+}
+
+/// The tags of a name.
+pub struct TagList {
+    /// The tags, sorted.
+    pub tags: Vec<Tag>,
+    /// True if an upstream is unavailable, so that only its stored tags are listed.
+    pub is_partial: bool,
 }
 
 impl Cache {
-    /// Returns the upstream's tags, sorted. Returns `None` if the upstream is unavailable, in which case the caller
-    /// should list the cached tags.
-    pub async fn tags(&self, target: &Target) -> Result<Option<Vec<Tag>>> {
-        let remote = self.remote(&target.upstream)?;
-        let mut tags = unless_down(within(TIMEOUT, remote.tags(&target.remote)).await)?;
-        tags.iter_mut().for_each(|tags| tags.sort());
-        Ok(tags)
+    /// Returns all the upstream's tags, from any number of pages. Returns `None` if the upstream is unavailable, in which
+    /// case the caller should list the cached tags.
+    pub async fn tags(self: &Arc<Self>, target: &Target) -> Result<Option<Listed>> {
+        let (cache, slot) = (self.clone(), key(target, &""));
+        let (remote, name, kept) = (
+            self.remote(&target.upstream)?,
+            target.remote.clone(),
+            slot.clone(),
+        );
+        let read = async move {
+            let tags = remote.tags_unless_down(&name).await?.map(Listed::from);
+            if let Some(tags) = &tags {
+                cache
+                    .lists
+                    .recent
+                    .insert(kept, (runtime::now(), tags.clone()));
+            }
+            Ok(tags)
+        };
+        self.lists.reads.share(&self.work, slot, read).await
     }
 
-    /// Returns the sorted union of the tags in all `places`. Returns `None` if no upstream responded and no tags are
-    /// stored locally.
-    pub async fn tags_of(&self, places: &[Place]) -> Result<Option<Vec<Tag>>> {
-        let (mut all, mut refusal) = (None::<BTreeSet<Tag>>, None);
+    /// Like [`Cache::tags`], for a page after the first. It fails in an outage, because the stored tags would look like
+    /// the rest of the upstream's list.
+    async fn further_tags(self: &Arc<Self>, target: &Target) -> Result<Option<Listed>> {
+        let recent = self.lists.recent.get(&key(target, &""));
+        let tags = match recent.filter(|(read_at, _)| read_at.age() < PAGING_TIME) {
+            Some((_, tags)) => Some(tags),
+            None => self.tags(target).await?,
+        };
+        let down = || {
+            MirrorError::unavailable(
+                "the upstream is unavailable, so the tag list cannot be continued",
+            )
+        };
+        tags.ok_or_else(down).map(Some)
+    }
+
+    /// Returns the union of the tags in all `places`. Returns `None` if no upstream responded and no tags are stored
+    /// locally.
+    pub async fn tags_of(
+        self: &Arc<Self>,
+        places: &[Place],
+        is_first_page: bool,
+    ) -> Result<Option<TagList>> {
+        let (mut all, mut refusal, mut is_partial) = (None::<BTreeSet<Tag>>, None, false);
         for place in places {
             let name = place.repository.clone();
             let listed = match &place.upstream {
-                Some(target) => self.tags(target).await.unwrap_or_else(|error| {
+                Some(target) if is_first_page => self.tags(target).await,
+                Some(target) => self.further_tags(target).await,
+                None => Ok(None),
+            };
+            let listed = match listed {
+                Err(error @ (MirrorError::NotFound(_) | MirrorError::Denied(_))) => {
                     refusal = Some(error);
-                    Some(Vec::new())
-                }),
-                None => None,
+                    Some(Listed::default())
+                }
+                listed => listed?,
             };
             // If the upstream responded, add only the local tags that were imported from snapshots. Otherwise list all
             // local tags.
             let is_listed = listed.is_some();
+            is_partial |= !is_listed && place.upstream.is_some();
             let stored = self.local.scan(move |view| {
                 let mut stored = Vec::new();
                 for tag in query::tags(view, &name, None, usize::MAX)?.unwrap_or_default() {
@@ -66,13 +131,17 @@ impl Cache {
             });
             let stored = stored.await?;
             if is_listed || !stored.is_empty() {
+                let listed = listed.unwrap_or_default();
                 all.get_or_insert_default()
-                    .extend(stored.into_iter().chain(listed.into_iter().flatten()));
+                    .extend(stored.into_iter().chain(listed.iter().cloned()));
             }
         }
         match refusal {
             Some(error) if all.as_ref().is_none_or(BTreeSet::is_empty) => Err(error),
-            _ => Ok(all.map(Vec::from_iter)),
+            _ => Ok(all.map(|tags| TagList {
+                tags: Vec::from_iter(tags),
+                is_partial,
+            })),
         }
     }
 
@@ -88,10 +157,16 @@ impl Cache {
         let limit = if self.is_failing(&target.upstream) {
             CHECK_TIMEOUT
         } else {
-            TIMEOUT
+            Duration::MAX
         };
         let remote = self.remote(&target.upstream)?;
-        let listed = within(limit, remote.referrer_descriptors(&target.remote, subject)).await;
-        unless_down(self.observe(&target.upstream, listed))
+        let listed =
+            tokio::time::timeout(limit, remote.referrer_descriptors(&target.remote, subject)).await;
+        let listed =
+            listed.unwrap_or_else(|_| Err(MirrorError::unavailable("the upstream timed out")));
+        match self.observe(&target.upstream, listed) {
+            Err(error) if error.is_retryable() => Ok(None),
+            outcome => outcome.map(Some),
+        }
     }
 }

@@ -134,7 +134,7 @@ impl Cache {
         if let Some(location) = imported(view, &original, image)? {
             return Ok(location);
         } else if let Some(target) =
-            serving.and_then(|entry| Target::new(entry, name.as_str(), false))
+            (table.by_path(host, name)).or_else(|| Target::new(serving?, name.as_str(), false))
         {
             return of_target(view, target, image);
         } else if self.is_own_host(view, host)? {

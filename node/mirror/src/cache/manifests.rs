@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use metadata::cached::Cached;
 use metadata::ids::LogIndex;
+use metadata::response::Rejection;
 use metadata::{query, resource};
 use oci::{Digest, MediaType, Reference, RepositoryName};
 use proto::mirror::{FetchRequest, FetchedManifest, TagFreshness};
@@ -16,6 +17,7 @@ use registry::{Caller, ManifestInfo, Seen};
 use runtime::Age as _;
 use tokio::sync::Semaphore;
 
+use super::flights::Shared;
 use super::owners::unless_silent;
 use super::tags::{CHECK_TIMEOUT, Checked, FailedFetch};
 use super::{Cache, LOOKUPS, Target};
@@ -43,6 +45,14 @@ const IMAGES_AT_ONCE: usize = 8;
 /// makes changed settings take effect immediately.
 pub(super) type Key = (RepositoryName, Option<LogIndex>, String);
 
+/// Why a manifest is stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reason {
+    Pulled,
+    /// The cache fetches it by itself, which does not put its platform in use.
+    Ahead,
+}
+
 #[derive(Clone)]
 struct BySize;
 
@@ -54,6 +64,7 @@ impl Weighter<Key, Document> for BySize {
 
 pub(super) struct State {
     pending: Lru<Key, Document, BySize>,
+    downloads: Shared<Key, Document>,
     /// The manifests that are being stored in the background, each with its digest and start time.
     storing: Lru<Key, (Digest, Instant)>,
     uses: Lru<Key, Instant>,
@@ -65,6 +76,7 @@ impl Default for State {
     fn default() -> State {
         State {
             pending: Lru::with_weighter(64, PENDING_BYTES as u64, BySize),
+            downloads: Shared::default(),
             storing: Lru::new(REMEMBERED),
             uses: Lru::new(REMEMBERED),
             images: Semaphore::new(IMAGES_AT_ONCE),
@@ -103,11 +115,8 @@ impl Cache {
         let known = match reference {
             Reference::Digest(digest) => Some((*digest, TagFreshness::Current)),
             Reference::Tag(tag) => {
-                self.follow_sets(target, tag)?;
-                let checked = self.tags.checked.get(&key(target, tag));
-                checked
-                    .filter(|checked| runtime::now() < checked.until)
-                    .map(|checked| (checked.digest, checked.freshness))
+                let checked = self.valid_check(target, tag)?;
+                checked.map(|checked| (checked.digest, checked.freshness))
             }
         };
         if let Some((digest, freshness)) = known {
@@ -203,6 +212,9 @@ impl Cache {
         let checked = Checked::valid_for(time, digest, reply.freshness());
         if let Some(slot) = slot {
             self.tags.absent.remove(&slot);
+            if checked.freshness != TagFreshness::Stale {
+                self.tags.note_answer(slot.clone(), runtime::now(), digest);
+            }
             self.tags.checked.insert(slot, checked);
         }
         let document = Document {
@@ -214,7 +226,7 @@ impl Cache {
     }
 
     /// Serves a manifest cache miss that another node forwarded to this one. Returns `None` if this node does not know
-    /// the upstream.
+    /// the upstream, or is stopping.
     pub async fn serve_manifest(
         self: &Arc<Self>,
         request: &FetchRequest,
@@ -235,6 +247,8 @@ impl Cache {
                     freshness: checked.freshness.into(),
                 }
             }
+            // The caller asks the next node.
+            Err(_) if self.work.token().is_cancelled() => return None,
             Err(error) => FetchedManifest {
                 failure: Some(error.into()),
                 ..FetchedManifest::default()
@@ -272,25 +286,36 @@ impl Cache {
         Ok((document, checked))
     }
 
-    pub(super) async fn document(&self, target: &Target, digest: Digest) -> Result<Document> {
-        let reference = Reference::Digest(digest);
-        if let Some(stored) = optional(self.local.manifest(&target.local, &reference).await)? {
-            return Ok(stored);
+    pub(super) async fn document(
+        self: &Arc<Self>,
+        target: &Target,
+        digest: Digest,
+    ) -> Result<Document> {
+        let (reference, slot) = (Reference::Digest(digest), key(target, &digest));
+        let stored = optional(self.local.manifest(&target.local, &reference).await)?;
+        if let Some(known) = stored.or_else(|| self.manifests.pending.get(&slot)) {
+            return Ok(known);
         }
-        let download = async {
+        let (cache, target) = (self.clone(), target.clone());
+        let download = async move {
             LOOKUPS.add([&target.upstream.name, "miss"], 1);
-            let remote = self.remote(&target.upstream)?;
+            let remote = cache.remote(&target.upstream)?;
             let outcome = remote.manifest(&target.remote, &reference).await;
-            // A missing manifest does not count as a failed fetch, because an index may list a platform that the
-            // upstream never had.
-            if !matches!(outcome, Ok(_) | Err(MirrorError::NotFound(_))) {
-                self.note_failed_fetch(target, digest, None);
+            match &outcome {
+                Ok(document) => cache
+                    .manifests
+                    .pending
+                    .insert(key(&target, &digest), document.clone()),
+                // A missing manifest does not count as a failed fetch, because an index may list a platform that the
+                // upstream never had.
+                Err(MirrorError::NotFound(_)) => {}
+                Err(_) => cache.note_failed_fetch(&target, digest, None),
             }
-            self.observe(&target.upstream, outcome)
+            cache.observe(&target.upstream, outcome)
         };
         self.manifests
-            .pending
-            .get_or_insert_async(&key(target, &digest), download)
+            .downloads
+            .share(&self.work, slot, download)
             .await
     }
 
@@ -322,7 +347,15 @@ impl Cache {
             document.clone(),
         );
         self.work.background("cache an image", async move {
-            if let Err(error) = cache.store(&target, &reference, &document).await {
+            let mut outcome = cache.store(&target, &reference, &document, Reason::Pulled).await;
+            if outcome.is_ok() {
+                outcome = match &reference {
+                    // A platform of the new image may have been pulled before, under another tag.
+                    Reference::Tag(tag) => cache.complete_tag(&target, tag, None),
+                    Reference::Digest(_) => cache.complete_tags(&target).await,
+                };
+            }
+            if let Err(error) = outcome {
                 tracing::warn!(repository = %target.local, %reference, %error, "failed to cache an image");
             }
             cache.manifests.storing.remove(&slot);
@@ -337,6 +370,7 @@ impl Cache {
         target: &Target,
         reference: &Reference,
         document: &Document,
+        reason: Reason,
     ) -> Result<()> {
         let blobs: Vec<Digest> = document.parse()?.blobs().map(|blob| blob.digest).collect();
         if !blobs.is_empty() {
@@ -363,12 +397,9 @@ impl Cache {
         }
         // Write the cache record before the manifest. A repository with manifests but no cache records is treated as
         // one that users pushed to.
-        self.record_use(target, &document.digest).await?;
-        let has_moved = self
-            .tags
-            .checked
-            .get(&key(target, reference))
-            .is_some_and(|checked| checked.digest != document.digest);
+        self.record(target, &document.digest, reason).await?;
+        let answer = self.tags.answers.get(&key(target, reference));
+        let has_moved = answer.is_some_and(|(_, digest)| digest != Some(document.digest));
         let is_absent = self.tags.absent.get(&key(target, reference)).is_some();
         let tag = reference.tag().filter(|_| !has_moved && !is_absent);
         self.writer(&target.upstream.name)
@@ -394,20 +425,27 @@ impl Cache {
         let (cache, target, digest) = (self.clone(), target.clone(), *digest);
         // Errors are ignored: a lost update only makes the image look less recently used.
         self.work.background("note a pull", async move {
-            drop(cache.record_use(&target, &digest).await)
+            drop(cache.record(&target, &digest, Reason::Pulled).await)
         });
     }
 
-    pub(crate) async fn record_use(&self, target: &Target, digest: &Digest) -> Result<()> {
+    /// Records a manifest that an image set has fetched, which is no pull.
+    pub(crate) async fn record_fetch(&self, target: &Target, digest: &Digest) -> Result<()> {
+        self.record(target, digest, Reason::Ahead).await
+    }
+
+    async fn record(&self, target: &Target, digest: &Digest, reason: Reason) -> Result<()> {
         let used = CachedManifest {
             used_unix_ms: self.now_ms(),
             used_log_time_ms: Some(self.local.look(metadata::query::time)?.0.0),
+            is_fetched_ahead: reason == Reason::Ahead,
         };
-        let put = resource::put::<Cached>(&format!("{}@{digest}", target.local), used, None)?;
-        self.writer(&target.upstream.name)
-            .propose(put)
-            .await?
-            .map(drop)
-            .map_err(MirrorError::unavailable)
+        // A fetch ahead must not replace the record of a client's pull.
+        let expected = used.is_fetched_ahead.then_some(resource::ABSENT);
+        let put = resource::put::<Cached>(&format!("{}@{digest}", target.local), used, expected)?;
+        match self.writer(&target.upstream.name).propose(put).await? {
+            Ok(_) | Err(Rejection::StaleResource { .. }) => Ok(()),
+            Err(rejection) => Err(MirrorError::unavailable(rejection)),
+        }
     }
 }

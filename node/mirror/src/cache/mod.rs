@@ -4,17 +4,21 @@
 //! cache misses to the owner, which fetches the content once for all waiting clients. This only saves requests and is
 //! not needed for correctness: two nodes that fetch the same content store the same bytes.
 
+mod ahead;
 mod blobs;
 mod download;
 mod evict;
+mod flights;
 mod lists;
 mod locate;
 mod manifests;
 mod names;
 mod own;
 mod owners;
+mod ranges;
 mod reach;
 mod sets;
+mod slow;
 mod spool;
 mod stored;
 mod tags;
@@ -38,6 +42,7 @@ use runtime::{Live, Shutdown, Turns};
 
 pub use blobs::Blob;
 pub use download::{BlobRequest, Content, Presence, PullError};
+pub use lists::TagList;
 pub use locate::Location;
 pub use metadata::cached::is_cached;
 pub use names::{Place, Wanted};
@@ -118,6 +123,9 @@ pub struct Cache {
     manifests: manifests::State,
     tags: tags::State,
     blobs: blobs::State,
+    ranges: ranges::State,
+    lists: lists::State,
+    ahead: ahead::State,
     work: Shutdown,
 }
 
@@ -138,6 +146,9 @@ impl Cache {
             table: RwLock::default(),
             manifests: manifests::State::default(),
             tags: tags::State::default(),
+            ranges: ranges::State::default(),
+            lists: lists::State::default(),
+            ahead: ahead::State::default(),
             blobs: blobs::State::new(parts.spool_directory),
             work: work.clone(),
         });

@@ -18,6 +18,8 @@ use crate::{MirrorError, Result};
 const HELD_BYTES: u64 = 64 << 10;
 /// The maximum number of bytes that a reader loads from the spool file at a time.
 const READ_BYTES: u64 = 128 << 10;
+/// A reader that waits for a later offset gets an empty chunk each time this many bytes arrive.
+const REPORT_BYTES: u64 = 256 << 10;
 /// The maximum number of received chunks that are written to the file in one batch.
 const CHUNKS_AT_ONCE: usize = 16;
 
@@ -77,16 +79,27 @@ impl Spool {
     }
 
     pub(super) fn read(self) -> ByteStream {
-        futures::stream::try_unfold((self, 0), |(mut spool, offset)| async move {
+        self.read_from(0)
+    }
+
+    /// Reads from `offset` on. Until the download gets there, each step of [`REPORT_BYTES`] gives an empty chunk, which
+    /// shows another node that the download is alive.
+    pub(super) fn read_from(self, offset: u64) -> ByteStream {
+        futures::stream::try_unfold((self, offset), |(mut spool, offset)| async move {
             let left = {
+                let awaited = offset.min(spool.progress.borrow().readable_bytes + REPORT_BYTES);
                 let ready = spool.progress.wait_for(|progress| {
-                    progress.readable_bytes > offset || progress.outcome.is_some()
+                    progress.readable_bytes > awaited || progress.outcome.is_some()
                 });
                 let progress = ready
                     .await
                     .map_err(|_| MirrorError::unavailable("the download was cancelled"))?;
                 progress.outcome.clone().transpose()?;
-                progress.readable_bytes - offset
+                let left = progress.readable_bytes.saturating_sub(offset);
+                (left > 0 || progress.outcome.is_some()).then_some(left)
+            };
+            let Some(left) = left else {
+                return Ok(Some((Bytes::new(), (spool, offset))));
             };
             let (file, length) = (spool.file.clone(), left.min(READ_BYTES));
             if length == 0 {

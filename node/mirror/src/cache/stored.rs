@@ -27,7 +27,7 @@ fn pullable(
     tag: &Tag,
 ) -> std::result::Result<Option<Digest>, ViewError> {
     if cached::is_cached_tag(view, name, tag)? {
-        return Ok(cached::whole_image(view, name, tag)?.map(|whole| whole.digest));
+        return Ok(cached::pullable(view, name, tag)?.map(|images| images.whole.digest));
     }
     Ok(query::tag(view, name, tag)?.map(|record| record.digest))
 }

@@ -1,6 +1,6 @@
 //! Decides which digest a cached tag has. When the tag's TTL expires, a HEAD request to the upstream revalidates it. If
-//! the upstream cannot be used, the cache serves the tag's last "whole" image, which is the newest image with all
-//! platforms that clients have pulled. See decision 72.
+//! the upstream cannot be used, the cache serves the tag's fallback, which is never older than an image that a client
+//! has pulled. See decision 72.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,9 +15,8 @@ use metadata::{cached, query};
 use oci::{Digest, Reference, RepositoryName, Tag};
 use proto::mirror::TagFreshness;
 use quick_cache::sync::Cache as Lru;
-use tokio::sync::oneshot;
-use tokio::time::timeout;
 
+use super::flights::Shared;
 use super::manifests::{Key, REMEMBERED, RETRY_INTERVAL, key};
 use super::{Cache, LOOKUPS, Target};
 use crate::error::optional;
@@ -58,6 +57,10 @@ pub(super) struct FailedFetch {
 
 pub(super) struct State {
     pub(super) checked: Lru<Key, Checked>,
+    checks: Shared<Key, Checked>,
+    /// The digest that the upstream has last given for each tag, or `None` for an absent tag, with the time at which it
+    /// was asked.
+    pub(super) answers: Lru<Key, (Instant, Option<Digest>)>,
     /// The tags that the upstream last reported absent, each with this node's log index at that time.
     pub(super) absent: Lru<Key, LogIndex>,
     /// For each tag that belongs to an image set, the stored digest that this node saw last. A different stored digest
@@ -71,10 +74,27 @@ impl Default for State {
     fn default() -> State {
         State {
             checked: Lru::new(REMEMBERED),
+            checks: Shared::default(),
+            answers: Lru::new(REMEMBERED),
             absent: Lru::new(REMEMBERED),
             kept: Lru::new(REMEMBERED),
             failed: Lru::new(REMEMBERED),
         }
+    }
+}
+
+impl State {
+    /// Records the upstream's answer. Returns false, and records nothing, if a later request has been answered.
+    pub(super) fn note_answer(&self, slot: Key, asked_at: Instant, digest: Digest) -> bool {
+        let is_latest = self.is_latest(&slot, asked_at);
+        if is_latest {
+            self.answers.insert(slot, (asked_at, Some(digest)));
+        }
+        is_latest
+    }
+
+    fn is_latest(&self, slot: &Key, asked_at: Instant) -> bool {
+        self.answers.get(slot).is_none_or(|(at, _)| at <= asked_at)
     }
 }
 
@@ -88,18 +108,8 @@ pub(super) fn is_withdrawn(
     Ok(last.is_some_and(|last| last.subject.starts_with(WITHDRAWAL_SUBJECT_PREFIX)))
 }
 
-fn ttl(target: &Target) -> Duration {
+pub(super) fn ttl(target: &Target) -> Duration {
     Duration::from_millis(target.upstream.settings.ttl_ms)
-}
-
-/// Returns how long to cache the result of a tag check that finished after its pull had stopped waiting. The next pull
-/// must be able to use that result, even if the TTL is zero.
-fn validity_of_late_check(ttl: Duration, freshness: TagFreshness) -> Duration {
-    let time = match freshness {
-        TagFreshness::Current => ttl,
-        _ => ttl.min(RETRY_INTERVAL),
-    };
-    time.max(CHECK_TIMEOUT)
 }
 
 /// Returns the result for a digest that is served without another check until the upstream's TTL expires.
@@ -119,7 +129,7 @@ impl Cache {
 
     /// Invalidates a tag's cached lookup if an image set has stored a different digest for the tag. Every node then
     /// serves the new image without waiting for the TTL.
-    pub(super) fn follow_sets(&self, target: &Target, tag: &Tag) -> Result<()> {
+    fn follow_sets(&self, target: &Target, tag: &Tag) -> Result<()> {
         let kept = self
             .local
             .look(|view| match Keepers::of(view, &target.local)?.tag(tag)? {
@@ -132,9 +142,26 @@ impl Cache {
             state
                 .checked
                 .remove_if(&slot, |checked| checked.digest != record.digest);
+            state.note_answer(slot.clone(), runtime::now(), record.digest);
             state.kept.insert(slot, record.digest);
         }
         Ok(())
+    }
+
+    /// Returns the result of the tag's last check, if it still holds.
+    pub(super) fn valid_check(&self, target: &Target, tag: &Tag) -> Result<Option<Checked>> {
+        self.follow_sets(target, tag)?;
+        let checked = self.tags.checked.get(&key(target, tag));
+        let mut valid = checked.filter(|checked| runtime::now() < checked.until);
+        // The fallback can advance meanwhile, through a slow check or a pull on another node.
+        if let Some(stale) = valid
+            .as_mut()
+            .filter(|one| one.freshness == TagFreshness::Stale)
+            && self.is_stored(target, &stale.digest)?
+        {
+            stale.digest = self.fallback(target, tag)?.unwrap_or(stale.digest);
+        }
+        Ok(valid)
     }
 
     /// Returns the tag's digest, and checks it at the upstream if its TTL has expired. Concurrent callers share one
@@ -144,11 +171,29 @@ impl Cache {
         target: &Target,
         tag: &Tag,
     ) -> Result<Checked> {
-        self.follow_sets(target, tag)?;
-        let (checked, slot) = (&self.tags.checked, key(target, tag));
-        let expired = checked.remove_if(&slot, |checked| checked.until <= runtime::now());
-        let check = self.check_tag(target, tag, expired.map(|(_, checked)| checked.digest));
-        checked.get_or_insert_async(&slot, check).await
+        if let Some(valid) = self.valid_check(target, tag)? {
+            return Ok(valid);
+        }
+        let slot = key(target, tag);
+        let last = self.tags.checked.get(&slot);
+        let (cache, target, tag) = (self.clone(), target.clone(), tag.clone());
+        let check = async move {
+            let (checked, slot) = (&cache.tags.checked, key(&target, &tag));
+            checked.remove_if(&slot, |checked| checked.until <= runtime::now());
+            let outcome = cache
+                .check_tag(&target, &tag, last.map(|last| last.digest))
+                .await?;
+            // An earlier, slow check may have ended meanwhile, and its result is better than the fallback.
+            let is_stale = outcome.freshness == TagFreshness::Stale;
+            Ok(checked
+                .get(&slot)
+                .filter(|late| is_stale && runtime::now() < late.until)
+                .unwrap_or_else(|| {
+                    checked.insert(slot, outcome);
+                    outcome
+                }))
+        };
+        self.tags.checks.share(&self.work, slot, check).await
     }
 
     /// Resolves a tag at the upstream even if its TTL has not expired, and fails instead of returning a stale digest.
@@ -172,15 +217,48 @@ impl Cache {
         Ok(checked.digest)
     }
 
-    fn whole_digest(&self, target: &Target, tag: &Tag) -> Result<Option<Digest>> {
-        let whole = self
-            .local
-            .look(|view| cached::whole_image(view, &target.local, tag))?;
-        Ok(whole.map(|whole| whole.digest))
+    fn pullable(&self, target: &Target, tag: &Tag) -> Result<Option<cached::Pullable>> {
+        self.local
+            .look(|view| cached::pullable(view, &target.local, tag))
+    }
+
+    pub(super) fn fallback(&self, target: &Target, tag: &Tag) -> Result<Option<Digest>> {
+        Ok(self
+            .pullable(target, tag)?
+            .map(|images| images.fallback.digest))
+    }
+
+    /// Resolves a tag at the upstream, and records the answer. Fails if a later request has been answered first.
+    pub(super) async fn ask_upstream(
+        self: &Arc<Self>,
+        target: &Target,
+        tag: &Tag,
+    ) -> Result<Checked> {
+        let (asked_at, slot) = (runtime::now(), key(target, tag));
+        let checked = self.resolve_upstream(target, tag, asked_at).await?;
+        if self
+            .tags
+            .note_answer(slot.clone(), asked_at, checked.digest)
+        {
+            return Ok(checked);
+        }
+        let later = self
+            .tags
+            .answers
+            .get(&slot)
+            .filter(|(_, digest)| *digest == Some(checked.digest));
+        later
+            .map(|_| checked)
+            .ok_or_else(|| MirrorError::unavailable("the tag moved while it was being checked"))
     }
 
     /// Resolves a tag at the upstream. Also fetches the manifest into memory, unless this node already has it.
-    async fn ask_upstream(&self, target: &Target, tag: &Tag) -> Result<Checked> {
+    async fn resolve_upstream(
+        self: &Arc<Self>,
+        target: &Target,
+        tag: &Tag,
+        asked_at: Instant,
+    ) -> Result<Checked> {
         let (remote, reference) = (self.remote(&target.upstream)?, Reference::Tag(tag.clone()));
         let mut resolved = remote
             .resolve_with_freshness(&target.remote, &reference)
@@ -200,22 +278,28 @@ impl Cache {
             };
         }
         let (digest, reported) = self.observe(&target.upstream, resolved)?;
-        self.tags.absent.remove(&key(target, tag));
+        if self.tags.is_latest(&key(target, tag), asked_at) {
+            self.tags.absent.remove(&key(target, tag));
+        }
         // Fetch the manifest before accepting the new digest. Docker Hub rate limits GET but not HEAD, so a tag can
         // resolve to a manifest that cannot be downloaded now.
         let document = self.document(target, digest).await?;
-        let whole = self.whole_digest(target, tag)?;
+        let images = self.pullable(target, tag)?;
+        if images.as_ref().is_some_and(|one| one.fallback != one.whole) {
+            self.complete_tag(target, tag, None)?;
+        }
+        let fallback = images.map(|images| images.fallback.digest);
         if reported == TagFreshness::Stale {
             // The upstream is itself a cache, and returned a stale digest because its own upstream is down. If this
-            // cluster has already stored that image, serve this cluster's last complete image of the tag, which is the
+            // cluster has already stored that image, serve this cluster's fallback, which is the
             // same or newer.
             let is_known = self.is_stored(target, &digest)?;
-            let digest = whole.filter(|_| is_known).unwrap_or(digest);
+            let digest = fallback.filter(|_| is_known).unwrap_or(digest);
             let time = ttl(target).min(RETRY_INTERVAL);
             return Ok(Checked::valid_for(time, digest, TagFreshness::Stale));
         }
-        let has_earlier = whole.is_some() || reported == TagFreshness::Incomplete;
-        if whole == Some(digest) || !has_earlier {
+        let has_earlier = fallback.is_some() || reported == TagFreshness::Incomplete;
+        if fallback == Some(digest) || !has_earlier {
             return Ok(current(target, digest));
         }
         self.retry_failed_fetch(target, &document).await?;
@@ -227,7 +311,7 @@ impl Cache {
 
     /// Repeats the last failed download of a part of `image`, and fails if the upstream still cannot serve it. An
     /// upstream that resolves tags may still be unusable, because of a rate limit or because its blob storage is down.
-    async fn retry_failed_fetch(&self, target: &Target, image: &Document) -> Result<()> {
+    async fn retry_failed_fetch(self: &Arc<Self>, target: &Target, image: &Document) -> Result<()> {
         let Some(FailedFetch { manifest, blob }) = self.tags.failed.get(&target.local) else {
             return Ok(());
         };
@@ -260,7 +344,7 @@ impl Cache {
     }
 
     /// Revalidates a tag at the upstream. If the upstream cannot be used, the result is the first of these that exists:
-    /// the tag's last complete image, the stored tag, or `last`, which is the previous result.
+    /// the tag's fallback, the stored tag, or `last`, which is the previous result.
     async fn check_tag(
         self: &Arc<Self>,
         target: &Target,
@@ -294,7 +378,7 @@ impl Cache {
             }
             Err(error) => error,
         };
-        let fallback = self.whole_digest(target, tag)?.or(stored);
+        let fallback = self.fallback(target, tag)?.or(stored);
         let keeper = self.local.registry.keeper(&target.local, &reference)?;
         if let MirrorError::NotFound(_) | MirrorError::Denied(_) = error {
             // The upstream served this tag before, so a refusal probably means that the credentials have expired.
@@ -322,26 +406,11 @@ impl Cache {
         Ok(Checked::valid_for(time, digest, TagFreshness::Stale))
     }
 
-    /// Like [`Cache::ask_upstream`], but fails after [`CHECK_TIMEOUT`]. The check then continues in the background. If
-    /// the check were cancelled, a tag from a slow upstream would never be refreshed.
-    async fn ask_briefly(self: &Arc<Self>, target: &Target, tag: &Tag) -> Result<Checked> {
-        let (sender, receiver) = oneshot::channel();
-        let (cache, target, tag) = (self.clone(), target.clone(), tag.clone());
-        self.work.background("check a tag", async move {
-            if let Err(Ok(late)) = sender.send(cache.ask_upstream(&target, &tag).await) {
-                let time = validity_of_late_check(ttl(&target), late.freshness);
-                let checked = Checked::valid_for(time, late.digest, late.freshness);
-                cache.tags.checked.insert(key(&target, &tag), checked);
-            }
-        });
-        match timeout(CHECK_TIMEOUT, receiver).await {
-            Ok(Ok(outcome)) => outcome,
-            _ => Err(MirrorError::unavailable("timed out")),
-        }
-    }
-
     pub(super) fn note_absent(&self, slot: Key) -> Result<()> {
         let applied = self.local.look(|view| Ok(view.applied()))?;
+        self.tags
+            .answers
+            .insert(slot.clone(), (runtime::now(), None));
         self.tags.absent.insert(slot, applied);
         Ok(())
     }
@@ -380,23 +449,5 @@ impl Cache {
                 tracing::warn!(%repository, %tag, %error, "failed to delete a cached tag that the upstream no longer has");
             }
         });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_late_check_gets_the_full_ttl_only_if_the_tag_is_current() {
-        let day = Duration::from_secs(86_400);
-        for (ttl, freshness, expected) in [
-            (day, TagFreshness::Current, day),
-            (day, TagFreshness::Stale, RETRY_INTERVAL),
-            (Duration::ZERO, TagFreshness::Current, CHECK_TIMEOUT),
-            (Duration::ZERO, TagFreshness::Stale, CHECK_TIMEOUT),
-        ] {
-            assert_eq!(validity_of_late_check(ttl, freshness), expected);
-        }
     }
 }

@@ -17,7 +17,7 @@ use proto::resource::{RemoteSecret, Upstream};
 use runtime::Job;
 
 use super::{Cache, Configured};
-use crate::remote::Remote;
+use crate::remote::{Remote, split_path};
 use crate::{MirrorError, Result};
 
 /// The resource kind of upstream registries. An upstream's name is the prefix of its cached repositories.
@@ -27,6 +27,15 @@ impl Kind for Upstreams {
     type Body = Upstream;
     const NAME: &'static str = "upstream";
     const MAX_BYTES: usize = trust::pem::RESOURCE_MAX_BYTES;
+
+    fn feature_level(upstream: &Upstream) -> u32 {
+        match &upstream.endpoint {
+            Some(endpoint) if !split_path(&endpoint.url).1.is_empty() => {
+                metadata::feature_level::UPSTREAM_PATHS_LEVEL
+            }
+            _ => Self::FEATURE_LEVEL,
+        }
+    }
 
     fn validate(name: &str, _: &Upstream) -> std::result::Result<(), Invalid> {
         if RepositoryName::parse(name).is_err() || name.contains('/') || name.len() > 64 {
@@ -105,7 +114,14 @@ impl Entry {
     fn namespace_to_send(&self) -> Option<&str> {
         let url = &self.settings.endpoint.as_ref()?.url;
         let (_, authority) = url.split_once("://")?;
-        (canonical_host(authority) != self.host).then(|| self.namespace())
+        // A path already says which images are meant.
+        (self.path().is_empty() && canonical_host(authority) != self.host).then(|| self.namespace())
+    }
+
+    /// Returns the path of the upstream's URL, with which all its repository names start.
+    fn path(&self) -> &str {
+        let endpoint = self.settings.endpoint.as_ref();
+        endpoint.map_or("", |endpoint| split_path(&endpoint.url).1)
     }
 }
 
@@ -138,7 +154,10 @@ impl Target {
         let remote = format!("{}{name}", if is_official { "library/" } else { "" });
         Some(Target {
             local: RepositoryName::parse(&format!("{}/{remote}", upstream.name)).ok()?,
-            remote: RepositoryName::parse(&remote).ok()?,
+            remote: RepositoryName::parse(
+                format!("{}/{remote}", upstream.path()).trim_start_matches('/'),
+            )
+            .ok()?,
             is_default,
             upstream: upstream.clone(),
         })
@@ -146,7 +165,8 @@ impl Target {
 
     /// Returns the repository's name at the upstream, as `HOST/REPOSITORY`.
     pub(super) fn original(&self) -> String {
-        format!("{}/{}", self.upstream.host, self.remote)
+        let name = &self.local.as_str()[self.upstream.name.len()..];
+        format!("{}{name}", self.upstream.host)
     }
 
     /// Returns true if the upstream is defined in the node's configuration file, which makes the node a transparent
@@ -234,6 +254,15 @@ impl Table {
         named.or_else(|| entries.find(has_url))
     }
 
+    /// Resolves `HOST/REPOSITORY` to an upstream whose URL has that host, and a path with which the repository starts.
+    pub(super) fn by_path(&self, host: &str, name: &RepositoryName) -> Option<Target> {
+        self.entries.iter().find_map(|entry| {
+            let (origin, path) = split_path(&entry.settings.endpoint.as_ref()?.url);
+            let rest = name.as_str().strip_prefix(path)?.strip_prefix('/')?;
+            Target::new(entry, rest, false).filter(|_| origin.ends_with(&format!("//{host}")))
+        })
+    }
+
     /// Resolves a name that starts with a registry host, such as `docker.io/library/nginx`, regardless of the
     /// upstream's own name.
     pub(super) fn by_host_prefix(&self, name: &RepositoryName) -> Option<Target> {
@@ -250,6 +279,9 @@ impl Table {
         let Some(namespace) = namespace else {
             return prefixed.or_else(|| self.by_default(name));
         };
+        if let Some(target) = self.by_path(namespace, name) {
+            return Some(target);
+        }
         let host = canonical_host(namespace);
         let serves = |entry: &Arc<Entry>| entry.host == host;
         let stands_in = self
@@ -402,97 +434,4 @@ impl Cache {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_default_stands_in_for_docker_hub_only() {
-        let settings = Upstream {
-            namespace: "corp.example".to_owned(),
-            is_default: true,
-            ..Upstream::default()
-        };
-        let table = Table {
-            entries: vec![Entry::new("corp".to_owned(), settings, Some(LogIndex(1)))],
-            ..Table::default()
-        };
-        let name = RepositoryName::parse("library/nginx").unwrap();
-        let chosen = table.choose(&name, Some("docker.io")).unwrap();
-        assert_eq!(chosen.local.as_str(), "corp/library/nginx");
-        assert!(table.choose(&name, Some("quay.io")).is_none());
-    }
-
-    #[test]
-    fn the_namespace_is_sent_only_to_another_host() {
-        for (url, namespace, sent) in [
-            ("https://registry-1.docker.io", "docker.io", None),
-            ("https://main.example", "main.example", None),
-            ("https://main.example", "main.example:443", None),
-            ("http://main:5000", "main:5000", None),
-            ("https://main.example", "ghcr.io", Some("ghcr.io")),
-            ("https://main.example", "index.docker.io", Some("docker.io")),
-        ] {
-            let settings = Upstream {
-                endpoint: Some(proto::resource::RemoteEndpoint {
-                    url: url.to_owned(),
-                    ..Default::default()
-                }),
-                namespace: namespace.to_owned(),
-                ..Upstream::default()
-            };
-            let entry = Entry::new("up".to_owned(), settings, None);
-            assert_eq!(entry.namespace_to_send(), sent, "{url} {namespace}");
-        }
-    }
-
-    #[test]
-    fn prefix_namespace_and_default_choose_the_upstream() {
-        let entry = |name: &str, namespace: &str, is_default| {
-            Entry::new(
-                name.to_owned(),
-                Upstream {
-                    namespace: namespace.to_owned(),
-                    is_default,
-                    ..Upstream::default()
-                },
-                Some(LogIndex(1)),
-            )
-        };
-        let table = Table {
-            configured: Arc::default(),
-            pushers: Permissions::default(),
-            is_plain: false,
-            revision: None,
-            entries: vec![
-                entry("hub", "docker.io", true),
-                entry("gh", "ghcr.io", false),
-            ],
-        };
-        for (name, namespace, local) in [
-            ("nginx", None, Some("hub/library/nginx")),
-            ("hub/nginx", None, Some("hub/library/nginx")),
-            (
-                "hub/library/nginx",
-                Some("docker.io"),
-                Some("hub/library/nginx"),
-            ),
-            (
-                "nginx",
-                Some("Registry-1.docker.io"),
-                Some("hub/library/nginx"),
-            ),
-            ("a/b", Some("index.docker.io:443"), Some("hub/a/b")),
-            ("gh/tool", None, Some("gh/tool")),
-            ("hub/tool", Some("GHCR.io"), Some("gh/hub/tool")),
-            ("gh/tool", Some("registry.example"), Some("gh/tool")),
-            ("team/app", Some("registry.example"), None),
-        ] {
-            let chosen = table.choose(&RepositoryName::parse(name).unwrap(), namespace);
-            assert_eq!(
-                chosen.as_ref().map(|target| target.local.as_str()),
-                local,
-                "{name} {namespace:?}"
-            );
-        }
-    }
-}
+mod tests;

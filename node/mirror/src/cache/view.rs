@@ -9,6 +9,7 @@ use oci::{Digest, Reference, RepositoryName, Tag};
 use registry::Caller;
 use runtime::DryRun;
 
+use super::manifests::Reason;
 use super::names::{Wanted, places};
 use super::{Blob, Cache, Target};
 use crate::store::{ByteStream, Document, Source};
@@ -120,7 +121,7 @@ impl Cache {
         if optional(self.local.resolve(&target.local, reference).await)? == Some(document.digest) {
             return Ok(());
         }
-        DryRun::exempt(self.store(target, reference, document)).await
+        DryRun::exempt(self.store(target, reference, document, Reason::Pulled)).await
     }
 
     /// Caches the signatures and referrers of a cached image, which an ordinary pull does not fetch.
@@ -204,7 +205,7 @@ impl Source for View<'_> {
 
     async fn tags(&self, _: &RepositoryName) -> Result<Vec<Tag>> {
         match self.cache.tags(self.target).await? {
-            Some(tags) => Ok(tags),
+            Some(tags) => Ok(tags.to_vec()),
             None => self.cache.local.tags(&self.target.local).await,
         }
     }

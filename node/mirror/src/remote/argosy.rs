@@ -31,6 +31,7 @@ impl Remote {
     pub(crate) fn for_cache(self, fingerprint: &str, namespace: Option<&str>) -> Remote {
         Remote {
             namespace: namespace.map(str::to_owned),
+            is_for_cache: true,
             ..self.with_header(headers::CACHE, fingerprint)
         }
     }

@@ -1,7 +1,6 @@
 //! Authenticates to a remote registry by answering its Basic and Bearer challenges.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -11,6 +10,7 @@ use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use reqwest::header::{CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use reqwest::{Client, Response, Url};
+use runtime::Holdoff;
 use serde::Deserialize;
 
 use super::helper::{self, Credentials};
@@ -114,8 +114,12 @@ pub(super) struct Authenticator {
     /// A registry may demand other token scopes than this client expects. This cache maps the expected scopes to the
     /// demanded ones.
     named: Cache<String, String>,
-    /// Cached `Authorization` header values with their expiry times, keyed by scopes.
-    tokens: Cache<String, Arc<(HeaderValue, Instant)>>,
+    /// Cached `Authorization` header values with their expiry times, keyed by scopes. A failure is stored too, so that
+    /// the requests which wait for it share it, and is dropped by the next request.
+    tokens: Cache<String, Result<(HeaderValue, Instant)>>,
+    pub(super) holdoff: Holdoff,
+    /// Held while the login is checked, so that requests which fail together cause one failed login.
+    pub(super) checking: tokio::sync::Mutex<()>,
 }
 
 impl Authenticator {
@@ -127,6 +131,8 @@ impl Authenticator {
             is_doubtful: AtomicBool::new(false),
             named: Cache::new(TOKENS_MAX),
             tokens: Cache::new(TOKENS_MAX),
+            holdoff: Holdoff::default(),
+            checking: tokio::sync::Mutex::default(),
         }
     }
 
@@ -144,11 +150,14 @@ impl Authenticator {
                 .insert(scopes.to_owned(), merge_scopes(&[scope, &before]));
         }
         self.tokens.remove(scopes);
-        let may_repeat = chosen.is_some();
-        if may_repeat {
-            *self.challenge.lock() = chosen;
-        }
-        Ok(may_repeat)
+        let Some(chosen) = chosen else {
+            return Ok(false);
+        };
+        let is_basic = matches!(chosen, Challenge::Basic);
+        let before = self.challenge.lock().replace(chosen);
+        // The same password would only be refused again, but a credential helper may have a new one.
+        let was_sent = is_basic && matches!(before, Some(Challenge::Basic));
+        Ok(!was_sent || matches!(self.login, Login::Helper(..)))
     }
 
     /// Forgets the stored challenge if its token endpoint has failed. Returns true if the challenge was forgotten.
@@ -184,8 +193,10 @@ impl Authenticator {
         let Some(challenge) = self.challenge.lock().clone() else {
             return Ok(None);
         };
-        self.tokens
-            .remove_if(scopes, |token| token.1 < runtime::now());
+        self.tokens.remove_if(
+            scopes,
+            |token| !matches!(token, Ok((_, until)) if *until >= runtime::now()),
+        );
         let issue = async {
             let wanted = merge_scopes(&[scopes, &self.named.get(scopes).unwrap_or_default()]);
             let issued = self.issue(client, &challenge, &wanted).await;
@@ -202,18 +213,19 @@ impl Authenticator {
             let mut value = HeaderValue::from_str(&text)
                 .map_err(|_| MirrorError::Invalid("the token is malformed".to_owned()))?;
             value.set_sensitive(true);
-            Ok::<_, MirrorError>(Arc::new((
-                value,
-                runtime::now() + Duration::from_secs(seconds.min(3600)) * 3 / 4,
-            )))
+            let lifetime = Duration::from_secs(seconds.min(3600)) * 3 / 4;
+            Ok((value, runtime::now() + lifetime))
         };
+        let shared = async { Ok::<_, MirrorError>(issue.await) };
         Ok(Some(
-            self.tokens
-                .get_or_insert_async(scopes, issue)
-                .await?
-                .0
-                .clone(),
+            self.tokens.get_or_insert_async(scopes, shared).await??.0,
         ))
+    }
+
+    /// Like [`Authenticator::authorization`] without scopes, but never uses a token from before.
+    pub(super) async fn log_in(&self, client: &Client) -> Result<Option<HeaderValue>> {
+        self.tokens.remove("");
+        self.authorization(client, "").await
     }
 
     pub(super) async fn credentials(&self) -> Result<Option<Credentials>> {
@@ -266,13 +278,11 @@ impl Authenticator {
         };
         let response =
             http::execute(client, request.timeout(super::SMALL_TIMEOUT).build()?).await?;
-        let response = http::success(response, "a token")
-            .await
-            .map_err(|error| match error {
-                // A 404 from the token endpoint must not be mistaken for a missing image.
-                MirrorError::NotFound(_) => MirrorError::unavailable(error),
-                error => error,
-            })?;
+        let response = match http::success(response, "a token").await {
+            // A 404 from the token endpoint must not be mistaken for a missing image.
+            Err(error @ MirrorError::NotFound(_)) => return Err(MirrorError::unavailable(error)),
+            outcome => outcome?,
+        };
         let issued =
             serde_json::from_slice::<Issued>(&http::read(response, TOKEN_MAX_BYTES).await?).ok();
         let token = issued.and_then(|issued| {

@@ -139,13 +139,14 @@ impl Connector {
             let proxy = Url::parse(&secret.proxy)
                 .ok()
                 .filter(|url| matches!(url.scheme(), "http" | "https"));
-            client = client.proxy(Proxy::all(proxy.ok_or_else(|| {
-                Invalid("the proxy must be an http or https URL".to_owned())
-            })?)?);
+            client =
+                client.no_proxy().proxy(Proxy::all(proxy.ok_or_else(|| {
+                    Invalid("the proxy must be an http or https URL".to_owned())
+                })?)?);
         }
         Ok(Remote::new(
             client.build()?,
-            parse_url(&endpoint.url)?,
+            parse_url(split_path(&endpoint.url).0)?,
             login,
             self.manifest_max_bytes.clone(),
         ))
@@ -169,6 +170,33 @@ pub fn normalize_endpoint(endpoint: &mut RemoteEndpoint) -> std::result::Result<
         return Ok(HUB_HOSTS[0].to_owned());
     }
     Ok(url.authority().to_owned())
+}
+
+/// Like [`normalize_endpoint`], but keeps a path, which becomes the prefix of the repositories' names. The result then
+/// includes the path, as image names do.
+pub fn normalize_upstream(endpoint: &mut RemoteEndpoint) -> std::result::Result<String, Invalid> {
+    let url = endpoint.url.trim().to_owned();
+    let (origin, path) = split_path(&url);
+    if path.is_empty() {
+        return normalize_endpoint(endpoint);
+    }
+    let path = oci::RepositoryName::parse(path).map_err(|_| {
+        Invalid("the URL's path must be the start of a repository name, as in https://harbor.example.com/project".to_owned())
+    })?;
+    origin.clone_into(&mut endpoint.url);
+    let host = normalize_endpoint(endpoint)?;
+    endpoint.url = format!("{}/{path}", endpoint.url);
+    Ok(format!("{host}/{path}"))
+}
+
+/// Splits a registry's URL into its origin and its path, without `/v2/` and without the outer slashes.
+pub(crate) fn split_path(url: &str) -> (&str, &str) {
+    let host = url.find("://").map_or(0, |at| at + 3);
+    let (origin, path) = url.split_at(url[host..].find('/').map_or(url.len(), |at| host + at));
+    match path.trim_matches('/') {
+        "v2" => (origin, ""),
+        path => (origin, path.strip_prefix("v2/").unwrap_or(path)),
+    }
 }
 
 // The errors do not quote the URL: it may contain a password.
@@ -210,6 +238,25 @@ mod tests {
         };
         let namespace = normalize_endpoint(&mut endpoint).ok()?;
         Some((endpoint.url, namespace))
+    }
+
+    #[test]
+    fn only_an_upstream_has_a_path() {
+        for given in ["Harbor.test/team/a/", "https://harbor.test:443/v2/team/a"] {
+            let url = given.to_owned();
+            let mut endpoint = RemoteEndpoint {
+                url,
+                ..RemoteEndpoint::default()
+            };
+            assert_eq!(
+                normalize_upstream(&mut endpoint).unwrap(),
+                "harbor.test/team/a"
+            );
+            assert_eq!(
+                (&*endpoint.url, normalized(given)),
+                ("https://harbor.test/team/a", None)
+            );
+        }
     }
 
     #[test]

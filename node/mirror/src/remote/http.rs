@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use reqwest::header::{AUTHORIZATION, AsHeaderName, LINK, LOCATION, RETRY_AFTER};
+use reqwest::header::{AUTHORIZATION, AsHeaderName, LINK, LOCATION};
 use reqwest::{Client, Method, Request, Response, StatusCode, Url};
 
 use super::resolve::is_link_local;
@@ -60,10 +60,7 @@ pub(super) fn header(response: &Response, name: impl AsHeaderName) -> Option<&st
 }
 
 pub(super) fn retry_after(response: &Response) -> Option<Duration> {
-    header(response, RETRY_AFTER)?
-        .parse()
-        .ok()
-        .map(Duration::from_secs)
+    trust::web::retry_after(response.headers())
 }
 
 pub(super) fn next_page(response: &Response) -> Result<Option<Url>> {

@@ -46,7 +46,13 @@ impl Remote {
         is_optional: bool,
         mut take: impl FnMut(Bytes) -> Result<()>,
     ) -> Result<()> {
+        let mut seen = std::collections::HashSet::new();
         for number in 0..PAGES_MAX {
+            if !seen.insert(Digest::of(oci::Algorithm::Sha256, url.as_str().as_bytes())) {
+                return Err(MirrorError::Invalid(format!(
+                    "the pages of {what} form a loop"
+                )));
+            }
             let _turn = self.reads.acquire().await;
             let request = self.small(Method::GET, url.clone());
             let response = self.send(request, scopes).await?;
@@ -80,8 +86,37 @@ impl Remote {
         )))
     }
 
+    /// Returns all tags, or `None` if the registry is down. Once a page has arrived, any failure is an error.
+    pub(crate) async fn tags_unless_down(
+        &self,
+        repository: &RepositoryName,
+    ) -> Result<Option<Vec<Tag>>> {
+        let (path, mut names) = (format!("{repository}/tags/list"), Vec::new());
+        let what = format!("the tag list of {repository}");
+        match self
+            .list_into(&mut names, &path, &pull_scope(repository), &what)
+            .await
+        {
+            Err(error) if error.is_retryable() && names.is_empty() => Ok(None),
+            outcome => {
+                outcome.map(|()| Some(names.iter().flat_map(|name| Tag::parse(name)).collect()))
+            }
+        }
+    }
+
     pub(super) async fn list(&self, path: &str, scopes: &str, what: &str) -> Result<Vec<String>> {
         let mut names = Vec::new();
+        self.list_into(&mut names, path, scopes, what).await?;
+        Ok(names)
+    }
+
+    async fn list_into(
+        &self,
+        names: &mut Vec<String>,
+        path: &str,
+        scopes: &str,
+        what: &str,
+    ) -> Result<()> {
         let listed = self.pages(self.url(path), scopes, what, false, |page| {
             let page: Names = NAMES_PAGE.json(&page).map_err(|error| {
                 MirrorError::Invalid(format!("{what} is malformed: {:.200}", error.to_string()))
@@ -103,7 +138,7 @@ impl Remote {
         });
         match listed.await {
             Err(error @ MirrorError::Invalid(_)) => Err(self.unless_outage(error).await),
-            outcome => outcome.map(|()| names),
+            outcome => outcome,
         }
     }
 

@@ -28,7 +28,8 @@ use reqwest::{Client, Method, RequestBuilder, Response, Url};
 use tokio::sync::Semaphore;
 
 pub use auth::Challenge;
-pub use connect::{Connector, normalize_endpoint};
+pub(crate) use connect::split_path;
+pub use connect::{Connector, normalize_endpoint, normalize_upstream};
 pub(crate) use send::Throttle;
 
 use self::auth::{Authenticator, Login};
@@ -68,12 +69,15 @@ pub(crate) struct Remote {
     /// The authenticators for other registries that this registry redirects to, keyed by origin.
     others: Arc<Cache<String, Arc<Authenticator>>>,
     is_pinged: Arc<AtomicBool>,
+    /// The end of the pause that the registry has asked for with `Retry-After`.
+    paused_until: Arc<parking_lot::Mutex<Option<tokio::time::Instant>>>,
     manifest_max_bytes: runtime::Live<usize>,
     reads: Arc<Semaphore>,
     downloads: Arc<Semaphore>,
     link: Arc<link::Link>,
     /// True for background jobs. No client is waiting for them, so they wait and retry after rate limits and outages.
     is_background: bool,
+    is_for_cache: bool,
     /// If true, requests ask a remote Argosy cluster for linearizable reads, overriding its configured read level.
     pub(crate) is_linearizable: bool,
     /// The latest error of a stalled download. It is cleared when a stalled download resumes.
@@ -119,7 +123,9 @@ impl Remote {
             namespace: None,
             headers: HeaderMap::new(),
             is_pinged: Arc::default(),
+            paused_until: Arc::default(),
             is_background: false,
+            is_for_cache: false,
             is_linearizable: false,
             stall: tokio::sync::watch::Sender::new(None),
             uploads: Arc::new(Cache::new(UPLOADS_MAX)),

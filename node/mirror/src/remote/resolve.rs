@@ -32,8 +32,7 @@ pub(super) struct Resolver {
 
 impl Resolver {
     pub(super) fn new(configured: Vec<String>) -> Resolver {
-        let lookup: Lookup =
-            |host| Box::pin(async move { Ok(tokio::net::lookup_host((host, 0)).await?.collect()) });
+        let lookup: Lookup = |host| Box::pin(trust::web::look_up(host));
         Resolver { configured, lookup }
     }
 }

@@ -57,6 +57,13 @@ impl Throttle {
     }
 }
 
+fn is_refusal(response: &Response) -> bool {
+    matches!(
+        response.status(),
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN
+    )
+}
+
 impl Remote {
     /// Sends an authenticated request. A background client retries after a rate limit, unless the body is a stream. It
     /// also retries GET and HEAD requests after a brief network failure.
@@ -73,6 +80,7 @@ impl Remote {
                 // just gone down, and the registry still redirects requests to it.
                 Err(MirrorError::Unavailable(_))
                     if is_read
+                        && self.authenticator.holdoff.cause().is_none()
                         && (broke_at.is_some() || self.is_flapping())
                         && broke_at.get_or_insert_with(Instant::now).elapsed() < BREAK_MAX =>
                 {
@@ -118,7 +126,84 @@ impl Remote {
         })
     }
 
-    async fn authorized(&self, mut request: Request, scopes: &str) -> Result<Response> {
+    /// Sends a request with the login. For a cache, a refused login is reported as `Unavailable`, so that stored images
+    /// are still served.
+    async fn authorized(&self, request: Request, scopes: &str) -> Result<Response> {
+        match self.unless_held_off(request, scopes).await {
+            Err(MirrorError::Denied(cause))
+                if self.is_for_cache && self.authenticator.holdoff.cause().is_some() =>
+            {
+                Err(MirrorError::Unavailable(cause))
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Sends a request, unless the registry has asked for a pause or has just refused the login.
+    async fn unless_held_off(&self, request: Request, scopes: &str) -> Result<Response> {
+        let paused_until = *self.paused_until.lock();
+        if let Some(wait) =
+            paused_until.and_then(|until| until.checked_duration_since(Instant::now()))
+        {
+            let seconds = wait.as_secs() + 1;
+            return Err(MirrorError::RateLimited(Some(Duration::from_secs(seconds))));
+        }
+        let holdoff = &self.authenticator.holdoff;
+        holdoff.admit().map_err(MirrorError::Denied)?;
+        if holdoff.cause().is_some() {
+            Box::pin(self.check_login()).await?;
+        }
+        let outcome = self.answering_challenges(request, scopes).await;
+        let is_refused = match &outcome {
+            Err(MirrorError::RateLimited(Some(wait))) => {
+                *self.paused_until.lock() = Some(Instant::now() + *wait);
+                false
+            }
+            Err(error) => matches!(error, MirrorError::Denied(_)),
+            Ok(response) => is_refusal(response) && response.url().origin() == self.base.origin(),
+        };
+        // Registries refuse a repository in the same ways as a login. Harbor even issues a token for a wrong password.
+        if is_refused && self.authenticator.has_login() {
+            let _turn = self.authenticator.checking.lock().await;
+            if let Some(cause) = holdoff.cause() {
+                return Err(MirrorError::Denied(cause));
+            }
+            Box::pin(self.check_login()).await?;
+        }
+        outcome
+    }
+
+    /// Logs in as `docker login` does, without naming a repository. Fails only if the login is refused, and remembers that.
+    async fn check_login(&self) -> Result<()> {
+        let attempt = async {
+            let mut ping = self.small(Method::GET, self.url(""));
+            if let Some(value) = self.authenticator.log_in(&self.client).await? {
+                ping = ping.header(AUTHORIZATION, value);
+            }
+            match self.execute(ping.build()?).await? {
+                response if is_refusal(&response) => http::success(response, "/v2/").await,
+                response => Ok(response),
+            }
+        };
+        match attempt.await {
+            Err(MirrorError::Denied(answer)) => {
+                let cause = format!("the registry refuses this cluster's login: {answer}");
+                self.authenticator.holdoff.refused(&cause);
+                return Err(MirrorError::Denied(cause));
+            }
+            Ok(_) => self.authenticator.holdoff.accepted(),
+            Err(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Fails as in an outage while the registry refuses the login.
+    pub(crate) fn require_login(&self) -> Result<()> {
+        let cause = self.authenticator.holdoff.cause();
+        cause.map_or(Ok(()), |cause| Err(MirrorError::Unavailable(cause)))
+    }
+
+    async fn answering_challenges(&self, mut request: Request, scopes: &str) -> Result<Response> {
         if self.authenticator.forget_failed_challenge() {
             self.is_pinged.store(false, Ordering::Release);
         }

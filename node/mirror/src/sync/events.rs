@@ -95,6 +95,10 @@ impl Worker {
                 );
             }
         }
+        // Events are handled only once, so they must wait until the login works again.
+        if !failures.is_empty() {
+            remote.require_login()?;
+        }
         self.update(|progress| {
             progress.event_cursor = cursor;
             progress.error.clear();

@@ -330,8 +330,8 @@ impl Worker {
         };
         self.local.look(|view| {
             Ok(cached::is_cached_tag(view, name, tag)?
-                && cached::whole_image(view, name, tag)?
-                    .is_some_and(|whole| whole.replaced_by.is_some()))
+                && cached::pullable(view, name, tag)?
+                    .is_some_and(|images| images.whole.replaced_by.is_some()))
         })
     }
 

@@ -73,8 +73,8 @@ fn search(
     if let Some(platforms) = platforms {
         return former(view, has_all, (name, tag), platforms);
     }
-    let whole = cached::whole_image_with(view, has_all, name, tag)?;
-    Ok(whole.and_then(|whole| Some((whole.digest, whole.replaced_by?))))
+    let fallback = cached::pullable_with(view, has_all, name, tag)?.map(|images| images.fallback);
+    Ok(fallback.and_then(|image| Some((image.digest, image.replaced_by?))))
 }
 
 impl Registry {
@@ -90,14 +90,14 @@ impl Registry {
     }
 
     /// Returns true if this node is an edge, the tag belongs to the pull-through cache, and `digest` is the tag's
-    /// newest image for which the cluster has stored all pulled platforms.
+    /// fallback.
     fn is_cached_for_edge(&self, name: &RepositoryName, tag: &Tag, digest: Digest) -> Result<bool> {
         let seen = self.look(|view| {
             let own = query::node(view, self.log.node_id())?;
             Ok(own.is_some_and(|own| own.profile.blobs == BlobDuty::Cache)
                 && cached::is_cached_tag(view, name, tag)?
-                && cached::whole_image(view, name, tag)?
-                    .is_some_and(|whole| whole.digest == digest))
+                && cached::pullable(view, name, tag)?
+                    .is_some_and(|images| images.fallback.digest == digest))
         })?;
         Ok(seen.value)
     }

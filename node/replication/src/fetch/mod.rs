@@ -90,6 +90,8 @@ struct State {
     local_error: Option<String>,
     /// Each reader for which a client waits holds a clone.
     clients: Arc<()>,
+    /// Each reader that serves a large range holds a clone.
+    large_ranges: Arc<()>,
     /// Whether there ever was such a reader.
     was_read: Arc<AtomicBool>,
 }

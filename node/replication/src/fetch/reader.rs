@@ -1,8 +1,8 @@
 //! What a client of a fetched blob reads from.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use oci::Digest;
@@ -16,6 +16,8 @@ use crate::error::ReplicationError;
 
 /// A range that starts this close to the transfer waits for it.
 const NEAR_BYTES: u64 = 1 << 20;
+/// A range up to this length is read ahead even beside others, because a lazy pull sends several of them at once.
+const SMALL_BYTES: u64 = 1 << 20;
 
 /// A blob that arrives from another node while it is read. Cheap to clone.
 #[derive(Clone)]
@@ -26,6 +28,8 @@ pub struct FetchReader {
     /// For a node whose disk is full.
     direct: Direct,
     _client: Option<Arc<()>>,
+    /// A clone of [`State::large_ranges`], once this reader has been asked for a large range.
+    large_range: OnceLock<Arc<()>>,
 }
 
 impl FetchReader {
@@ -37,6 +41,7 @@ impl FetchReader {
             state,
             direct: Direct::new(Arc::new(wanted)),
             _client: None,
+            large_range: OnceLock::new(),
         }
     }
 
@@ -80,8 +85,8 @@ impl FetchReader {
         }
     }
 
-    /// [`FetchReader::read_at`] for a client that wants only `range` of the blob. A range far ahead of the transfer comes from a
-    /// holder at once.
+    /// [`FetchReader::read_at`] for a client that wants only `range` of the blob. A lone or small range far ahead of the
+    /// transfer comes from a holder at once.
     ///
     /// # Errors
     /// As [`FetchReader::read_at`].
@@ -92,6 +97,11 @@ impl FetchReader {
     ) -> Result<Bytes, ReplicationError> {
         let (offset, end) = (range.start, range.end.min(self.size_bytes));
         let is_far = offset < end && offset > self.state.borrow().released_bytes + NEAR_BYTES;
+        if end.saturating_sub(offset) > SMALL_BYTES {
+            (self.large_range).get_or_init(|| self.state.borrow().large_ranges.clone());
+        }
+        // The parts of a parallel download share the transfer, because each would otherwise cross the link again.
+        let is_lone = (self.large_range.get()).is_none_or(|one| Arc::strong_count(one) <= 2);
         if !self.direct.has_checked_chunks() && offset < end {
             // Only the digest can check these bytes, and holding back the last ones does not stop this client.
             match self.wait_beyond(self.size_bytes - 1).await {
@@ -101,7 +111,7 @@ impl FetchReader {
                 }
                 Err(error) => return Err(error),
             }
-        } else if is_far {
+        } else if is_far && is_lone {
             tokio::select! {
                 biased;
                 _ = self.wait_beyond(offset) => {}

@@ -93,6 +93,7 @@ impl Hooked {
             },
             webhook: stored.unwrap().unwrap(),
             endpoint: None,
+            quiet_until: Instant::now(),
             clock: self.fixture.work.clock().clone(),
         }
     }

@@ -176,3 +176,36 @@ async fn the_members_of_sets_that_were_removed_right_after_their_import_are_clea
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_sets_tag_falls_back_to_its_digest_while_the_new_image_is_incomplete() {
+    let (public, site) = start().await;
+    let publish = |version: &str| {
+        let platforms = ["amd64", "arm64"].map(|one| content::image(&format!("{version}{one}")));
+        let index = content::index(&platforms, vec![0, 1]);
+        public.publish("app", "platform", &platforms[0]);
+        public.publish("app", "stable", &index);
+        (index.digest, platforms)
+    };
+    let (old, platforms) = publish("1");
+    public.publish("app", "platform", &platforms[1]);
+    fetch(&site, &["up/app:stable".to_owned()], None).await;
+    let (cache, tag) = (&site.world.cache, oci::Reference::parse("stable").unwrap());
+    let target = cache.cached_target(&crate::world::name("up/app"));
+    let (target, caller) = (target.unwrap().unwrap(), crate::world::caller());
+    let resolve = async || {
+        cache
+            .manifest(&caller, &target, &tag)
+            .await
+            .unwrap()
+            .value
+            .0
+            .digest
+    };
+
+    let (new, platforms) = publish("2");
+    assert_eq!(resolve().await, new);
+    await_stored(&site, "up/app", platforms[0].digest).await;
+    public.set_mode(Mode::Page(502));
+    assert_eq!(resolve().await, old);
+}

@@ -1,6 +1,7 @@
 //! Names across an air gap: generated sequences of upstreams, several sets, a pattern and lost deltas on two clusters.
 //! They run in real time, because the upstream is a server on loopback. `SITE_SEEDS=100..400` runs other sequences.
 
+mod fallback;
 mod gap;
 mod imagesets;
 mod names;

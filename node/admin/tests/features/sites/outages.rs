@@ -17,33 +17,33 @@ use super::public::{Mode, Public};
 use crate::content::{self, Content};
 use crate::world::{OPERATOR, World, caller, name, request};
 
-const AMD64: usize = 0;
-const ARM64: usize = 1;
+pub(super) const AMD64: usize = 0;
+pub(super) const ARM64: usize = 1;
 const DOWN: Mode = Mode::Page(502);
 
 /// An index with two platforms.
-struct Build {
-    index: Content,
-    platforms: [Content; 2],
+pub(super) struct Build {
+    pub(super) index: Content,
+    pub(super) platforms: [Content; 2],
 }
 
-struct Site {
-    public: Public,
-    world: World,
+pub(super) struct Site {
+    pub(super) public: Public,
+    pub(super) world: World,
     cache: Arc<Cache>,
     target: Target,
 }
 
-fn repository() -> RepositoryName {
+pub(super) fn repository() -> RepositoryName {
     name("up/app")
 }
 
-fn stable() -> Tag {
+pub(super) fn stable() -> Tag {
     Tag::parse("stable").unwrap()
 }
 
 impl Site {
-    async fn start(ttl: &str) -> Site {
+    pub(super) async fn start(ttl: &str) -> Site {
         let (public, world) = (
             Public::start().await,
             World::start(Default::default()).await,
@@ -61,7 +61,7 @@ impl Site {
         }
     }
 
-    fn publish(&self, version: &str) -> Build {
+    pub(super) fn publish(&self, version: &str) -> Build {
         let platforms = ["amd64", "arm64"].map(|one| content::image(&format!("{version}{one}")));
         let index = content::index(&platforms, vec![AMD64, ARM64]);
         for platform in &platforms {
@@ -71,7 +71,10 @@ impl Site {
         Build { index, platforms }
     }
 
-    async fn get(&self, reference: Reference) -> Result<(Digest, TagFreshness), MirrorError> {
+    pub(super) async fn get(
+        &self,
+        reference: Reference,
+    ) -> Result<(Digest, TagFreshness), MirrorError> {
         let caller = caller();
         let found = self
             .cache
@@ -80,11 +83,11 @@ impl Site {
         Ok((found.value.0.digest, freshness))
     }
 
-    async fn resolve(&self) -> Result<(Digest, TagFreshness), MirrorError> {
+    pub(super) async fn resolve(&self) -> Result<(Digest, TagFreshness), MirrorError> {
         self.get(Reference::Tag(stable())).await
     }
 
-    async fn wait_for(&self, is_done: impl Fn(&dyn MetadataView) -> bool) {
+    pub(super) async fn wait_for(&self, is_done: impl Fn(&dyn MetadataView) -> bool) {
         for _ in 0..3000 {
             if is_done(&self.world.fixture.images.log.snapshot()) {
                 return;
@@ -95,7 +98,7 @@ impl Site {
     }
 
     /// Resolves the tag, pulls some platforms, and waits until all of that is stored.
-    async fn pull(&self, build: &Build, platforms: &[usize]) {
+    pub(super) async fn pull(&self, build: &Build, platforms: &[usize]) {
         assert_eq!(self.resolve().await.unwrap().0, build.index.digest);
         self.wait_for(|view| stored_tag(view) == Some(build.index.digest))
             .await;
@@ -105,7 +108,7 @@ impl Site {
         }
     }
 
-    async fn in_outage(&self) -> Digest {
+    pub(super) async fn in_outage(&self) -> Digest {
         self.public.set_mode(DOWN);
         let (digest, freshness) = self.resolve().await.unwrap();
         assert_eq!(freshness, Stale);
@@ -132,51 +135,115 @@ impl Site {
         let used = proto::resource::CachedManifest {
             used_unix_ms: self.world.fixture.now_ms(),
             used_log_time_ms: Some(query::time(&images.log.snapshot()).unwrap().0.0),
+            is_fetched_ahead: false,
         };
         let record = format!("{}@{digest}", repository());
         images.apply(metadata::resource::put::<cached::Cached>(&record, used, None).unwrap());
     }
 }
 
-fn stored_tag(view: &dyn MetadataView) -> Option<Digest> {
+pub(super) fn stored_tag(view: &dyn MetadataView) -> Option<Digest> {
     let record = query::tag(view, &repository(), &stable()).unwrap();
     record.map(|record| record.digest)
 }
 
-fn is_stored(view: &dyn MetadataView, digest: &Digest) -> bool {
+pub(super) fn is_stored(view: &dyn MetadataView, digest: &Digest) -> bool {
     let record = query::manifest(view, &repository(), digest).unwrap();
     record.is_some()
 }
 
+/// Makes the upstream fail to deliver one platform of an image.
+pub(super) fn withholding(build: &Build, platform: usize) -> Mode {
+    Mode::Failing(
+        "GET",
+        build.platforms[platform].digest.to_string().leak(),
+        404,
+    )
+}
+
 #[tokio::test]
-async fn the_earlier_image_is_served_until_every_pulled_platform_has_arrived() {
+async fn the_earlier_image_is_kept_until_the_cache_has_fetched_every_platform_in_use() {
     let site = Site::start("0s").await;
     let old = site.publish("1");
     site.pull(&old, &[AMD64, ARM64]).await;
     let new = site.publish("2");
-    for platforms in [&[][..], &[AMD64]] {
-        site.pull(&new, platforms).await;
-        assert_eq!(site.resolve().await, Ok((new.index.digest, Incomplete)));
-        assert_eq!(site.in_outage().await, old.index.digest);
-    }
+    site.pull(&new, &[]).await;
+    assert_eq!(site.resolve().await, Ok((new.index.digest, Incomplete)));
+    assert_eq!(site.in_outage().await, old.index.digest);
+
+    site.public.set_mode(withholding(&new, ARM64));
+    site.pull(&new, &[AMD64]).await;
     let view = site.world.fixture.images.log.snapshot();
-    assert_eq!(stored_tag(&view), Some(new.index.digest));
     let repository = repository();
     let reasons = Reasons::of(&view, &repository).unwrap();
     assert_eq!(
         reasons.of_manifest(old.index.digest, 9).unwrap(),
         [Reason::EarlierImage(stable())]
     );
-
-    site.pull(&new, &[ARM64]).await;
-    assert_eq!(site.resolve().await, Ok((new.index.digest, Current)));
     assert_eq!(site.in_outage().await, new.index.digest);
+
+    site.wait_for(|view| is_stored(view, &new.platforms[ARM64].digest))
+        .await;
+    assert_eq!(site.resolve().await, Ok((new.index.digest, Current)));
     let view = site.world.fixture.images.log.snapshot();
     assert!(
         cached::earlier_images(&view, &repository)
             .unwrap()
             .is_empty()
     );
+}
+
+#[tokio::test]
+async fn a_slow_check_never_replaces_a_later_one() {
+    let site = Site::start("0s").await;
+    site.pull(&site.publish("1"), &[AMD64]).await;
+    site.publish("2");
+    site.public.set_mode(Mode::Slow);
+    assert_matches!(site.resolve().await, Ok((_, Stale)));
+    site.public.set_mode(Mode::Up);
+    let newest = site.publish("3");
+    site.pull(&newest, &[AMD64]).await;
+    tokio::time::sleep(super::public::SLOW / 2).await;
+    assert_eq!(site.in_outage().await, newest.index.digest);
+}
+
+#[tokio::test]
+async fn a_slow_check_does_not_bring_back_a_withdrawn_tag() {
+    let site = Site::start("0s").await;
+    site.pull(&site.publish("1"), &[AMD64]).await;
+    site.public.set_mode(Mode::Slow);
+    assert_matches!(site.resolve().await, Ok((_, Stale)));
+    site.public.set_mode(Mode::Up);
+    site.public.withdraw("app", &stable());
+    assert_matches!(site.resolve().await, Err(MirrorError::NotFound(_)));
+    tokio::time::sleep(super::public::SLOW / 2).await;
+    assert_matches!(site.resolve().await, Err(MirrorError::NotFound(_)));
+}
+
+#[tokio::test]
+async fn a_remembered_outage_does_not_hide_what_another_node_has_pulled() {
+    let mut site = Site::start("1h").await;
+    let mut nodes = [(); 2].map(|()| site.world.fixture.cache(&site.world.registry));
+    let old = site.publish("1");
+    site.pull(&old, &[AMD64]).await;
+    std::mem::swap(&mut site.cache, &mut nodes[0]);
+    assert_eq!(site.in_outage().await, old.index.digest);
+    std::mem::swap(&mut site.cache, &mut nodes[1]);
+    let new = site.publish("2");
+    site.pull(&new, &[AMD64]).await;
+    std::mem::swap(&mut site.cache, &mut nodes[1]);
+    assert_eq!(site.resolve().await.unwrap().0, new.index.digest);
+}
+
+#[tokio::test]
+async fn a_platform_that_was_pulled_before_the_tag_moved_starts_the_prefetch() {
+    let site = Site::start("0s").await;
+    site.pull(&site.publish("1"), &[AMD64, ARM64]).await;
+    let [amd64, arm64] = site.publish("2").platforms.map(|one| one.digest);
+    site.get(Reference::Digest(amd64)).await.unwrap();
+    site.wait_for(|view| is_stored(view, &amd64)).await;
+    site.resolve().await.unwrap();
+    site.wait_for(|view| is_stored(view, &arm64)).await;
 }
 
 #[tokio::test]

@@ -11,6 +11,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::content::{self, Content, digest_of};
 
+pub(super) const SLOW: std::time::Duration = std::time::Duration::from_secs(4);
+
 /// Bodies by their path.
 type Paths = Arc<Mutex<BTreeMap<String, String>>>;
 
@@ -25,6 +27,8 @@ pub(super) enum Mode {
     Failing(&'static str, &'static str, u16),
     /// The requests that contain this text never get a response.
     Hanging(&'static str),
+    /// Each HEAD request for a manifest takes longer than a pull waits for a check.
+    Slow,
     /// Every request is sent to a token endpoint that does not exist.
     Challenging,
 }
@@ -130,7 +134,7 @@ async fn serve(
                 abandoned.fetch_add(1, Ordering::Relaxed);
                 return Ok(());
             }
-            Mode::Up | Mode::Hanging(_) => None,
+            Mode::Up | Mode::Slow | Mode::Hanging(_) => None,
             Mode::Challenging => Some(if path == "/token" { 404 } else { 401 }),
             Mode::Page(status) => Some(status),
             Mode::Failing(method, part, status) => {
@@ -160,6 +164,10 @@ async fn serve(
             body.len(),
             if head.starts_with("HEAD") { "" } else { &body },
         );
+        if matches!(current, Mode::Slow) && head.starts_with("HEAD") && path.contains("/manifests/")
+        {
+            tokio::time::sleep(SLOW).await;
+        }
         stream.write_all(response.as_bytes()).await?;
     }
 }

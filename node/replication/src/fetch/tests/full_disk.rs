@@ -98,6 +98,7 @@ async fn a_reader_goes_on_without_the_disk() {
     let state = State {
         local_error: None,
         clients: Arc::default(),
+        large_ranges: Arc::default(),
         was_read: Arc::default(),
         is_kept: None,
         staged: Some(staged.reader()),
