@@ -172,16 +172,6 @@ impl Access {
         &self.sign_on_interval
     }
 
-    /// Returns why the LDAP server refuses this cluster's own login, if it does.
-    pub fn ldap_refusal(&self) -> Option<String> {
-        self.sources().ldap.as_ref()?.holdoff.cause()
-    }
-
-    /// Returns why the last LDAP query failed, if that was recent.
-    pub fn ldap_failure(&self) -> Option<String> {
-        self.sources().ldap.as_ref()?.failure()
-    }
-
     /// Returns the vault that holds the cluster's stored secrets.
     pub fn vault(&self) -> &Vault {
         &self.vault

@@ -51,6 +51,16 @@ pub(crate) fn without_kind<'a>(user: &'a str, password: &'a str) -> (&'a str, &'
 }
 
 impl Access {
+    /// Returns why the LDAP server refuses this cluster's own login, if it does.
+    pub fn ldap_refusal(&self) -> Option<String> {
+        self.sources().ldap.as_ref()?.holdoff.cause()
+    }
+
+    /// Returns why the last LDAP query failed, if that was recent.
+    pub fn ldap_failure(&self) -> Option<String> {
+        self.sources().ldap.as_ref()?.failure()
+    }
+
     pub(crate) async fn basic(
         &self,
         key: [u8; 32],
