@@ -78,7 +78,7 @@ def test_a_push_rule_only_warns_of_a_partly_cached_image(world):
 
 
 def test_a_push_rule_waits_for_a_whole_image_and_reports_a_missing_repository(world):
-    origin, _, main, _, images = world
+    origin, upstream, main, _, images = world
     with site(1, "[registry]\nsparse_indexes = true\n") as sparse, tap(sparse.cluster.nodes[0].url) as link:
         main.admin("sync", "add", "out", "--to", link.url, "--repos", "*", "--no-events")
 
@@ -93,6 +93,12 @@ def test_a_push_rule_waits_for_a_whole_image_and_reports_a_missing_repository(wo
         wait_for(lambda: "1 failed" in main.refusal("sync", "run", "out"), "the failure", 30)
         link.before = None
         wait_for(lambda: main.admin("sync", "run", "out") and sparse.registry.tag_names(NAME), "the copy", 30)
-        cache(artifacts.built_index(origin, "library/app", "v1"), 1, 5)
+        newer = artifacts.built_index(origin, "library/app", "v1")
+        upstream.fail(404, lambda exchange: newer[2] in exchange.path)
+        cache(newer, 1, 5)
         main.admin("sync", "run", "out")
         assert sparse.registry.manifest(NAME, "v1").header("Docker-Content-Digest") == images["v1"][0]
+        upstream.before = None
+        wait_for(lambda: main.admin("upstream", "list")[0]["cached_manifests"] == 6, "the prefetch", 60)
+        main.admin("sync", "run", "out")
+        assert sparse.registry.manifest(NAME, "v1").header("Docker-Content-Digest") == newer[0]
