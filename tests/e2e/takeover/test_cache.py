@@ -56,13 +56,13 @@ def test_the_cluster_fetches_once_and_outlasts_its_upstream(stable_leader, origi
         upstream.fail(429, lambda exchange: exchange.method == "GET")
         assert pull(everywhere, "up/team/app", "v1") == first
         upstream.before = None
-        assert pull(everywhere, "up/team/app", "v1") == second
+        wait_for(lambda: pull(everywhere, "up/team/app", "v1") == second, "the end of Retry-After", 30)
         wait_for(lambda: stored(node, "up/team/app") == {"v1": second}, "the tag moves", 30)
         assert everywhere.tag_names("up/team/app") == ["v1"]
         expect(everywhere.manifest("up/team/app", "none"), 404, code="MANIFEST_UNKNOWN")
         expect(everywhere.request("POST", "/v2/up/team/app/blobs/uploads/"), 403, code="DENIED")
 
-        for status, uncached in ((429, 429), (502, 503)):
+        for status, uncached in ((502, 503), (429, 429)):
             upstream.fail(status)
             assert [pull(everywhere, "up/team/app", "v1") for _ in cluster.nodes] == [second] * 3
             assert everywhere.tag_names("up/team/app") == ["v1"]
