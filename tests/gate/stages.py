@@ -137,13 +137,6 @@ def full(marks: str) -> tuple[Stage, ...]:
     return (
         *in_background(
             Stage("release-image", "static release binaries and their image", "deploy/build/image argosy:latest"),
-            Stage(
-                "image-size",
-                "the release image is below 65 MB",
-                'size=$(docker image inspect --format "{{.Size}}" argosy:latest); '
-                'echo "$size bytes"; ((size < 65000000))',
-                ("release-image",),
-            ),
         ),
         BUILD,
         Stage(

@@ -25,8 +25,6 @@ enum State {
 }
 
 pub(crate) struct Inflater<'a> {
-    /// The input is boxed rather than generic. With a type parameter, the hot loops would be compiled in the calling
-    /// crate, which is optimised for size instead of speed.
     input: Box<dyn Read + 'a>,
     buffer: Vec<u8>,
     /// The read position in `buffer`, in bits.

@@ -1,6 +1,4 @@
 //! Writes the log, as text for people or as JSON.
-//!
-//! Every request runs this code, so it belongs in this crate and not in `node`, which is optimised for size.
 
 use std::collections::VecDeque;
 use std::io::{BufWriter, IsTerminal, Write};
