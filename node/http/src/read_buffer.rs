@@ -5,11 +5,11 @@
 //! are kept too short to fill a 64 KiB buffer.
 
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The memory budgeted for one connection with a large read buffer, including the body frame that its request may still
@@ -50,11 +50,9 @@ impl ReadLimit {
         if self.slot.is_some() || buffer.remaining() <= SHORT_READ_BYTES {
             return stream.poll_read(context, buffer);
         }
-        let mut short = ReadBuf::new(buffer.initialize_unfilled_to(SHORT_READ_BYTES));
-        ready!(stream.poll_read(context, &mut short))?;
-        let read_bytes = short.filled().len();
-        buffer.advance(read_bytes);
-        if read_bytes == SHORT_READ_BYTES {
+        let mut short = pin!(stream.take(SHORT_READ_BYTES as u64));
+        ready!(short.as_mut().poll_read(context, buffer))?;
+        if short.limit() == 0 {
             self.slot = self.slots.clone().try_acquire_owned().ok();
         }
         Poll::Ready(Ok(()))
@@ -88,7 +86,7 @@ mod tests {
         let mut bytes = vec![0; SLOT_BYTES];
         let mut buffer = ReadBuf::new(&mut bytes);
         let mut context = Context::from_waker(Waker::noop());
-        let stream = std::pin::pin!(tokio::io::repeat(1));
+        let stream = pin!(tokio::io::repeat(1));
         assert!(
             limit
                 .poll_read(stream, &mut context, &mut buffer)

@@ -196,10 +196,10 @@ fn links(checker: &mut Checker<'_>) -> Result<(), ViewError> {
             "a blob link is missing from the index of links by digest",
             key,
         )?;
-        let edge = scan::first_key(checker.view, &key::edges_of(&digest, repository))?;
-        let deleted_edge =
-            scan::first_key(checker.view, &key::deleted_edges_of(&digest, repository))?;
-        let is_needed = edge.is_some() || deleted_edge.is_some();
+        let has_key =
+            |prefix: &[u8]| Ok::<_, ViewError>(scan::first_key(checker.view, prefix)?.is_some());
+        let is_needed = has_key(&key::edges_of(&digest, repository))?
+            || has_key(&key::deleted_edges_of(&digest, repository))?;
         let agrees = link.unreferenced_since.is_none() == is_needed;
         checker.expect(
             agrees,

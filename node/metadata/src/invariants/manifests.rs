@@ -92,7 +92,7 @@ fn need(
         key::edges_of(digest, repository),
         key::deleted_edges_of(digest, repository),
     ] {
-        is_needed |= scan::first_key(checker.view, &prefix)?.is_some();
+        is_needed = is_needed || scan::first_key(checker.view, &prefix)?.is_some();
     }
     let mut is_reviewed = false;
     if let Some(subject) = &record.subject {

@@ -24,7 +24,13 @@ const VALUE_MAX_BYTES: usize = 16 << 10;
 /// The estimated overhead of a cache entry in bytes: its slot in the map, and two allocations.
 const OVERHEAD_BYTES: usize = 96;
 
-type Rows = Arc<[(Vec<u8>, Vec<u8>)]>;
+/// The first rows under a prefix.
+#[derive(Clone)]
+struct Rows {
+    first: Arc<[(Vec<u8>, Vec<u8>)]>,
+    /// False if the reader stopped the scan, so that more rows may follow.
+    is_complete: bool,
+}
 
 self_cell::self_cell!(
     struct Snapshot {
@@ -45,7 +51,7 @@ pub(super) struct Version {
 struct Lookups {
     values: HashMap<Vec<u8>, Option<Vec<u8>>, DefaultHashBuilder>,
     bytes: usize,
-    /// The cached scans: for each prefix, all of its rows and their size in bytes.
+    /// The cached scans: for each prefix, its rows and their size in bytes.
     scans: BTreeMap<Vec<u8>, (Rows, usize)>,
 }
 
@@ -98,7 +104,7 @@ impl Lookups {
     }
 
     fn rows(&self, prefix: &[u8]) -> Option<Rows> {
-        self.scans.get(prefix).map(|(rows, _)| Arc::clone(rows))
+        self.scans.get(prefix).map(|(rows, _)| rows.clone())
     }
 }
 
@@ -134,7 +140,8 @@ impl Version {
         if let Some(mut lookups) = self.lookups.try_write()
             && lookups.reserve(bytes)
         {
-            lookups.scans.insert(prefix.to_vec(), (rows, bytes));
+            let replaced = lookups.scans.insert(prefix.to_vec(), (rows, bytes));
+            lookups.bytes -= replaced.map_or(0, |(_, bytes)| bytes);
         }
     }
 }
@@ -161,25 +168,33 @@ impl MetadataView for Version {
         if after.is_some() {
             return self.floors.scan(view, prefix, after, visit);
         }
-        let known = self.lookups.read().rows(prefix);
-        if let Some(rows) = known {
-            let _ = rows.iter().try_for_each(|(key, value)| visit(key, value));
-            return Ok(());
-        }
-        let (mut rows, mut bytes) = (Some(Vec::new()), size_of_entry(prefix, None));
-        self.floors.scan(view, prefix, None, &mut |key, value| {
-            let flow = visit(key, value);
-            bytes += size_of_entry(key, Some(value));
-            match &mut rows {
-                Some(rows) if flow.is_continue() && bytes <= VALUE_MAX_BYTES => {
-                    rows.push((key.to_vec(), value.to_vec()))
-                }
-                _ => rows = None,
+        let (known, mut rows) = (self.lookups.read().rows(prefix), Vec::new());
+        if let Some(Rows { first, is_complete }) = known {
+            let flow = first.iter().try_for_each(|(key, value)| visit(key, value));
+            if flow.is_break() || is_complete {
+                return Ok(());
             }
-            flow
-        })?;
-        if let Some(rows) = rows {
-            self.remember_scan(prefix, rows.into(), bytes);
+            rows = first.to_vec();
+        }
+        let sizes = rows
+            .iter()
+            .map(|(key, value)| size_of_entry(key, Some(value)));
+        let mut bytes = size_of_entry(prefix, None) + sizes.sum::<usize>();
+        let (last, mut is_complete) = (rows.last().map(|(key, _)| key.clone()), true);
+        self.floors
+            .scan(view, prefix, last.as_deref(), &mut |key, value| {
+                bytes += size_of_entry(key, Some(value));
+                if bytes <= VALUE_MAX_BYTES {
+                    rows.push((key.to_vec(), value.to_vec()));
+                }
+                let flow = visit(key, value);
+                is_complete = flow.is_continue();
+                flow
+            })?;
+        // Pulls often ask whether a prefix has any row. The start of a longer page is seldom read again.
+        if bytes <= VALUE_MAX_BYTES && (is_complete || rows.len() == 1) {
+            let first = rows.into();
+            self.remember_scan(prefix, Rows { first, is_complete }, bytes);
         }
         Ok(())
     }
@@ -227,7 +242,7 @@ mod tests {
                 proptest::option::weighted(0.3, value),
                 0..4,
             ),
-            vec((vec(0..3_u8, 0..4), 1..9_usize), 0..9),
+            vec((vec(0..3_u8, 0..4), prop_oneof![Just(1), 1..9_usize]), 0..9),
         )
     }
 
