@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
@@ -15,16 +14,13 @@ use tonic::body::Body;
 use tonic::transport::Channel;
 use tower::{BoxError, Service};
 
-use crate::link::{Link, stripes_wanted};
+use crate::link::{LONG_ROUND_TRIP, Link, stripes_wanted};
 use crate::merge::{Merger, merge};
 use crate::split::{Splitter, failing_with, split};
 use crate::{Direction, broken};
 
 /// A body is only striped after this many bytes. A smaller body would finish before another connection could be opened.
 const LARGE_BYTES: u64 = 1 << 20;
-/// The minimum round-trip time for striping. With a shorter round-trip time, the window of a single connection already
-/// allows more than 1 Gbit/s.
-const LONG_ROUND_TRIP: Duration = Duration::from_millis(15);
 /// The number of throughput samples to wait before opening another connection, after one was refused.
 const REFUSAL_PAUSE: u32 = 8;
 
@@ -97,7 +93,7 @@ impl Striped {
         let Some((link, direction)) = self
             .link
             .clone()
-            .filter(|(link, _)| link.budget.stripes_per_link > 0)
+            .filter(|(link, _)| link.budget.stripes_per_link > 0 && !link.is_short())
         else {
             return self
                 .channel

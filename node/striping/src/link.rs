@@ -14,6 +14,12 @@ use crate::{Budget, Direction};
 
 /// How long an idle connection is kept. Reusing it saves the next transfer the TCP and TLS handshakes.
 const SPARE_TTL: Duration = Duration::from_secs(30);
+/// The minimum round-trip time for striping. With a shorter round-trip time, the window of a single connection already
+/// allows more than 1 Gbit/s.
+pub(crate) const LONG_ROUND_TRIP: Duration = Duration::from_millis(15);
+/// How long one short round trip proves that a link is short. A busy machine answers most pings late, and stripes would
+/// only add to its load.
+const SHORT_FOR: Duration = Duration::from_secs(30);
 /// The minimum number of bytes per round trip for striping. Below this, throughput is not limited by the TCP window, so
 /// more connections would not help.
 const FAST_BYTES_PER_ROUND_TRIP: u64 = 1 << 20;
@@ -26,6 +32,7 @@ pub struct Link {
     connect: Box<dyn Fn() -> Channel + Send + Sync>,
     spare: Mutex<Vec<(Instant, StripesClient<Channel>)>>,
     traffic: [Traffic; 2],
+    short_until: Mutex<Option<Instant>>,
     pub(crate) budget: Budget,
 }
 
@@ -68,8 +75,22 @@ impl Link {
             connect: Box::new(connect),
             spare: Mutex::default(),
             traffic: Default::default(),
+            short_until: Mutex::default(),
             budget,
         })
+    }
+
+    /// Records a ping's round-trip time.
+    pub fn note_round_trip(&self, time: Duration) {
+        if time < LONG_ROUND_TRIP {
+            *self.short_until.lock() = Some(Instant::now() + SHORT_FOR);
+        }
+    }
+
+    pub(crate) fn is_short(&self) -> bool {
+        self.short_until
+            .lock()
+            .is_some_and(|until| Instant::now() < until)
     }
 
     pub(crate) fn traffic(&self, direction: Direction) -> &Traffic {

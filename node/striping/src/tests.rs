@@ -125,3 +125,15 @@ fn the_budget_bounds_both_directions_together() {
     drop(held);
     assert!(budget.for_sending().is_some());
 }
+
+#[tokio::test(start_paused = true)]
+async fn late_pings_make_a_link_long_only_if_none_is_quick() {
+    let link = crate::Link::new(Budget::default(), || unreachable!("nothing is sent"));
+    assert!(!link.is_short());
+    link.note_round_trip(Duration::from_millis(1));
+    for (seconds, is_short) in [(20, true), (20, false)] {
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        link.note_round_trip(Duration::from_millis(80));
+        assert_eq!(link.is_short(), is_short);
+    }
+}

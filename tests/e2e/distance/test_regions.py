@@ -2,6 +2,7 @@
 
 import json
 import random
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -74,6 +75,8 @@ def test_striped_transfers_resume_and_a_push_crosses_once():
         assert cluster.crossed() < 10 * MIB
         hub.registry().push_blob(NAME, down)
         network.delay_seconds = 0.15
+        # The nodes believe their last quick ping for this long.
+        time.sleep(30)
 
         def interrupted(work):
             before, running = set(network.open), pool.submit(work)

@@ -235,6 +235,7 @@ impl Connection {
     }
 
     pub(super) fn answered(&self, round_trip: Duration) {
+        self.stripes.note_round_trip(round_trip);
         let sample = u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX / SMOOTHING);
         self.with_health(|health| {
             let smoothed = health
