@@ -62,6 +62,7 @@ fn fresh_progress(view: &dyn MetadataView, name: &str, rule: &SyncRule) -> Resul
             event::chain(view)?.last
         },
         current: None,
+        blobs_checked_unix_ms: 0,
         event_repository: String::new(),
         error: String::new(),
         source_cluster_id: if has_source {

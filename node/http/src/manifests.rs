@@ -204,6 +204,8 @@ impl Front {
             .registry
             .manifest_info(&head.caller, repository, reference)
             .await?;
+        self.hide_damaged_from_sync(head, repository, reference)
+            .await?;
         let mut response = self
             .send_manifest(head, (repository, reference), None, found, None)
             .await?;

@@ -35,6 +35,32 @@ impl Front {
         }
     }
 
+    /// Tells another cluster's push rule that a manifest is absent if one of its blobs has no readable copy. The
+    /// rule would otherwise not look at the blobs.
+    pub(super) async fn hide_damaged_from_sync(
+        &self,
+        head: &Head,
+        repository: &RepositoryName,
+        reference: &Reference,
+    ) -> Result<(), HttpError> {
+        if let Some(digest) = reference.digest()
+            && head
+                .parts
+                .headers
+                .get(mirror::headers::PURPOSE)
+                .is_some_and(|purpose| purpose == mirror::headers::REPAIR)
+            && Box::pin(self.registry.has_unreadable_blob(repository, digest)).await?
+        {
+            let (status, code) = (StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown);
+            return Err(HttpError::new(
+                status,
+                code,
+                "a blob of the manifest has no readable copy",
+            ));
+        }
+        Ok(())
+    }
+
     /// Adds the `Argosy-Sync` header to the response, if the request has that header and the response does not have it
     /// yet. `image` is the requested repository and tag, or `None` if there is no tag that the caller may pull.
     pub(super) fn reply_to_sync(

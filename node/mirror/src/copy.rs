@@ -44,6 +44,10 @@ pub(crate) struct Copier<'a> {
     pub(crate) destination: &'a dyn Destination,
     /// If true, the copier writes nothing and returns an error at the first difference between source and destination.
     pub(crate) only_compares: bool,
+    /// If true, the copier assumes that the destination has the blobs of each manifest that it has.
+    pub(crate) trusts_manifests: bool,
+    /// True if the source's tag lists are known to include every signature and attestation.
+    pub(crate) trusts_tag_lists: bool,
     /// The destination repository to which each blob was copied, so that other repositories can mount the blob from
     /// there.
     placed: Cache<Digest, RepositoryName>,
@@ -124,6 +128,8 @@ impl<'a> Copier<'a> {
             named_source: None,
             destination,
             only_compares: false,
+            trusts_manifests: false,
+            trusts_tag_lists: false,
             placed: Cache::new(REMEMBERED_BLOBS),
             sibling: None,
             guard: None,
@@ -196,14 +202,11 @@ impl<'a> Copier<'a> {
                     )));
                 }
                 Step::Read(digest) => {
-                    let is_new = self
-                        .destination
-                        .current(&pair.to, &Reference::Digest(digest))
-                        .await?
-                        .is_none();
+                    let is_new = !self.destination.has_manifest(&pair.to, digest).await?;
                     if let Some(document) = optional(self.read(pair, digest, !is_new).await)? {
                         let manifest = document.parse()?;
-                        walk.follow(digest, self.links(pair, &digest, &manifest).await?);
+                        let links = self.links(pair, &digest, &manifest, is_new).await?;
+                        walk.follow(digest, links);
                         open.push(Open {
                             document,
                             manifest,
@@ -248,13 +251,20 @@ impl<'a> Copier<'a> {
         outcome
     }
 
-    async fn links(&self, pair: &Pair, digest: &Digest, manifest: &Manifest) -> Result<Links> {
+    async fn links(
+        &self,
+        pair: &Pair,
+        digest: &Digest,
+        manifest: &Manifest,
+        is_new: bool,
+    ) -> Result<Links> {
         let (mut tags, referrers) = (
             Vec::new(),
             self.source_of(pair).referrers(&pair.from, digest).await,
         );
         let referrers = self.probed(pair, referrers)?;
-        if pair.attached.is_empty() {
+        // A new image may have been pushed and signed after the tags were listed.
+        if pair.attached.is_empty() && (is_new || pair.is_named || !self.trusts_tag_lists) {
             for found in self.source_of(pair).attached_tags(&pair.from, digest).await {
                 let found = found.map_err(|error| match error {
                     MirrorError::Invalid(reason) => MirrorError::Denied(reason),
@@ -277,8 +287,8 @@ impl<'a> Copier<'a> {
         })
     }
 
-    /// Copies a manifest and its blobs. The blobs are checked even if the destination has the manifest, so that corrupt
-    /// or lost blobs are repaired.
+    /// Copies a manifest and its blobs. Unless the copier trusts manifests, the blobs are checked even if the destination
+    /// has the manifest, so that corrupt or lost blobs are repaired.
     async fn store(&self, pair: &Pair, open: &Open, stored: &HashSet<Digest>) -> Result<()> {
         let Open {
             document,
@@ -287,7 +297,9 @@ impl<'a> Copier<'a> {
         } = open;
         let is_partly_cached = self.check_children(pair, open, stored).await?;
         let is_missing = *is_new || !self.is_listed(pair, open).await?;
-        if is_missing && self.only_compares {
+        if !is_missing && self.trusts_manifests {
+            return Ok(());
+        } else if is_missing && self.only_compares {
             return Err(lacking(format_args!(
                 "the manifest or referrer {}",
                 document.digest

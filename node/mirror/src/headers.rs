@@ -28,6 +28,9 @@ pub const SYNC: &str = "argosy-sync";
 
 /// A sync rule sends this header with every request, so that its reads do not count as pulls by clients.
 pub const PURPOSE: &str = "argosy-purpose";
+/// A value of the [`PURPOSE`] header in a HEAD of a manifest by digest. It asks for 404 if one of the manifest's blobs has
+/// no readable copy, so that a push rule need not ask for each blob.
+pub const REPAIR: &str = "repair";
 
 /// Returns the text that identifies a cluster in these headers. It is a hash, so that other registries do not learn the
 /// cluster's ID.

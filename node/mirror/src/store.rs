@@ -150,6 +150,11 @@ pub trait Destination: Source {
     ) -> Result<Option<Digest>> {
         optional(self.resolve(repository, reference).await)
     }
+    /// Returns true if the repository has the manifest, unless the destination says that a blob of it is unreadable.
+    async fn has_manifest(&self, repository: &RepositoryName, digest: Digest) -> Result<bool> {
+        let current = self.current(repository, &Reference::Digest(digest)).await;
+        Ok(current?.is_some())
+    }
     /// Returns true if the repository has the blob. If the blob is missing, first tries to mount it from the repository
     /// `sibling`.
     async fn claim_blob(

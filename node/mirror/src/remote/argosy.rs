@@ -46,6 +46,11 @@ impl Remote {
         self.with_header(headers::PURPOSE, "sync")
     }
 
+    /// Returns a client to which another Argosy cluster reports a manifest as absent if it needs a repair.
+    pub(super) fn for_repair(self) -> Remote {
+        self.with_header(headers::PURPOSE, headers::REPAIR)
+    }
+
     /// Returns a client that lets a remote cache fetch from its upstream. This undoes [`Remote::only_stored`].
     pub(crate) fn through_caches(mut self) -> Remote {
         self.headers.remove(headers::STORED);

@@ -14,6 +14,8 @@ use crate::{MirrorError, Result, rule_scope};
 
 /// How often a run saves its progress. After a failover, the new leader repeats only the work done since the last save.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a push rule checks the blobs of the manifests that the destination has. Each blob costs a request.
+const BLOB_CHECK_INTERVAL_MS: u64 = 7 * 24 * 3_600_000;
 
 /// Records a permanent error in `run` and returns `None`, so that the run continues. Retryable errors are returned to
 /// the caller.
@@ -56,17 +58,31 @@ fn collect(copier: &Copier<'_>, run: &mut SyncRun) {
 }
 
 impl Worker {
-    pub(super) async fn run(&self, copier: &Copier<'_>, progress: SyncProgress) -> Result<()> {
+    pub(super) async fn run(&self, mut copier: Copier<'_>, progress: SyncProgress) -> Result<()> {
         // When the run ends, clear only the event failures that exist now. Later failures may concern tags that the run
         // has already processed.
         let covered = progress.event_failures;
+        let is_resumed = progress.current.is_some();
         let mut run = progress.current.unwrap_or(SyncRun {
             number: progress.requested,
             started_unix_ms: self.cache.now_ms(),
             ..SyncRun::default()
         });
-        let outcome = self.repositories(copier, &mut run).await;
-        collect(copier, &mut run);
+        // Checking a blob in this cluster costs no request, so a pull rule always does it.
+        let checked_ago_ms = run.started_unix_ms.abs_diff(progress.blobs_checked_unix_ms);
+        copier.trusts_manifests =
+            self.rule.is_push && (1..BLOB_CHECK_INTERVAL_MS).contains(&checked_ago_ms);
+        // The check is recorded at its start, so that `verify` can ask for another one while it runs.
+        if self.rule.is_push && !copier.trusts_manifests && !is_resumed {
+            self.update(|progress| {
+                (progress.current, progress.blobs_checked_unix_ms) =
+                    (Some(run.clone()), run.started_unix_ms);
+            })
+            .await?;
+        }
+        copier.trusts_tag_lists = !self.rule.is_push && !progress.peer_fingerprint.is_empty();
+        let outcome = self.repositories(&copier, &mut run).await;
+        collect(&copier, &mut run);
         if outcome.is_err() {
             return self
                 .update(|progress| progress.current = Some(run.clone()))
@@ -82,6 +98,10 @@ impl Worker {
                 .event_failures
                 .retain(|failure| !covered.contains(failure));
             progress.event_repository.clear();
+            // A failure may have kept this run from repairing a blob.
+            if !copier.trusts_manifests && run.failed_tags > 0 {
+                progress.blobs_checked_unix_ms = 0;
+            }
             if run.failed_tags == 0 {
                 (progress.dismissed, progress.dismissed_unnamed) = (Vec::new(), 0);
             }
@@ -89,8 +109,8 @@ impl Worker {
         .await
     }
 
-    /// Compares source and destination without copying anything or saving progress. Fails if either registry is
-    /// unavailable.
+    /// Compares source and destination without copying anything. If they differ, the next run checks every blob. Fails
+    /// if either registry is unavailable.
     pub(super) async fn verify(&self) -> Result<SyncRun> {
         let (remote, mut run) = (self.connect()?, SyncRun::default());
         let mut copier = self.copier(&remote);
@@ -98,6 +118,16 @@ impl Worker {
         self.repositories(&copier, &mut run).await?;
         collect(&copier, &mut run);
         run.finished_unix_ms = self.cache.now_ms();
+        if self.rule.is_push
+            && run.failed_tags > 0
+            && let Err(error) = self
+                .update(|progress| progress.blobs_checked_unix_ms = 0)
+                .await
+        {
+            run.warnings.push(format!(
+                "the next run may not repair blobs, so verify again: {error}"
+            ));
+        }
         Ok(run)
     }
 

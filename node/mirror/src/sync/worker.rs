@@ -158,7 +158,7 @@ impl Worker {
             let (running, ended) = tokio::sync::watch::channel(());
             let run = async {
                 let _running = running;
-                self.run(&copier(), progress).await
+                self.run(copier(), progress).await
             };
             tokio::join!(
                 Box::pin(run),
