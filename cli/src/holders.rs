@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use oci::Digest;
 use proto::admin::LocateBlobsRequest;
 use proto::admin::backup_client::BackupClient;
@@ -35,6 +36,8 @@ pub(crate) struct Located {
     pub(crate) is_known: bool,
     /// The gRPC addresses of the nodes that store the blob, in the order in which to try them.
     pub(crate) addresses: Vec<String>,
+    /// The bytes of a small blob, if the node has sent them with the location.
+    data: Option<Bytes>,
 }
 
 /// A client that locates blobs and downloads them from the nodes that store them.
@@ -125,11 +128,27 @@ impl Holders {
 
     /// Returns the location of each blob, in the order of `digests`.
     pub(crate) async fn locate(&self, digests: &[Digest]) -> Result<Vec<Located>, CommandError> {
+        self.look_up(digests, false).await
+    }
+
+    /// Like [`Holders::locate`], for blobs that will be copied. Small ones then need no call of their own.
+    pub(crate) async fn locate_to_copy(
+        &self,
+        digests: &[Digest],
+    ) -> Result<Vec<Located>, CommandError> {
+        self.look_up(digests, true).await
+    }
+
+    async fn look_up(
+        &self,
+        digests: &[Digest],
+        with_data: bool,
+    ) -> Result<Vec<Located>, CommandError> {
         let digests = digests
             .iter()
             .map(|digest| digest.to_key().into())
             .collect();
-        let request = client::request(LocateBlobsRequest { digests });
+        let request = client::request(LocateBlobsRequest { digests, with_data });
         let reply = self
             .client
             .clone()
@@ -145,6 +164,7 @@ impl Holders {
             .extend(addresses.iter().map(|(id, address)| (address.clone(), *id)));
         let located = reply.blobs.into_iter().map(|blob| Located {
             is_known: blob.known,
+            data: blob.data,
             addresses: blob
                 .holders
                 .iter()
@@ -161,6 +181,13 @@ impl Holders {
         mut located: Located,
         receiver: &mut impl Receiver,
     ) -> Result<Fetched, CommandError> {
+        if let Some(data) = located.data.take() {
+            match receiver.receive(Download::Whole(Some(data))).await {
+                Ok(()) => return Ok(Fetched::Copied),
+                Err(Failure::Place(error)) => return Err(error),
+                Err(Failure::Node(_)) => {}
+            }
+        }
         let mut said = Vec::new();
         for round in 1..=ROUNDS {
             if !located.is_known {
@@ -226,7 +253,9 @@ impl Holders {
             }
             Ok(asked) => {
                 link.outage = None;
-                Ok(Download(asked.map_err(of_node)?.into_inner()))
+                Ok(Download::Stream(Box::new(
+                    asked.map_err(of_node)?.into_inner(),
+                )))
             }
         }
     }
@@ -267,16 +296,22 @@ pub(crate) trait Receiver {
 }
 
 /// The stream of a blob's bytes from one node.
-pub(crate) struct Download(tonic::Streaming<proto::blob::FetchBlobReply>);
+pub(crate) enum Download {
+    Stream(Box<tonic::Streaming<proto::blob::FetchBlobReply>>),
+    Whole(Option<Bytes>),
+}
 
 impl Download {
-    pub(crate) async fn next(&mut self) -> Result<Option<bytes::Bytes>, Failure> {
-        let reply = timeout(STALL_TIME, self.0.message()).await;
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+        let reply = match self {
+            Download::Stream(stream) => timeout(STALL_TIME, stream.message()).await,
+            Download::Whole(data) => return Ok(data.take()),
+        };
         let reply = reply.map_err(|_| Failure::Node("transfer stalled".to_owned()))?;
         Ok(match reply.map_err(of_node)?.map(|reply| reply.part) {
             None => None,
             Some(Some(Part::Data(bytes))) => Some(bytes),
-            Some(Some(Part::SizeBytes(_)) | None) => Some(bytes::Bytes::new()),
+            Some(Some(Part::SizeBytes(_)) | None) => Some(Bytes::new()),
         })
     }
 }

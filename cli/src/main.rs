@@ -8,6 +8,7 @@ mod print;
 
 mod access;
 mod backlog;
+mod batches;
 mod client;
 mod commands;
 mod confirm;

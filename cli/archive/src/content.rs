@@ -148,8 +148,11 @@ impl Reader<'_> {
         mut take: impl FnMut(Vec<u8>) -> bool,
     ) -> Result<()> {
         let (archive, mut input) = (self.archive, self.open(location)?);
+        let mut left_bytes = location.size(&archive.tree).unwrap_or(0);
         loop {
-            let mut piece = Vec::with_capacity(usize::try_from(Self::PIECE_BYTES).unwrap_or(0));
+            let expected_bytes = left_bytes.min(Self::PIECE_BYTES);
+            left_bytes -= expected_bytes;
+            let mut piece = Vec::with_capacity(usize::try_from(expected_bytes).unwrap_or(0));
             input
                 .by_ref()
                 .take(Self::PIECE_BYTES)

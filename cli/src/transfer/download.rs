@@ -116,7 +116,7 @@ impl Cut {
         let mut fetching = VecDeque::new();
         for batch in blobs.chunks(BATCH) {
             let located = holders
-                .locate(&Vec::from_iter(batch.iter().map(|file| file.digest)))
+                .locate_to_copy(&Vec::from_iter(batch.iter().map(|file| file.digest)))
                 .await?;
             for (file, located) in batch.iter().zip(located) {
                 fetching.push_back((*file, Fetch::start(holders.clone(), file.digest, located)));

@@ -14,12 +14,13 @@ use tokio::time::Instant;
 
 use super::layers::{self, LayerError};
 use super::{blocking, upload};
+use crate::batches;
 use crate::client::{self, CommandError, ELECTION_TIME, Endpoints};
 use crate::hold::holding;
 use crate::holders::Holders;
 use crate::progress::Progress;
 
-/// The number of blobs that are uploaded concurrently.
+/// The number of large blobs, or of batches of small ones, that are uploaded concurrently.
 const PARALLEL: usize = 4;
 
 /// The result of an import.
@@ -258,7 +259,7 @@ impl Import<'_> {
         ));
         // Apply only one patch at a time, because each uses all cores and a lot of memory.
         let patching = tokio::sync::Mutex::new(());
-        let staged = futures::stream::iter(needed).map(async |(digest, blob)| {
+        let stage_one = async |(digest, blob): (Digest, NeededBlob)| {
             let (_turn, base) = match self.archive.inventory.patch(&digest) {
                 Some(patch) => (
                     Some(patching.lock().await),
@@ -270,18 +271,58 @@ impl Import<'_> {
             match upload::stage(client, self.archive, (digest, blob), base, progress.clone())
                 .await?
             {
-                Ok(()) => {
-                    self.checked.borrow_mut().insert(digest);
-                    self.sent
-                        .update(|(blobs, total)| (blobs + 1, total + bytes));
-                }
+                Ok(()) => self.note_sent(digest, bytes),
                 Err(error) => {
                     let damage = self.damage(digest, error).await?;
                     self.damaged.borrow_mut().insert(digest, damage);
                 }
             }
+            Ok::<_, CommandError>(())
+        };
+        let staged = futures::stream::iter(self.batches(needed)).map(async |batch| {
+            let mut stored = Vec::new();
+            if let [(_, first), _, ..] = &batch[..] {
+                let client = clients[&first.grpc_address].clone();
+                stored = upload::stage_small(client, self.archive, batch.clone()).await?;
+            }
+            let mut rest = Vec::new();
+            for (position, (digest, blob)) in batch.into_iter().enumerate() {
+                if stored.get(position) == Some(&true) {
+                    progress.add_bytes(blob.size_bytes);
+                    self.note_sent(digest, blob.size_bytes);
+                } else {
+                    rest.push((digest, blob));
+                }
+            }
+            for blob in rest {
+                stage_one(blob).await?;
+            }
             Ok(())
         });
         staged.buffer_unordered(PARALLEL).try_collect().await
+    }
+
+    /// Groups the small blobs that go to the same node.
+    fn batches(&self, needed: Vec<(Digest, NeededBlob)>) -> Vec<Vec<(Digest, NeededBlob)>> {
+        let mut by_node = BTreeMap::<_, Vec<_>>::new();
+        for (digest, blob) in needed {
+            let of_node = by_node.entry(blob.grpc_address.clone()).or_default();
+            of_node.push((digest, blob));
+        }
+        let size_bytes = |(digest, blob): &(Digest, NeededBlob)| {
+            let is_whole = self.archive.inventory.patch(digest).is_none();
+            is_whole.then_some(blob.size_bytes)
+        };
+        Vec::from_iter(
+            by_node
+                .into_values()
+                .flat_map(|blobs| batches::of(blobs, size_bytes)),
+        )
+    }
+
+    fn note_sent(&self, digest: Digest, bytes: u64) {
+        self.checked.borrow_mut().insert(digest);
+        self.sent
+            .update(|(blobs, total)| (blobs + 1, total + bytes));
     }
 }

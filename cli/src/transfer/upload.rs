@@ -9,11 +9,13 @@ use proto::admin::import_request::Part;
 use proto::admin::snapshot_client::SnapshotClient;
 use proto::admin::stage_blob_request::Part as BlobPart;
 use proto::admin::{
-    ImportOptions, ImportReport, ImportRequest, ManifestBodies, NeededBlob, StageBlobRequest,
+    ImportOptions, ImportReport, ImportRequest, ManifestBodies, NeededBlob, SmallBlobs,
+    StageBlobRequest,
 };
 use tokio::sync::{mpsc, oneshot};
 use tonic::transport::Channel;
 
+use crate::batches;
 use crate::client::CommandError;
 use crate::progress::Progress;
 
@@ -103,6 +105,34 @@ pub(super) async fn ask(
     Err(CommandError::Unavailable(
         "the node's response to the import ended early".to_owned(),
     ))
+}
+
+/// Uploads small blobs in one message, and returns which were stored. That list may end early. The caller
+/// learns what is wrong with the others when it uploads them separately.
+pub(super) async fn stage_small(
+    mut client: SnapshotClient<Channel>,
+    archive: &Arc<Archive>,
+    blobs: Vec<(Digest, NeededBlob)>,
+) -> Result<Vec<bool>, CommandError> {
+    let archive = archive.clone();
+    let read_all = move || {
+        let mut reader = archive.reader();
+        let read = |(digest, blob): (Digest, NeededBlob)| {
+            let mut data = Vec::new();
+            let take = |piece: Vec<u8>| {
+                data.extend(piece);
+                data.len() as u64 <= blob.size_bytes
+            };
+            reader.blob(&digest, take).ok()?;
+            batches::verified(&digest, data, blob.repository)
+        };
+        Vec::from_iter(blobs.into_iter().map_while(read))
+    };
+    let blobs = super::blocking(read_all).await?;
+    let part = Some(BlobPart::SmallBlobs(SmallBlobs { blobs }));
+    let request = futures::stream::iter([StageBlobRequest { part }]);
+    let reply = client.stage_blob(request).await;
+    Ok(reply.map_or_default(|reply| reply.into_inner().small_blobs_stored))
 }
 
 /// Uploads one blob, rebuilding it from `base` if the archive holds it as a patch. The inner error means that the

@@ -1,9 +1,12 @@
 //! What a backup and a restore ask of the registry: that blobs stay, where they are, and that they are taken in again.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::StreamExt as _;
+use bytes::Bytes;
 use futures::future::OptionFuture;
+use futures::{StreamExt as _, stream};
 use metadata::command::{CloseTickets, Command, OpenTickets, Placement, RenewTickets, TicketKind};
 use metadata::ids::{NodeId, TicketId};
 use metadata::placement::Topology;
@@ -15,6 +18,7 @@ use replication::cache::Cache;
 use storage::blob::StagedBlob;
 use storage::error::BlobError;
 use storage::failpoints::blob_hit;
+use tokio::time::sleep;
 
 use crate::gc::GcError;
 use crate::{BodyStream, Registry};
@@ -24,6 +28,14 @@ pub const HOLD_TTL_MS: u64 = 10 * 60 * 1000;
 
 /// Staged names of blobs that are restored. What a restart interrupts goes with the pushes that nobody resumes.
 const STAGED_PREFIX: &str = "push-restore-";
+
+/// The largest blob that [`Registry::read_small_blobs`] returns.
+const SMALL_BYTES: usize = 64 << 10;
+/// The byte limit of one reply, which is below gRPC's limit of 4 MiB.
+const READ_MAX_BYTES: usize = 3 << 20;
+/// The time limit for reading. The client downloads the remaining blobs separately, perhaps from a quicker node.
+const READ_PATIENCE: Duration = Duration::from_secs(2);
+const READS_AT_ONCE: usize = 8;
 
 /// Where a blob is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -105,6 +117,40 @@ impl Registry {
         })
     }
 
+    /// Returns the bytes of those blobs that are small and intact on this node, up to a limit on bytes and time.
+    pub async fn read_small_blobs(
+        self: &Arc<Self>,
+        digests: Vec<Digest>,
+    ) -> BTreeMap<Digest, Bytes> {
+        let registry = self.clone();
+        let reads = stream::iter(digests).map(move |digest| registry.clone().read_small(digest));
+        let reads = reads
+            .buffer_unordered(READS_AT_ONCE)
+            .take_until(sleep(READ_PATIENCE));
+        let mut reads = reads.boxed();
+        let read_all = async move {
+            let (mut bodies, mut total_bytes) = (BTreeMap::new(), 0);
+            while total_bytes < READ_MAX_BYTES
+                && let Some(read) = reads.next().await
+            {
+                total_bytes += read.as_ref().map_or(0, |(_, body)| body.len());
+                bodies.extend(read);
+            }
+            bodies
+        };
+        runtime::detached(read_all).await.unwrap_or_default()
+    }
+
+    async fn read_small(self: Arc<Self>, digest: Digest) -> Option<(Digest, Bytes)> {
+        let size_bytes = self.blobs.stat(&digest).await.ok()??.size_bytes;
+        if size_bytes > SMALL_BYTES as u64 || self.blobs.stalled_directory().is_some() {
+            return None;
+        }
+        let reader = self.blobs.open(&digest).await.ok()??;
+        let body = reader.read_at(0, SMALL_BYTES).await.ok()?;
+        (body.len() as u64 == size_bytes).then_some((digest, body))
+    }
+
     /// Stores a blob that [`Registry::lost_blobs`] lists on this node, and counts it. False, without a look at `body`, when
     /// there is nothing to do: a present node holds it, or the state does not know it.
     ///
@@ -154,7 +200,7 @@ impl Registry {
         body: BodyStream,
     ) -> Result<(), GcError> {
         let name = format!("{STAGED_PREFIX}{:032x}", rand::random::<u128>());
-        let mut staged = self.blobs.stage(&name).await?;
+        let mut staged = self.blobs.stage_new(&name).await?;
         staged.set_algorithm(digest.algorithm());
         if let Err(error) = receive(self.replication.cache(), &mut staged, size_bytes, body).await {
             self.discard_restored(staged).await;

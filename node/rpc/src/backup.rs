@@ -1,5 +1,6 @@
 //! Backup and restore, as `clusterctl` asks for them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ use super::audit::Auditor;
 use super::caller::open;
 use super::fill;
 use super::reply::{Reply, reply};
+use super::small_blobs::{self, Received};
 use super::status;
 
 /// How long the cut may wait for a quorum.
@@ -224,7 +226,13 @@ impl Backup for BackupFront {
         let wanted = digests(&request.get_ref().digests)?;
         let located = self.registry.locate_blobs(&wanted).await;
         let (located, nodes) = located.map_err(failed)?;
-        let blobs = located.into_iter().map(|blob| wire::LocatedBlob {
+        let mut bodies = BTreeMap::new();
+        if request.get_ref().with_data {
+            bodies = self.registry.read_small_blobs(wanted.clone()).await;
+        }
+        let blobs = located.into_iter().zip(&wanted);
+        let blobs = blobs.map(|(blob, digest)| wire::LocatedBlob {
+            data: bodies.remove(digest).filter(|_| !blob.holders.is_empty()),
             known: blob.is_known,
             holders: blob.holders.iter().map(|node| node.0).collect(),
         });
@@ -341,6 +349,14 @@ impl Backup for BackupFront {
         let _turn = self.turn()?;
         let mut parts = request.into_inner();
         let first = parts.message().await?.and_then(|request| request.part);
+        if let Some(BlobPart::SmallBlobs(blobs)) = first {
+            let registry = self.registry.clone();
+            let stored = small_blobs::store(blobs, move |one| restore(registry.clone(), one));
+            return Ok(Response::new(wire::RestoreBlobReply {
+                stored: false,
+                small_blobs_stored: stored.await?,
+            }));
+        }
         let Some(BlobPart::Start(start)) = first else {
             return Err(malformed(
                 "the first message must be the blob's digest and size",
@@ -360,8 +376,16 @@ impl Backup for BackupFront {
                 true => Status::data_loss(error.to_string()),
                 false => failed(error),
             })?;
-        Ok(Response::new(wire::RestoreBlobReply { stored }))
+        Ok(Response::new(wire::RestoreBlobReply {
+            stored,
+            small_blobs_stored: Vec::new(),
+        }))
     }
+}
+
+async fn restore(registry: Arc<Registry>, blob: Received) -> bool {
+    let stored = registry.restore_blob(blob.digest, blob.size_bytes, blob.body);
+    matches!(stored.await, Ok(true))
 }
 
 /// Refuses a cut for which no hold is open: its blobs may be deleted at any moment.

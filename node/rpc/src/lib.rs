@@ -28,6 +28,7 @@ mod remotes;
 mod reply;
 mod settings;
 mod sites;
+mod small_blobs;
 mod snapshot;
 pub mod status;
 #[cfg(test)]

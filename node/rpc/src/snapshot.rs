@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::caller::open;
 use super::reply::{OPERATOR, Reply, changed};
+use super::small_blobs::{self, Received};
 use super::status::of_admin;
 
 const CUT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -151,9 +152,15 @@ impl Snapshot for SnapshotService {
         request: Request<Streaming<wire::StageBlobRequest>>,
     ) -> Reply<wire::StageBlobReply> {
         let mut parts = request.into_inner();
-        let Some(Staged::Start(blob)) = parts.message().await?.and_then(|request| request.part)
-        else {
-            return Err(invalid("the first message must name the blob"));
+        let blob = match parts.message().await?.and_then(|request| request.part) {
+            Some(Staged::Start(blob)) => blob,
+            Some(Staged::SmallBlobs(blobs)) => {
+                let snapshots = self.snapshots.clone();
+                let stored = small_blobs::store(blobs, move |one| stage(snapshots.clone(), one));
+                let small_blobs_stored = stored.await?;
+                return Ok(Response::new(wire::StageBlobReply { small_blobs_stored }));
+            }
+            _ => return Err(invalid("the first message must name the blob")),
         };
         let repository = RepositoryName::parse(&blob.repository).map_err(invalid)?;
         let digest = Digest::parse(&blob.digest).map_err(invalid)?;
@@ -170,7 +177,7 @@ impl Snapshot for SnapshotService {
             body.boxed(),
         );
         staged.await.map_err(of_admin)?;
-        Ok(Response::new(wire::StageBlobReply {}))
+        Ok(Response::new(wire::StageBlobReply::default()))
     }
 
     async fn list_snapshots(
@@ -209,6 +216,14 @@ impl Snapshot for SnapshotService {
         let (snapshots, who, wanted) = open(&self.snapshots, request)?;
         changed(snapshots.distrust(&who, &wanted.name).await)
     }
+}
+
+async fn stage(snapshots: Snapshots, blob: Received) -> bool {
+    let Ok(name) = RepositoryName::parse(&blob.repository) else {
+        return false;
+    };
+    let staged = snapshots.stage_blob(OPERATOR, &name, &blob.digest, blob.size_bytes, blob.body);
+    staged.await.is_ok()
 }
 
 async fn next_part(parts: &mut Streaming<wire::ImportRequest>) -> admin::Result<Option<Imported>> {

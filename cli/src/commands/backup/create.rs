@@ -185,7 +185,7 @@ async fn copy_all(
         return Ok(Vec::new());
     }
     let located: Vec<Located> = holders
-        .locate(&Vec::from_iter(wanted.iter().map(|entry| entry.digest)))
+        .locate_to_copy(&Vec::from_iter(wanted.iter().map(|entry| entry.digest)))
         .await?;
     futures::stream::iter(wanted.iter().zip(located))
         .map(|(entry, located)| async move {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures::stream::BoxStream;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use input::cloud::directory_of;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -114,6 +114,7 @@ impl Place {
         let size_bytes = found.meta.size;
         let failed = move |error| place.failed("read", &error);
         let bytes = match found.payload {
+            _ if size_bytes <= PIECE_BYTES => found.bytes().into_stream().map_err(failed).boxed(),
             // As a stream it would come in pieces of 8 KiB.
             GetResultPayload::File(file, path) => {
                 let file = tokio::fs::File::from_std(file);

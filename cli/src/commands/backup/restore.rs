@@ -13,6 +13,7 @@ use super::preflight::Target;
 use super::send::{self, Sender, Sent};
 use super::source::{self, Entries};
 use super::verify::{self, Findings};
+use crate::batches;
 use crate::client::{self, CommandError, Endpoints};
 use crate::commands::placement;
 use crate::holders::Holders;
@@ -318,16 +319,10 @@ impl Restore {
             let all = batch.len() as u64;
             let wanted = self.lacking(batch).await?;
             done.present += all - wanted.len() as u64;
-            let sending = futures::stream::iter(&wanted).map(|entry| {
-                let progress = &progress;
-                async move {
-                    let sent = self.sender.blob(entry, progress).await;
-                    progress.add_blob();
-                    Ok::<_, CommandError>((sent?, entry.size_bytes))
-                }
-            });
-            let mut sending = sending.buffer_unordered(self.parallel);
-            while let Some((sent, size_bytes)) = sending.try_next().await? {
+            let sending = futures::stream::iter(batches::of(wanted, |one| Some(one.size_bytes)))
+                .map(|entries| self.sender.batch(entries, &progress))
+                .buffer_unordered(self.parallel);
+            for (sent, size_bytes) in sending.try_concat().await? {
                 match sent {
                     Sent::Stored => {
                         done.restored += 1;

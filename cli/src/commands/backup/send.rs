@@ -9,12 +9,15 @@ use parking_lot::Mutex;
 use proto::admin::backup_client::BackupClient;
 use proto::admin::restore_blob_request::Part as BlobPart;
 use proto::admin::restore_state_request::Part as StatePart;
-use proto::admin::{BlobEntry, PlacementRule, RestoreBlobRequest, RestoreStateRequest, StateEnd};
+use proto::admin::{
+    BlobEntry, PlacementRule, RestoreBlobRequest, RestoreStateRequest, SmallBlobs, StateEnd,
+};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::layout::{self, Entry};
 use super::place::{ByteStream, Place};
+use crate::batches;
 use crate::client::CommandError;
 use crate::progress::Progress;
 
@@ -24,6 +27,8 @@ const MESSAGE_BYTES: usize = 256 << 10;
 /// election is in progress.
 const TRIES: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(500);
+/// The number of concurrent reads from the store for one batch.
+const READS_AT_ONCE: usize = 4;
 
 pub(super) struct Sender {
     pub(super) client: BackupClient<Channel>,
@@ -31,6 +36,55 @@ pub(super) struct Sender {
 }
 
 impl Sender {
+    /// Sends one of the [`batches`], and returns the outcome and the size of each blob.
+    pub(super) async fn batch(
+        &self,
+        entries: Vec<Entry>,
+        progress: &Progress,
+    ) -> Result<Vec<(Sent, u64)>, CommandError> {
+        let stored = if entries.len() > 1 {
+            self.send_small(&entries).await
+        } else {
+            Vec::new()
+        };
+        let mut outcomes = Vec::new();
+        for (position, entry) in entries.iter().enumerate() {
+            let sent = if stored.get(position) == Some(&true) {
+                progress.add_bytes(entry.size_bytes);
+                Sent::Stored
+            } else {
+                self.blob(entry, progress).await?
+            };
+            progress.add_blob();
+            outcomes.push((sent, entry.size_bytes));
+        }
+        Ok(outcomes)
+    }
+
+    /// Sends blobs in one message, and returns which were stored. That list may end early.
+    async fn send_small(&self, entries: &[Entry]) -> Vec<bool> {
+        let read = |entry: Entry| async move {
+            let path = layout::blob_path(&entry.digest);
+            let data = self
+                .place
+                .read_small(&path, entry.size_bytes)
+                .await
+                .ok()??;
+            batches::verified(&entry.digest, data, String::new())
+        };
+        let mut reads = futures::stream::iter(entries.to_vec())
+            .map(read)
+            .buffered(READS_AT_ONCE);
+        let mut blobs = Vec::new();
+        while let Some(Some(blob)) = reads.next().await {
+            blobs.push(blob);
+        }
+        let part = Some(BlobPart::SmallBlobs(SmallBlobs { blobs }));
+        let request = futures::stream::iter([RestoreBlobRequest { part }]);
+        let reply = self.client.clone().restore_blob(request).await;
+        reply.map_or_default(|reply| reply.into_inner().small_blobs_stored)
+    }
+
     pub(super) async fn blob(
         &self,
         entry: &Entry,
