@@ -15,7 +15,8 @@ impl Catalog {
         search: &str,
         skip: usize,
     ) -> Result<ScanOverview> {
-        principal.require_catalog()?;
+        let within = principal.require_catalog()?;
+        let within = within.filter(|_| !principal.is_auditor());
         let (who, matches) = (
             principal.clone(),
             Query {
@@ -25,9 +26,12 @@ impl Catalog {
             .matcher(),
         );
         self.read(principal, move |view| {
-            Ok(policy::scan::overview(view, skip, |name| {
-                matches(name.as_str()) && who.sees_findings(name)
-            })?)
+            Ok(policy::scan::overview(
+                view,
+                within.as_deref(),
+                skip,
+                |name| matches(name.as_str()) && who.sees_findings(name),
+            )?)
         })
         .await
     }

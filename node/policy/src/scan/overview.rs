@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
+use metadata::pattern::RepositoryPattern;
 use metadata::query::{self, browse};
 use metadata::resource::Stored;
 use metadata::view::{MetadataView, ViewError};
@@ -48,10 +49,31 @@ pub(super) fn tags_above(
     Ok(tags)
 }
 
+/// Visits at least the scanned images of the repositories that match `within`, or of all repositories.
+fn visit_images(
+    view: &dyn MetadataView,
+    within: Option<&[RepositoryPattern]>,
+    mut visit: impl FnMut(RepositoryName, Digest) -> Result<(), ViewError>,
+) -> Result<(), ViewError> {
+    let Some(patterns) = within.filter(|all| !all.iter().any(RepositoryPattern::matches_all))
+    else {
+        return visit_scanned(view, "", |name, digest| {
+            visit(name, digest).map(ControlFlow::Continue)
+        });
+    };
+    for name in query::matching_repositories(view, patterns, None, usize::MAX)? {
+        for digest in query::manifest_digests(view, &name, None)? {
+            visit(name.clone(), digest)?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns a page of the vulnerable images in the repositories that pass `is_wanted`, most severe first. The first
-/// `skip` images are omitted.
+/// `skip` images are omitted. If `within` is given, only the repositories that match it are read.
 pub fn overview(
     view: &dyn MetadataView,
+    within: Option<&[RepositoryPattern]>,
     skip: usize,
     is_wanted: impl Fn(&RepositoryName) -> bool,
 ) -> Result<ScanOverview, ViewError> {
@@ -59,7 +81,7 @@ pub fn overview(
     let mut worst = [0; 5];
     let mut ranked = BTreeSet::new();
     let end = skip.saturating_add(PAGE).min(RANKED_MAX);
-    visit_scanned(view, "", |repository, digest| {
+    visit_images(view, within, |repository, digest| {
         if is_wanted(&repository)
             && let Some(Stored { body, .. }) = counts_of(view, &repository, &digest)?
         {
@@ -87,7 +109,7 @@ pub fn overview(
                 page.next = (end < RANKED_MAX).then_some(end as u64);
             }
         }
-        Ok(ControlFlow::Continue(()))
+        Ok(())
     })?;
     for (Reverse(findings), repository, digest, scanned_unix_ms) in ranked.into_iter().skip(skip) {
         page.images.push(ScannedImage {
@@ -109,6 +131,7 @@ mod tests {
     use metadata::policy::{ScanResults, image_name};
     use metadata::resource;
     use metadata::testing::images::Images;
+    use metadata::view::Counted;
     use proto::resource::ScanResult;
 
     use super::*;
@@ -134,7 +157,7 @@ mod tests {
             );
         }
         let view = images.log.snapshot();
-        let [first, second] = [0, 50].map(|skip| overview(&view, skip, |_| true).unwrap());
+        let [first, second] = [0, 50].map(|skip| overview(&view, None, skip, |_| true).unwrap());
         assert_eq!(
             [0, 1].map(|at| first.images[at].tags[0].as_str()),
             ["v3", "v59"]
@@ -145,8 +168,16 @@ mod tests {
         );
         assert_eq!(first.worst, Some(severity_counts(&[0, 0, 0, 58, 1])));
         assert_eq!(
-            overview(&view, 0, |_| false).unwrap().worst,
+            overview(&view, None, 0, |_| false).unwrap().worst,
             Some(SeverityCounts::default())
         );
+
+        let of_team = |pattern: &str| {
+            let (view, within) = (Counted::new(&view), [pattern.parse().unwrap()]);
+            let page = overview(&view, Some(&within), 0, |_| true).unwrap();
+            (page, view.reads())
+        };
+        assert_eq!(of_team("app").0, first);
+        assert!(of_team("other/*").1 < 5, "other teams' results were read");
     }
 }

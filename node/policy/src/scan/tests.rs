@@ -273,7 +273,7 @@ async fn the_search_and_the_overview_list_borrowed_results() {
         }));
     assert_eq!(site.found("").0, ["promoted"]);
     let view = site.fixture.images.log.snapshot();
-    let page = overview(&view, 0, |name| name.as_str() != "hidden").unwrap();
+    let page = overview(&view, None, 0, |name| name.as_str() != "hidden").unwrap();
     assert_eq!((page.images.len(), page.clean), (1, 1));
     assert_eq!(page.images[0].repository, "promoted");
 }

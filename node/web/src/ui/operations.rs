@@ -122,36 +122,21 @@ struct GcFields {
 #[template(path = "gc.html")]
 struct GcPage<'a> {
     status: GcStatusReply,
-    /// The number of bytes waiting to be freed. Computing it reads all manifests, so it is `None` when the page shows a
-    /// dry run or an explanation.
-    waiting_bytes: Option<u64>,
     plan: Option<DryRun>,
     digest: &'a str,
     explanation: Vec<String>,
-}
-
-/// Returns the number of bytes used by deleted images and the trash, counting every replica.
-async fn waiting_bytes(call: &Call) -> Result<u64> {
-    let parts = call.services.catalog.usage(&call.who, "*", 1).await?.parts;
-    let waiting = parts
-        .iter()
-        .filter(|part| matches!(&*part.name, "deleted" | "trash"));
-    Ok(waiting.map(|part| part.stored_bytes).sum())
 }
 
 async fn gc(call: Extension<Call>, Query(fields): Query<GcFields>) -> Result<Response> {
     let (gc, who) = (&call.services.gc, &call.who);
     let mut content = GcPage {
         status: gc.status(who).await?,
-        waiting_bytes: None,
         plan: None,
         digest: &fields.digest,
         explanation: Vec::new(),
     };
     if fields.dry_run {
         content.plan = Some(gc.dry_run(who, fields.after.as_deref()).await?);
-    } else if fields.digest.is_empty() {
-        content.waiting_bytes = Some(waiting_bytes(&call).await?);
     }
     if !fields.digest.is_empty() {
         match gc
