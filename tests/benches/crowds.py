@@ -91,7 +91,7 @@ def skew(bench: Any) -> None:
 
 
 def crowd(bench: Any) -> None:
-    bench.options.columns = ["nginx-tls", "secure-1"]
+    bench.options.columns = ["nginx", "argosy-1"]
     with contextlib.ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=bench.options.dir)))
         nginx, node = table.start_columns(bench, home, stack)

@@ -90,7 +90,7 @@ def fleet(bench: Any) -> None:
 
 def tls(bench: Any) -> None:
     """Eight clients pull one blob of 256 MiB, in turn from each kind of server."""
-    bench.options.columns = ["nginx-tls", "secure-1", "secure-3", "secure-release-3"]
+    bench.options.columns = ["nginx", "argosy-1", "argosy-3", *["release-3"] * bool(bench.options.previous)]
     with contextlib.ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=bench.options.dir)))
         columns = table.start_columns(bench, home, stack)

@@ -41,7 +41,7 @@ def one_round(bench: Any, servers: list[Any], origin: Any) -> dict[str, float]:
     blob = f"/v2/bench/large/blobs/{digest}"
     compare("pull 128 MiB", "pull", clients=8, count=48, path=blob)
     compare("push small images", "images", clients=8, count=120, repository="bench/images")
-    compare("pull small images", "pull-images", clients=8, count=120, repository="bench/images")
+    compare("pull small images", "pull-images", clients=8, count=120, passes=50, repository="bench/images")
     compare("blob HEAD", "heads", clients=32, count=60_000, path=blob)
     for server in servers:
         bench.load(server, "tags", count=1, repository="bench/tags")
@@ -54,7 +54,7 @@ def one_round(bench: Any, servers: list[Any], origin: Any) -> dict[str, float]:
         ask(bench, server, "upstream", "add", "up", f"http://{origin.endpoints[0]}")
     images = {"clients": 8, "count": 120, "repository": "up/bench/images"}
     compare("fill the cache", "pull-images", **images)
-    compare("pull cached images", "pull-images", **images)
+    compare("pull cached images", "pull-images", passes=50, **images)
     tag = "/v2/up/bench/tags/manifests/tag-000000"
     compare("cached manifest GET", "manifests", clients=32, count=60_000, accept=ACCEPT, path=tag)
     return ratios
@@ -78,7 +78,7 @@ def with_logins(bench: Any, servers: list[Any]) -> dict[str, float]:
     tag = {"clients": 32, "count": 60_000, "accept": ACCEPT, "path": "/v2/bench/tags/manifests/tag-000000"}
     loads = {
         "push small images": ("images", images),
-        "pull small images": ("pull-images", images),
+        "pull small images": ("pull-images", images | {"passes": 20}),
         "manifest GET": ("manifests", tag),
     }
     return {

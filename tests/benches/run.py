@@ -2,7 +2,7 @@
 """Measures one-node and three-node Argosy against Debian's docker-registry, on the same disk, in the same run.
 
 Prints each figure and its ratio to docker-registry. The other parts that --only names start clusters of their own; `table` is the
-overview, with nginx and version 0.1.0. Nothing here passes or fails by time: a shared machine is no stopwatch, only the
+overview, with nginx and MinIO. Nothing here passes or fails by time: a shared machine is no stopwatch, only the
 ratio within one run says something.
 """
 
@@ -21,6 +21,7 @@ import urllib.request
 import servers as _  # First: it puts tests/ on the path.
 import airgap
 import backlog
+import breadth
 import copies
 import crowds
 import distance
@@ -51,7 +52,7 @@ PARTS = ["small", "reads", "large"]
 # Of Argosy alone.
 OWN_PARTS = {**tending.PARTS, **backlog.PARTS, **following.PARTS, **members.PARTS, **large.PARTS, **edges.PARTS, **distance.PARTS, **logins.PARTS, **airgap.PARTS, **web.PARTS,
              **mirrors.PARTS, **policies.PARTS, **table.PARTS, **growth.PARTS, **copies.PARTS, **crowds.PARTS, **patches.PARTS, **sites.PARTS,
-             **space.PARTS, **previous.PARTS, **fleet.PARTS, **terabytes.PARTS, **searches.PARTS, **settings.PARTS}
+             **space.PARTS, **previous.PARTS, **fleet.PARTS, **terabytes.PARTS, **searches.PARTS, **settings.PARTS, **breadth.PARTS}
 
 
 class Bench:
@@ -75,7 +76,7 @@ class Bench:
             "ops": result["operations"] / seconds,
             "mbs": result["bytes"] / seconds / 1e6,
             "cpu": cpu / result["bytes"] * 1e9 if result["bytes"] else None,
-            "digest": result["digest"], "p50": result["p50_ms"], "p99": result["p99_ms"],
+            "operations": result["operations"], "digest": result["digest"], "p50": result["p50_ms"], "p99": result["p99_ms"],
             "cpu_op": cpu / max(result["operations"], 1) * 1e6,
         }
 
@@ -183,14 +184,15 @@ def main():
     parser.add_argument("--all", action="store_true",
                         help=f"take every part; without it and --only these: {', '.join(PARTS)}")
     parser.add_argument("--nodes", default="0,1,3", help="0: docker-registry; 1, 3: Argosy of that many nodes")
-    parser.add_argument("--previous", help="argosy of the last release, for `table`, `previous`, `plans`, `regions`, `failover`, `stores`, `backups`, `refill` and `large-state`")
-    parser.add_argument("--registry-3", type=os.path.abspath, metavar="PATH", help="a binary of Docker's registry 3, as another column of `table`")
-    parser.add_argument("--columns", type=lambda text: text.split(","), help="of `table`, such as argosy-1,argosy-3")
+    parser.add_argument("--previous", help="argosy of the last release, for `table`, `bulk`, `idle`, `previous`, `plans`, `regions`, `failover`, `stores`, `backups`, `refill` and `large-state`")
+    parser.add_argument("--registry-3", type=os.path.abspath, metavar="PATH", help="a binary of Docker's registry 3, for `table` to use instead of Debian's")
+    parser.add_argument("--columns", type=lambda text: text.split(","), help="of `table`, such as argosy-3,release-3")
     parser.add_argument("--rounds", type=int, default=3, help="of `table`, `previous`, `plans`, `backups` and `tls`")
     parser.add_argument("--size-mib", type=int, default=256)
     parser.add_argument("--clients", type=lambda text: [int(part) for part in text.split(",")], default=[1, 8, 32])
     parser.add_argument("--images", type=int, help="images that `small` pushes (200), or that the state has in `cost` (200,000), "
-                        "`stores` (20,000), `join-large` (1,000,000), `large-state` (300,000) and `growth` (100,000 and 1,000,000), each of five blobs")
+                        "`bulk` and `breadth` (10,000), `stores` (20,000), `join-large` (1,000,000), `large-state` (300,000) and `growth` (100,000 and 1,000,000), each of five blobs")
+    parser.add_argument("--seed", type=int, default=1, help="of the registry's content in `bulk` and `breadth`")
     parser.add_argument("--tags", type=int, default=10_000)
     parser.add_argument("--repositories", type=int, default=2_000)
     parser.add_argument("--gets", type=int, default=100_000)

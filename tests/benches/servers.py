@@ -17,7 +17,6 @@ from harness import secret  # noqa: E402
 from harness.ports import free_ports  # noqa: E402
 
 secret.provide()
-TICKS = os.sysconf("SC_CLK_TCK")
 
 
 class Server:
@@ -56,13 +55,11 @@ class Server:
 
     def cpu_seconds(self):
         """With the children, which are nginx's workers."""
-        total, ids = 0, [str(process.pid) for process in self.processes]
+        ids = [str(process.pid) for process in self.processes]
         if self.name == "nginx":
             ids += Path(f"/proc/{ids[0]}/task/{ids[0]}/children").read_text().split()
-        for pid in ids:
-            fields = open(f"/proc/{pid}/stat").read().rsplit(")", 1)[1].split()
-            total += int(fields[11]) + int(fields[12])
-        return total / TICKS
+        # This is the ID of a process's CPU clock on Linux. /proc counts in steps of 10 ms, which is too coarse.
+        return sum(time.clock_gettime(~int(pid) << 3 | 2) for pid in ids)
 
     def memory_mib(self, key):
         """The largest of the processes: VmRSS now, VmHWM at its peak."""

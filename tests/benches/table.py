@@ -1,4 +1,4 @@
-"""The main table: docker-registry, nginx, the last release and this build, in interleaved rounds."""
+"""The main table: this build, Docker's registry on a disk and on MinIO, and nginx, in interleaved rounds."""
 
 import contextlib
 import hashlib
@@ -7,11 +7,13 @@ import os
 import statistics
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+from benches import minio
 from benches.servers import Server, start_argosy, start_peer
 from benches.tending import ask
 from harness import pki
@@ -23,7 +25,12 @@ from harness.shell import run
 MIB = 1 << 20
 LARGE, ROUND_TRIP_SECONDS = 256 * MIB, 0.05
 AT_LEVEL_TAGS = '[registry]\nread_level = "tags"\n'
+# The comparisons that the README makes, as ours and theirs.
+RATIOS = [("argosy-3", "registry-minio"), ("argosy-3", "registry"), ("argosy-1", "registry")]
+COLUMNS = ["argosy-3", "registry-minio", "argosy-1", "registry", "nginx"]
 ACCEPT = "application/vnd.docker.distribution.manifest.v2+json"
+# The figures of each round, by the row's title and the column's name.
+Rows = dict[str, dict[str, list[float]]]
 
 
 @dataclass
@@ -36,12 +43,12 @@ class Column:
     blob: str = ""
 
 
-def start_nginx(home: Path, identity: pki.Identity | None) -> Any:
+def start_nginx(home: Path, identity: pki.Identity) -> Any:
     """Serves the files `blob` and `manifest`, whatever the repository."""
     server, (port,) = Server("nginx", str(home)), free_ports(1)
     (home / "blob").write_bytes(os.urandom(LARGE))
     (home / "manifest").write_bytes(os.urandom(256))
-    tls = f"ssl; ssl_certificate {identity.file}; ssl_certificate_key {identity.key_file}" if identity else ""
+    tls = f"ssl; ssl_certificate {identity.file}; ssl_certificate_key {identity.key_file}"
     temporary = "".join(f"{name}_temp_path {home};" for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     (home / "nginx.conf").write_text(
         f"daemon off; user root; worker_processes auto; pid {home}/pid; error_log stderr;"
@@ -62,8 +69,8 @@ def start_columns(bench: Any, home: Path, stack: contextlib.ExitStack) -> list[C
     secure: dict[str, object] = {"ca": ca.file, "authorization": basic("ann")}
 
     def add(name: str, start: Callable[[str], Any], keys: dict[str, object]) -> None:
-        if not bench.options.columns or name in bench.options.columns:
-            columns.append(Column(name, start(f"{home}/{len(columns)}"), keys, name.startswith("nginx")))
+        if name in (bench.options.columns or COLUMNS):
+            columns.append(Column(name, start(f"{home}/{len(columns)}"), keys, name == "nginx"))
             stack.callback(columns[-1].server.stop)
 
     def secured(where: str, nodes: int, program: str) -> Any:
@@ -74,23 +81,24 @@ def start_columns(bench: Any, home: Path, stack: contextlib.ExitStack) -> list[C
         ask(bench, server, "auth", "enable")
         return server
 
-    add("docker-registry", start_peer, {})
-    add("nginx", lambda where: start_nginx(Path(where), None), {})
+    def peer(where: str, variables: dict[str, str]) -> Any:
+        tls = {"REGISTRY_HTTP_TLS_CERTIFICATE": str(identity.file), "REGISTRY_HTTP_TLS_KEY": str(identity.key_file)}
+        return start_peer(where, tls | variables, ca.file, bench.options.registry_3 or "docker-registry")
+
+    def peer_on_minio(where: str) -> Any:
+        nodes, store = minio.start_cluster(f"{where}-minio")
+        stack.callback(nodes.stop)
+        server = peer(where, store.variables() | {"REGISTRY_STORAGE_REDIRECT_DISABLE": "true"})
+        server.processes += nodes.processes
+        return server
+
+    add("nginx", lambda where: start_nginx(Path(where), identity), secure)
     for nodes in (1, 3):
-        if bench.options.previous:
-            add(f"release-{nodes}", lambda where: start_argosy(where, bench.options.previous, nodes), {})  # noqa: B023
-        add(f"argosy-{nodes}", lambda where: start_argosy(where, f"{bench.options.binaries}/argosy", nodes), {})  # noqa: B023
-    add("tags-3", lambda where: start_argosy(where, f"{bench.options.binaries}/argosy", 3, AT_LEVEL_TAGS), {})
-    tls = {"REGISTRY_HTTP_TLS_CERTIFICATE": str(identity.file), "REGISTRY_HTTP_TLS_KEY": str(identity.key_file)}
-    # Without logins: it would hash the password for every request.
-    add("docker-registry-tls", lambda where: start_peer(where, tls, ca.file), {"ca": ca.file})
-    if bench.options.registry_3:
-        add("registry-3-tls", lambda where: start_peer(where, tls, ca.file, bench.options.registry_3), {"ca": ca.file})
-    add("nginx-tls", lambda where: start_nginx(Path(where), identity), secure)
-    for nodes in (1, 3):
-        add(f"secure-{nodes}", lambda where: secured(where, nodes, f"{bench.options.binaries}/argosy"), secure)  # noqa: B023
-    if bench.options.previous:
-        add("secure-release-3", lambda where: secured(where, 3, bench.options.previous), secure)
+        add(f"argosy-{nodes}", partial(secured, nodes=nodes, program=f"{bench.options.binaries}/argosy"), secure)
+        add(f"release-{nodes}", partial(secured, nodes=nodes, program=bench.options.previous), secure)
+    # The registry has no logins, because it would hash the password for every request.
+    add("registry", lambda where: peer(where, {}), {"ca": ca.file})
+    add("registry-minio", peer_on_minio, {"ca": ca.file})
     return columns
 
 
@@ -121,58 +129,81 @@ def settle(server: Any) -> None:
     os.sync()
 
 
-def one_round(bench: Any, column: Column, number: int) -> dict[str, float]:
-    def load(scenario: str, **keys: object) -> Any:
+def one_round(bench: Any, columns: list[Column], number: int, rows: Rows) -> None:
+    """Gives each kind of work to one column after the other, so that a ratio compares neighbouring moments."""
+    writable = [column for column in columns if not column.is_static]
+
+    def load(column: Column, scenario: str, **keys: object) -> Any:
+        before = column.server.cpu_seconds()
         result = bench.load(column.server, scenario, **column.keys, **keys)
         settle(column.server)
+        return result | {"cpu": (column.server.cpu_seconds() - before) / result["operations"]}
+
+    def measure(title: str, column: Column, scenario: str, **keys: object) -> Any:
+        result = load(column, scenario, **keys)
+        rate = result["mbs" if title.endswith("MB/s") else "ops"]
+        rows.setdefault(title, {}).setdefault(column.name, []).append(rate)
+        rows.setdefault(f"{title.rpartition(',')[0]}, CPU µs each", {}).setdefault(column.name, []).append(
+            result["cpu"] * 1e6
+        )
         return result
 
-    figures = {}
+    def blob(column: Column) -> str:
+        return f"/v2/bench/large/blobs/{column.blob or 'any'}"
 
-    def rate(title: str, scenario: str, **keys: object) -> None:
-        result = load(scenario, **keys)
-        figures[f"{title}, 1/s"] = result["ops"]
-        if not column.is_static:
-            figures[f"{title}, CPU µs"] = result["cpu_op"]
-
-    if not column.is_static:
-        before = column.server.cpu_seconds()
-        pushed = load("push", count=2, size=LARGE, repository="bench/large")
+    for column in writable:
+        pushed = measure("push 256 MiB, 1 client, MB/s", column, "push", count=2, size=LARGE, repository="bench/large")
         column.blob = pushed["digest"]
-        figures["push 256 MiB, MB/s"] = pushed["mbs"]
-        figures["its CPU, ns/byte"] = (column.server.cpu_seconds() - before) / (2 * LARGE) * 1e9
-        figures["its first pull, MB/s"] = load("pull", path=f"/v2/bench/large/blobs/{column.blob}")["mbs"]
-        images = {"clients": 8, "count": 200, "repository": f"bench/images{number}", "seed": 1_000_000 + number}
-        rate("push small images", "images", **images)
-        rate("pull small images", "pull-images", **images)
-        load("tags", count=1, repository="bench/tags")
-    path = f"/v2/bench/large/blobs/{column.blob or 'any'}"
-    load("pull", clients=3, count=3, path=path)
-    figures["pull 256 MiB, MB/s"] = load("pull", clients=8, count=16, path=path)["mbs"]
+    for column in writable:
+        measure("push 128 MiB, 8 clients, MB/s", column, "push", clients=8, count=8, size=LARGE // 2)
+    images = {"clients": 8, "repository": f"bench/images{number}", "seed": 1_000_000 + number}
+    counts = {}
+    for column in writable:
+        pushed = measure("push small images, 1/s", column, "images", count=400, seconds=8, **images)
+        counts[column.name] = pushed["operations"]
+    for column in writable:
+        measure("pull small images, 1/s", column, "pull-images", count=counts[column.name], seconds=4, **images)
+        load(column, "tags", count=1, repository="bench/tags")
+    for column in columns:
+        load(column, "pull", clients=3, count=3, path=blob(column))
+        measure("pull 256 MiB, 8 clients, MB/s", column, "pull", clients=8, count=16, path=blob(column))
     gets = {"clients": 32, "count": 10**7, "seconds": 2, "accept": ACCEPT}
-    rate("blob HEAD", "heads", path=path, **gets)
-    rate("manifest GET", "manifests", path="/v2/bench/tags/manifests/tag-000000", **gets)
-    return figures
+    for column in columns:
+        measure("blob HEAD, 1/s", column, "heads", path=blob(column), **gets)
+    for column in columns:
+        measure("manifest GET, 1/s", column, "manifests", path="/v2/bench/tags/manifests/tag-000000", **gets)
 
 
-def table(bench: Any) -> None:
+def cells(figures: dict[str, list[float]], names: list[str], ratios: list[tuple[str, str]]) -> Iterator[str]:
+    for name in names:
+        yield f"{statistics.median(figures[name]):,.0f}" if name in figures else ""
+    for ours, theirs in ratios:
+        each = [mine / other for mine, other in zip(figures[ours], figures[theirs], strict=True)]
+        yield f"{statistics.median(each):.2f}x ({min(each):.2f} to {max(each):.2f})"
+
+
+def measure_table(bench: Any) -> None:
     with contextlib.ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=bench.options.dir)))
         columns, limits = start_columns(bench, home, stack), []
-        rows: dict[str, dict[str, list[float]]] = {}
+        rows: Rows = {}
         for number in range(bench.options.rounds):
             limits.append(machine_limits(home))
-            for column in columns:
-                for title, figure in one_round(bench, column, number).items():
-                    rows.setdefault(title, {}).setdefault(column.name, []).append(figure)
-        rows["peak memory, MiB"] = {one.name: [one.server.memory_mib("VmHWM")] for one in columns if not one.is_static}
-        print("| | " + " | ".join(column.name for column in columns) + " |\n|---|" + "--:|" * len(columns))
-        for title, cells in rows.items():
-            medians = [statistics.median(cells[one.name]) if one.name in cells else None for one in columns]
-            shown = ["" if one is None else f"{one:,.{int(one < 20)}f}" for one in medians]
-            print(f"| {title} | " + " | ".join(shown) + " |")
-        disk, sha = (statistics.median(column) for column in zip(*limits, strict=True))
-        print(f"direct writes {disk:,.0f} MB/s, SHA-256 {sha:,.0f} MB/s", flush=True)
+            one_round(bench, columns, number, rows)
+        rows["peak memory of a process, MiB"] = {one.name: [one.server.memory_mib("VmHWM")] for one in columns}
+    names = [column.name for column in columns]
+    ratios = [pair for pair in RATIOS if set(pair) <= set(names)]
+    titles = [*names, *(" / ".join(pair) for pair in ratios)]
+    print("| | " + " | ".join(titles) + " |\n|---|" + "--:|" * len(titles))
+    for title, figures in rows.items():
+        print(f"| {title} | " + " | ".join(cells(figures, names, ratios)) + " |")
+    print("registry:", run(bench.options.registry_3 or "docker-registry", "--version").strip())
+    disk, sha = (statistics.median(column) for column in zip(*limits, strict=True))
+    print(f"direct writes {disk:,.0f} MB/s, SHA-256 {sha:,.0f} MB/s", flush=True)
+
+
+def table(bench: Any) -> None:
+    minio.in_own_network(partial(measure_table, bench))
 
 
 def regions(bench: Any) -> None:

@@ -72,6 +72,17 @@ class Store:
         return {"REGISTRY_STORAGE": "s3"} | {f"REGISTRY_STORAGE_S3_{name}": value for name, value in given.items()}
 
 
+MINIO_VARIABLES = {f"MINIO_{name}": "off" for name in ("UPDATE", "BROWSER", "CALLHOME_ENABLE")}
+MINIO_VARIABLES |= {"MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": SECRET}
+
+
+def new_store(url: str) -> Store:
+    """Creates the bucket."""
+    api = boto3.client("s3", "us-east-1", endpoint_url=url, aws_access_key_id=KEY, aws_secret_access_key=SECRET)
+    api.create_bucket(Bucket=BUCKET)
+    return Store(url, api)
+
+
 @contextlib.contextmanager
 def object_store(directory: Path, program: str, address: str = "127.0.0.1") -> Iterator[Store]:
     """`program` is moto or minio."""
@@ -80,15 +91,11 @@ def object_store(directory: Path, program: str, address: str = "127.0.0.1") -> I
         "moto": ["moto_server", "-H", address, "-p", str(port)],
         "minio": ["minio", "server", "--address", f"{address}:{port}", str(directory / "minio")],
     }[program]
-    variables = {f"MINIO_{name}": "off" for name in ("UPDATE", "BROWSER", "CALLHOME_ENABLE")}
-    variables |= {"MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": SECRET}
-    with daemon(directory / "store.log", (address, port), *command, **variables):
+    with daemon(directory / "store.log", (address, port), *command, **MINIO_VARIABLES):
         url = f"http://{address}:{port}"
         if program == "minio":
             wait_for(lambda: client(url).request("GET", "/minio/health/cluster").status == 200, "MinIO", 30)
-        api = boto3.client("s3", "us-east-1", endpoint_url=url, aws_access_key_id=KEY, aws_secret_access_key=SECRET)
-        api.create_bucket(Bucket=BUCKET)
-        yield Store(url, api)
+        yield new_store(url)
 
 
 @dataclass

@@ -14,7 +14,7 @@ use scenarios::{Outcome, Plan};
 const USAGE: &str = "usage: load SCENARIO key=value...
 scenarios: push pull images pull-images manifests heads list mounts deletes tags repositories
 keys: endpoints=HOST:PORT,... clients=N count=N size=BYTES repository=NAME path=PATH accept=TYPE seed=N seconds=S rate=N
-      ca=FILE authorization=VALUE";
+      passes=N ca=FILE authorization=VALUE";
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);

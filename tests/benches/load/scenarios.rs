@@ -17,6 +17,8 @@ pub(crate) struct Plan {
     endpoints: Vec<String>,
     clients: usize,
     count: usize,
+    /// How many times `pull-images` pulls each image.
+    passes: usize,
     size_bytes: usize,
     repository: String,
     path: String,
@@ -49,6 +51,7 @@ impl Plan {
             endpoints: Vec::new(),
             clients: 1,
             count: 1,
+            passes: 5,
             size_bytes: 65536,
             repository: "bench/load".into(),
             path: String::new(),
@@ -76,6 +79,7 @@ impl Plan {
                 "endpoints" => plan.endpoints = value.split(',').map(str::to_owned).collect(),
                 "clients" => plan.clients = number()?.max(1),
                 "count" => plan.count = number()?,
+                "passes" => plan.passes = number()?,
                 "size" => plan.size_bytes = number()?,
                 "seconds" => plan.seconds = fraction()?,
                 "rate" => plan.rate = fraction()?,
@@ -314,7 +318,7 @@ fn layer_of(plan: &Plan, number: usize, layer: usize) -> Vec<u8> {
     )
 }
 
-/// Pulls what `images` pushed with the same keys, five times over.
+/// Pulls what `images` pushed with the same keys.
 fn pull_images(plan: &Plan) -> Result<Outcome, Failure> {
     let paths = |number: usize| {
         let blobs = (0..=LAYERS)
@@ -326,7 +330,7 @@ fn pull_images(plan: &Plan) -> Result<Outcome, Failure> {
     };
     let images = Vec::from_iter((0..plan.count).map(paths));
     let accept = MANIFEST.replace("Content-Type", "Accept");
-    spread(plan, 5 * plan.count, |client, number| {
+    spread(plan, plan.passes * plan.count, |client, number| {
         let paths = images[number % plan.count].iter();
         paths
             .map(|path| Ok(send(client, "GET", path, &accept, &[], 200)?.body_bytes))
