@@ -114,7 +114,10 @@ impl Place {
         let size_bytes = found.meta.size;
         let failed = move |error| place.failed("read", &error);
         let bytes = match found.payload {
-            _ if size_bytes <= PIECE_BYTES => found.bytes().into_stream().map_err(failed).boxed(),
+            // This reads only as many bytes as the file claims to have, so it would not notice an unreadable empty file.
+            _ if (1..=PIECE_BYTES).contains(&size_bytes) => {
+                found.bytes().into_stream().map_err(failed).boxed()
+            }
             // As a stream it would come in pieces of 8 KiB.
             GetResultPayload::File(file, path) => {
                 let file = tokio::fs::File::from_std(file);
