@@ -67,7 +67,7 @@ class Survey:
 
     def command(self, marks: str, words: list[str]) -> float:
         """Returns the CPU time of the command itself."""
-        program = [self.programs / "clusterctl", "--endpoints", self.servers["@" in marks].grpc[0]]
+        program: list[str | Path] = [self.programs / "clusterctl", "--endpoints", self.servers["@" in marks].grpc[0]]
         if words[0] in ("argosy", "login", "logout"):
             program = [self.programs / words.pop(0)] if words[0] == "argosy" else program[:1]
         (self.home / "stdin").write_text(PASSWORD)

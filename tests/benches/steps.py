@@ -35,8 +35,8 @@ repo show $big; tag list $big; tag list $big --sort version; tag history $big:v1
 manifest list $big --untagged; manifest list-deleted; manifest list-blocked; explain $big:v1.0.1; release list
 immutable list; quota list; retention list; scan list; scan show $big:v1.0.1; scan wait $big:v1.0.1
 scan find CVE-2026-1000; ? scan find CVE-1999-1; signature list; ? signature verify $big:v1.0.1; get; diff -f rules.json
-auth status; auth can-i user:bob push small/app; user list; group list; robot list; token list; grant list; ? health; status
-requests; job list; audit list; audit list --principal nobody; audit verify; audit retention; events --since 0
+auth status; auth can-i user:bob push small/app; user list; group list; robot list; token list; grant list; ? health
+status; requests; job list; audit list; audit list --principal nobody; audit verify; audit retention; events --since 0
 webhook list; imageset list; upstream list; sync status; snapshot list; snapshot trust list; skipped list; usage
 usage small/*; gc status; gc dry-run; gc explain $layer; backup schedule status; placement rules; placement status
 placement goal; placement explain $layer; rebalance status; repair status; scrub status; member list; autopilot status
@@ -87,8 +87,8 @@ CHANGES = """
 ! route add 192.0.2.0/24 --region asia; ! route remove 192.0.2.0/24; ! edge set --max-absence 3d
 ! upstream add far $second; ! upstream remove far; ! sync remove copy; @! snapshot trust remove hq
 ! immutable add * v*; ! immutable remove * v*; ! quota set * 1TiB; ! quota remove *
-! retention add * --keep-last 100000; ! retention remove * --yes; ! signature set * --key cosign.pub; ! signature remove *
-! apply_resources POST resources {"quota":[{"repositories":"*","limit":"1TiB"}]}
+! retention add * --keep-last 100000; ! retention remove * --yes; ! signature set * --key cosign.pub
+! signature remove *; ! apply_resources POST resources {"quota":[{"repositories":"*","limit":"1TiB"}]}
 ! remove_resource DELETE resources/quota?name=*; ! imageset apply all -f images.txt --wait; imageset status all
 ! imageset remove all; ! scan run $big:v1.0.1; ! request_scan POST $in/-/images/v1.0.1/scan
 ! repo describe $big text; ! set_description PUT $in/-/description {"description":"other"}
