@@ -58,6 +58,7 @@ pub mod key;
 pub mod kinds;
 pub mod lineage;
 pub mod log;
+mod lookups;
 pub mod maintenance;
 pub mod managed;
 pub mod memory;

@@ -1,5 +1,6 @@
 //! Lists repositories with their sizes.
 
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use access::Role;
@@ -119,9 +120,8 @@ impl Catalog {
                 all,
                 is_wanted,
             )?;
-            let repositories = names.iter().map(|name| catalog.describe(view, name));
             Ok(RepositoryPage {
-                repositories: repositories.collect::<Result<_>>()?,
+                repositories: catalog.describe(view, &names)?,
                 next,
                 notes: Vec::new(),
             })
@@ -138,36 +138,57 @@ impl Catalog {
         if matches!(principal, Principal::Operator) {
             self.usages.remove(&name);
         }
-        self.read(principal, move |view| catalog.describe(view, &name))
-            .await
+        self.read(principal, move |view| {
+            let described = catalog.describe(view, std::slice::from_ref(&name))?.pop();
+            described.ok_or_else(|| unknown(&name))
+        })
+        .await
     }
 
-    fn describe(&self, view: &dyn MetadataView, name: &RepositoryName) -> Result<Repository> {
-        let usage = match self.usages.get(name) {
-            Some((usage, until)) if runtime::now() < until => usage,
-            _ => {
-                let usage = browse::usage(view, name)?.ok_or_else(|| unknown(name))?;
-                let objects = usage.tags + usage.manifests + usage.deleted_manifests + usage.blobs;
-                if objects > EXACT_OBJECTS_MAX {
-                    let until = runtime::now() + Duration::from_millis(objects).min(USAGE_MAX_AGE);
-                    self.usages.insert(name.clone(), (usage, until));
-                }
-                usage
+    /// Describes the repositories in the given order, and leaves out those that are unknown.
+    fn describe(
+        &self,
+        view: &dyn MetadataView,
+        names: &[RepositoryName],
+    ) -> Result<Vec<Repository>> {
+        let (mut usages, mut uncached) = (HashMap::new(), Vec::new());
+        for name in names {
+            match self.usages.get(name) {
+                Some((usage, until)) if runtime::now() < until => drop(usages.insert(name, usage)),
+                _ => uncached.push(name.clone()),
             }
-        };
-        Ok(Repository {
-            name: name.to_string(),
-            description: resource::get::<Descriptions>(view, name.as_str())?
-                .map(|stored| stored.body.text)
-                .unwrap_or_default(),
-            tags: usage.tags,
-            untagged: usage.untagged,
-            manifests: usage.manifests,
-            deleted_manifests: usage.deleted_manifests,
-            blobs: usage.blobs,
-            total_bytes: usage.total_bytes,
-            unique_bytes: usage.unique_bytes,
-            pushed_unix_ms: usage.pushed_at.map(|at| at.0),
-        })
+        }
+        for (name, usage) in uncached.iter().zip(browse::usage(view, &uncached)?) {
+            let Some(usage) = usage else { continue };
+            let objects = usage.tags + usage.manifests + usage.deleted_manifests + usage.blobs;
+            if objects > EXACT_OBJECTS_MAX {
+                let until = runtime::now() + Duration::from_millis(objects).min(USAGE_MAX_AGE);
+                self.usages.insert(name.clone(), (usage, until));
+            }
+            usages.insert(name, usage);
+        }
+        let known = names
+            .iter()
+            .filter_map(|name| Some((name, usages.get(name)?)));
+        known
+            .map(|(name, usage)| shown(view, name, usage))
+            .collect()
     }
+}
+
+fn shown(view: &dyn MetadataView, name: &RepositoryName, usage: &Usage) -> Result<Repository> {
+    Ok(Repository {
+        name: name.to_string(),
+        description: resource::get::<Descriptions>(view, name.as_str())?
+            .map(|stored| stored.body.text)
+            .unwrap_or_default(),
+        tags: usage.tags,
+        untagged: usage.untagged,
+        manifests: usage.manifests,
+        deleted_manifests: usage.deleted_manifests,
+        blobs: usage.blobs,
+        total_bytes: usage.total_bytes,
+        unique_bytes: usage.unique_bytes,
+        pushed_unix_ms: usage.pushed_at.map(|at| at.0),
+    })
 }

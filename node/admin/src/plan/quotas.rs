@@ -33,10 +33,8 @@ pub(super) fn note_quota(
     let Some(quota) = resource::get::<Quotas>(after, rule)?.filter(|_| !names.is_empty()) else {
         return Ok(());
     };
-    let mut most_bytes = 0;
-    for name in names {
-        most_bytes += browse::usage(view, name)?.unwrap_or_default().total_bytes;
-    }
+    let usages = browse::usage(view, names)?.into_iter().flatten();
+    let most_bytes: u64 = usages.map(|usage| usage.total_bytes).sum();
     if is_preview {
         let size = ByteSize(most_bytes).display().iec();
         planner.note([format!(

@@ -21,14 +21,14 @@ fn blobs(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     checker.each_record::<BlobRecord>(Table::Blob, |checker, key, mut parts, blob| {
         let digest = parts.digest()?;
         holders(checker, key, &digest, &blob)?;
-        let is_linked = scan::first_key(checker.view, &key::links_of(&digest))?.is_some();
-        let agrees = blob.unlinked_since.is_none() == is_linked;
-        checker.expect(
-            agrees,
+        let is_linked = blob.unlinked_since.is_none();
+        checker.expect_first(
+            key::links_of(&digest),
             "a blob is marked as unlinked although a repository links it, or is not marked \
              although no repository links it",
             key,
-        );
+            move |_, link| Ok(link.is_some() == is_linked),
+        )?;
         let agrees = blob.condemned_since.is_none() || blob.unlinked_since.is_some();
         checker.expect(
             agrees,
@@ -108,13 +108,12 @@ fn holders(
 fn blob_indexes(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     checker.each(Table::Placement, |checker, key, mut parts| {
         let (node, digest) = (NodeId(parts.number()?), parts.digest()?);
-        let blob: Option<BlobRecord> = checker.load(&key::blob(&digest))?;
-        let holds = blob.is_some_and(|blob| blob.holders.contains(&node));
-        checker.expect(
-            holds,
+        checker.expect_record(
+            key::blob(&digest),
             "a node has a placement record for a blob that does not list the node as a holder",
             key,
-        );
+            move |blob: BlobRecord| blob.holders.contains(&node),
+        )?;
         if node == NodeId::BUCKET {
             let has_ticket = crate::query::object_ticket(checker.view, &digest).is_ok();
             checker.expect(
@@ -127,14 +126,11 @@ fn blob_indexes(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     })?;
     checker.each(Table::GroupedBlob, |checker, key, mut parts| {
         let (group, digest) = (key::read_group(&mut parts)?, parts.digest()?);
-        let blob: Option<BlobRecord> = checker.load(&key::blob(&digest))?;
-        let holds = blob.is_some_and(|blob| {
-            (blob.rule_ids(), blob.holders) == group && blob.condemned_since.is_none()
-        });
         let law = "a blob's record does not match its entry in the index that groups blobs by placement \
              rules and holders";
-        checker.expect(holds, law, key);
-        Ok(())
+        checker.expect_record(key::blob(&digest), law, key, move |blob: BlobRecord| {
+            (blob.rule_ids(), blob.holders) == group && blob.condemned_since.is_none()
+        })
     })?;
     checker.each(Table::UnlinkedBlob, |checker, key, mut parts| {
         let (since, digest) = (LogTime(parts.number()?), parts.digest()?);
@@ -196,17 +192,19 @@ fn links(checker: &mut Checker<'_>) -> Result<(), ViewError> {
             "a blob link is missing from the index of links by digest",
             key,
         )?;
-        let has_key =
-            |prefix: &[u8]| Ok::<_, ViewError>(scan::first_key(checker.view, prefix)?.is_some());
-        let is_needed = has_key(&key::edges_of(&digest, repository))?
-            || has_key(&key::deleted_edges_of(&digest, repository))?;
-        let agrees = link.unreferenced_since.is_none() == is_needed;
-        checker.expect(
-            agrees,
+        let is_referenced = link.unreferenced_since.is_none();
+        checker.expect_first(
+            key::edges_of(&digest, repository),
             "a blob link is marked as unreferenced although a live or deleted manifest references \
              it, or is not marked although no manifest references it",
             key,
-        );
+            move |view, edge| {
+                let is_needed = edge.is_some()
+                    || scan::first_key(view, &key::deleted_edges_of(&digest, repository))?
+                        .is_some();
+                Ok(is_referenced == is_needed)
+            },
+        )?;
         if let Some(since) = link.unreferenced_since {
             let listed = key::unreferenced_link(since, repository, &digest);
             checker.expect_key(

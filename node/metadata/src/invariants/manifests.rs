@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use oci::Digest;
 
 use super::Checker;
-use crate::codec;
+use crate::codec::{self, Record as _};
 use crate::ids::{LogIndex, RepositoryId};
 use crate::key::{self, Table};
 use crate::record::{
     ManifestRecord, ReferencesRecord, Referrer, RevisionRecord, TagChange, TagRecord,
 };
 use crate::scan;
-use crate::view::ViewError;
+use crate::view::{MetadataView, ViewError};
 
 pub(super) fn check(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     manifests(checker)?;
@@ -29,40 +29,41 @@ fn manifests(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     checker.each_record::<ManifestRecord>(Table::Manifest, |checker, key, mut parts, record| {
         let (repository, digest) = (RepositoryId(parts.number()?), parts.digest()?);
         checker.expect_repository(repository, key);
-        let body = checker.view.get(&key::manifest_body(repository, &digest))?;
-        let has_body = body.as_ref().is_some_and(|body| {
-            body.len() as u64 == record.size_bytes && Digest::of(digest.algorithm(), body) == digest
-        });
-        checker.expect(
-            has_body,
+        let size_bytes = record.size_bytes;
+        checker.expect_row(
+            key::manifest_body(repository, &digest),
             "the body of a manifest is missing, or has the wrong digest or size",
             key,
-        );
+            move |_, row| {
+                Ok(row.is_some_and(|(_, body)| {
+                    body.len() as u64 == size_bytes
+                        && Digest::of(digest.algorithm(), body) == digest
+                }))
+            },
+        )?;
         if let Some(subject) = &record.subject {
-            let referrer: Option<Referrer> =
-                checker.load(&key::referrer(repository, subject, &digest))?;
-            let is_listed = referrer.is_some_and(|referrer| {
-                referrer.media_type == record.media_type && referrer.size_bytes == record.size_bytes
-            });
-            checker.expect(
-                is_listed,
+            let media_type = record.media_type.clone();
+            checker.expect_record(
+                key::referrer(repository, subject, &digest),
                 "a manifest has a subject, but its entry in the subject's referrers list is \
                  missing or wrong",
                 key,
-            );
+                move |referrer: Referrer| {
+                    referrer.media_type == media_type && referrer.size_bytes == size_bytes
+                },
+            )?;
         }
         checker.expect_key(
             &key::references(repository, &digest),
             "a manifest has no record of its references",
             key,
         )?;
-        let hidden = key::deleted_manifest(repository, &digest);
-        let is_hidden = scan::exists(checker.view, &hidden)?;
-        checker.expect(
-            !is_hidden,
+        checker.expect_row(
+            key::deleted_manifest(repository, &digest),
             "a manifest is recorded as both live and deleted",
             key,
-        );
+            |_, hidden| Ok(hidden.is_none()),
+        )?;
         if let Some(since) = record.unneeded_since {
             let listed = key::unneeded_manifest(since, repository, &digest);
             checker.expect_key(
@@ -86,49 +87,66 @@ fn need(
     digest: &Digest,
     record: &ManifestRecord,
 ) -> Result<(), ViewError> {
-    let mut is_needed = false;
-    for prefix in [
-        key::tags_of(repository, digest),
-        key::edges_of(digest, repository),
-        key::deleted_edges_of(digest, repository),
-    ] {
-        is_needed = is_needed || scan::first_key(checker.view, &prefix)?.is_some();
-    }
-    let mut is_reviewed = false;
-    if let Some(subject) = &record.subject {
-        is_needed |= exists(checker, repository, subject)?;
-        is_reviewed = scan::exists(checker.view, &key::referrer_review(repository, subject))?;
-    }
-    let agrees = record.unneeded_since.is_none() == is_needed;
-    checker.expect(
-        agrees || is_reviewed,
+    let (digest, subject) = (*digest, record.subject);
+    let is_marked_needed = record.unneeded_since.is_none();
+    // The batch looks up the likeliest reason, which settles the question for most manifests.
+    let likeliest = subject.map_or_else(
+        || key::tags_of(repository, &digest),
+        |subject| key::manifest(repository, &subject),
+    );
+    checker.expect_first(
+        likeliest,
         "a manifest is marked as unneeded although a tag, index or subject needs it, or is not \
          marked although nothing needs it",
         key,
-    );
-    Ok(())
+        move |view, reason| {
+            let is_needed = reason.is_some() || is_needed(view, repository, &digest, subject)?;
+            let is_reviewed =
+                |subject| scan::exists(view, &key::referrer_review(repository, &subject));
+            Ok(is_marked_needed == is_needed || subject.map_or(Ok(false), is_reviewed)?)
+        },
+    )
+}
+
+fn is_needed(
+    view: &dyn MetadataView,
+    repository: RepositoryId,
+    digest: &Digest,
+    subject: Option<Digest>,
+) -> Result<bool, ViewError> {
+    for prefix in [
+        key::edges_of(digest, repository),
+        key::tags_of(repository, digest),
+        key::deleted_edges_of(digest, repository),
+    ] {
+        if scan::first_key(view, &prefix)?.is_some() {
+            return Ok(true);
+        }
+    }
+    subject.map_or(Ok(false), |subject| exists(view, repository, &subject))
 }
 
 /// Whether the manifest is there or can be restored.
 fn exists(
-    checker: &Checker<'_>,
+    view: &dyn MetadataView,
     repository: RepositoryId,
     digest: &Digest,
 ) -> Result<bool, ViewError> {
-    Ok(
-        scan::exists(checker.view, &key::manifest(repository, digest))?
-            || scan::exists(checker.view, &key::deleted_manifest(repository, digest))?,
-    )
+    Ok(scan::exists(view, &key::manifest(repository, digest))?
+        || scan::exists(view, &key::deleted_manifest(repository, digest))?)
 }
 
 fn parts_of_manifests(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     for table in [Table::ManifestBody, Table::References] {
         checker.each(table, |checker, key, mut parts| {
             let (repository, digest) = (RepositoryId(parts.number()?), parts.digest()?);
-            let belongs = exists(checker, repository, &digest)?;
             let law = "a manifest body or reference list belongs to no live or deleted manifest";
-            checker.expect(belongs, law, key);
-            Ok(())
+            checker.expect_row(
+                key::manifest(repository, &digest),
+                law,
+                key,
+                move |view, live| Ok(live.is_some() || exists(view, repository, &digest)?),
+            )
         })?;
     }
     Ok(())
@@ -145,16 +163,13 @@ fn edges(checker: &mut Checker<'_>) -> Result<(), ViewError> {
                 return Ok(());
             }
             for (named, kind) in record.edges() {
-                let edge = checker
-                    .view
-                    .get(&key::edge(&named, repository, &manifest))?;
-                let is_right = edge == Some(kind.encode());
-                checker.expect(
-                    is_right,
+                checker.expect_row(
+                    key::edge(&named, repository, &manifest),
                     "a manifest's reference is missing from the reference index, or has the wrong \
                      kind there",
                     key,
-                );
+                    move |_, edge| Ok(edge.is_some_and(|(_, value)| value == kind.encode())),
+                )?;
                 references.set(references.get() + 1);
             }
             for blob in &record.blobs {
@@ -195,14 +210,12 @@ fn referrers(checker: &mut Checker<'_>) -> Result<(), ViewError> {
             parts.digest()?,
             parts.digest()?,
         );
-        let manifest: Option<ManifestRecord> = checker.load(&key::manifest(repository, &digest))?;
-        let refers = manifest.is_some_and(|manifest| manifest.subject == Some(subject));
-        checker.expect(
-            refers,
+        checker.expect_record(
+            key::manifest(repository, &digest),
             "a referrers list contains a manifest that does not exist or has a different subject",
             key,
-        );
-        Ok(())
+            move |manifest: ManifestRecord| manifest.subject == Some(subject),
+        )
     })
 }
 
@@ -222,33 +235,31 @@ fn tags(checker: &mut Checker<'_>) -> Result<(), ViewError> {
             "a tag is missing from the index of tags by digest",
             key,
         )?;
-        let change: Option<TagChange> =
-            checker.load(&key::tag_change(repository, &tag, record.index))?;
-        let is_known = change.is_some_and(|change| change.digest == Some(record.digest));
-        checker.expect(
-            is_known,
+        checker.expect_record(
+            key::tag_change(repository, &tag, record.index),
             "a tag's history lacks the change that set its current digest",
             key,
-        );
+            move |change: TagChange| change.digest == Some(record.digest),
+        )?;
         checker.totals.tags += 1;
         Ok(())
     })?;
     checker.each(Table::TagOf, |checker, key, mut parts| {
         let (repository, digest) = (RepositoryId(parts.number()?), parts.digest()?);
         let tag = codec::tag(parts.text()?)?;
-        let record: Option<TagRecord> = checker.load(&key::tag(repository, &tag))?;
-        let points = record.is_some_and(|record| record.digest == digest);
-        checker.expect(
-            points,
+        checker.expect_record(
+            key::tag(repository, &tag),
             "the index of tags by digest contains a tag that does not point to that digest",
             key,
-        );
-        Ok(())
+            move |record: TagRecord| record.digest == digest,
+        )
     })
 }
 
 /// The newest change of a tag is its present state.
 fn tag_history(checker: &mut Checker<'_>) -> Result<(), ViewError> {
+    // The changes of a tag come newest first, so the first one under each prefix is the newest.
+    let previous: RefCell<Vec<u8>> = RefCell::default();
     checker.each_record::<TagChange>(Table::TagHistory, |checker, key, mut parts, change| {
         let repository = RepositoryId(parts.number()?);
         let tag = codec::tag(parts.counted_text()?)?;
@@ -256,18 +267,21 @@ fn tag_history(checker: &mut Checker<'_>) -> Result<(), ViewError> {
             return Ok(());
         }
         checker.expect_repository(repository, key);
-        let newest = scan::first_key(checker.view, &key::tag_history(repository, &tag))?;
-        if newest.as_deref() == Some(key) {
-            let record: Option<TagRecord> = checker.load(&key::tag(repository, &tag))?;
+        let history = key::tag_history(repository, &tag);
+        if previous.replace(history.clone()) != history {
             let ends = change.digest.map(|digest| TagRecord {
                 digest,
                 index: change.index,
             });
-            checker.expect(
-                record == ends,
+            checker.expect_row(
+                key::tag(repository, &tag),
                 "a tag does not match the latest change in its history",
                 key,
-            );
+                move |_, row| {
+                    let record = row.map(|(key, value)| TagRecord::decode(key, value));
+                    Ok(record.transpose()? == ends)
+                },
+            )?;
         }
         Ok(())
     })

@@ -1,7 +1,7 @@
 //! Every law that ties one part of the state to another.
 //!
 //! They hold after every entry. Tests and the simulation check them all the time; in production the check runs on
-//! demand. It reads the whole state once and looks up what each record promises.
+//! demand. It reads the whole state once and looks up what each record promises, in sorted batches.
 
 mod blobs;
 mod deleted;
@@ -20,6 +20,7 @@ use crate::event::{self, ChainFault};
 use crate::feature_level::FIRST_LEVEL;
 use crate::ids::{NodeId, RepositoryId};
 use crate::key::{self, Reader, Table};
+use crate::lookups::{Lookups, Row};
 use crate::placement::PlacementRules;
 use crate::record::{
     BlobGroupRecord, ClusterRecord, GcRecord, NodeRecord, RepositoryRecord, RepositoryStateRecord,
@@ -63,6 +64,7 @@ pub fn check(view: &dyn MetadataView) -> Result<Vec<Violation>, ViewError> {
         rules: PlacementRules::load(view)?,
         totals: TotalsRecord::default(),
         groups: BTreeMap::new(),
+        pending: Lookups::default(),
     };
     checker.cluster()?;
     checker.tables()?;
@@ -74,7 +76,23 @@ pub fn check(view: &dyn MetadataView) -> Result<Vec<Violation>, ViewError> {
     tickets::check(&mut checker)?;
     checker.totals()?;
     checker.resources_and_events()?;
+    checker.settle()?;
     Ok(checker.violations)
+}
+
+/// The number of lookups in one batch, which takes about 15 MiB of memory.
+const PENDING_MAX: usize = 1 << 16;
+
+/// Decides whether an invariant holds, given the row that a lookup has found.
+type Verdict = Box<dyn FnOnce(&dyn MetadataView, Option<Row<'_>>) -> Result<bool, ViewError>>;
+
+/// An invariant that waits for a lookup.
+struct Pending {
+    /// The violation to report if the invariant does not hold.
+    violation: Violation,
+    /// If true, the lookup is for a whole key, and a longer key that starts with it does not count.
+    is_exact: bool,
+    holds: Verdict,
 }
 
 struct Checker<'v> {
@@ -87,6 +105,7 @@ struct Checker<'v> {
     totals: TotalsRecord,
     /// Likewise: keys of `BlobGroup`, and how many blobs they should count.
     groups: BTreeMap<Vec<u8>, BlobGroupRecord>,
+    pending: Lookups<Pending>,
 }
 
 impl Checker<'_> {
@@ -105,9 +124,76 @@ impl Checker<'_> {
         law: &'static str,
         key: &[u8],
     ) -> Result<(), ViewError> {
-        let holds = scan::exists(self.view, promised)?;
-        self.expect(holds, law, key);
+        self.expect_row(promised.to_vec(), law, key, |_, row| Ok(row.is_some()))
+    }
+
+    /// Expects that there is a record at `promised`, and that `holds` accepts it.
+    fn expect_record<R: Record>(
+        &mut self,
+        promised: Vec<u8>,
+        law: &'static str,
+        key: &[u8],
+        holds: impl FnOnce(R) -> bool + 'static,
+    ) -> Result<(), ViewError> {
+        self.expect_row(promised, law, key, |_, row| {
+            let record = row.map(|(key, value)| R::decode(key, value));
+            Ok(record.transpose()?.is_some_and(holds))
+        })
+    }
+
+    /// Expects that `holds` accepts the row at `wanted`, or its absence.
+    fn expect_row(
+        &mut self,
+        wanted: Vec<u8>,
+        law: &'static str,
+        key: &[u8],
+        holds: impl FnOnce(&dyn MetadataView, Option<Row<'_>>) -> Result<bool, ViewError> + 'static,
+    ) -> Result<(), ViewError> {
+        self.queue(wanted, true, law, key, Box::new(holds))
+    }
+
+    /// Expects that `holds` accepts the first row under `prefix`, or its absence.
+    fn expect_first(
+        &mut self,
+        prefix: Vec<u8>,
+        law: &'static str,
+        key: &[u8],
+        holds: impl FnOnce(&dyn MetadataView, Option<Row<'_>>) -> Result<bool, ViewError> + 'static,
+    ) -> Result<(), ViewError> {
+        self.queue(prefix, false, law, key, Box::new(holds))
+    }
+
+    fn queue(
+        &mut self,
+        prefix: Vec<u8>,
+        is_exact: bool,
+        law: &'static str,
+        key: &[u8],
+        holds: Verdict,
+    ) -> Result<(), ViewError> {
+        let key = key.to_vec();
+        let pending = Pending {
+            violation: Violation { law, key },
+            is_exact,
+            holds,
+        };
+        self.pending.add(prefix, pending);
+        if self.pending.len() >= PENDING_MAX {
+            self.settle()?;
+        }
         Ok(())
+    }
+
+    /// Makes the queued lookups, and records the violations that they show.
+    fn settle(&mut self) -> Result<(), ViewError> {
+        let (view, violations) = (self.view, &mut self.violations);
+        self.pending.read(view, |prefix, pending, row| {
+            let row = row.filter(|(key, _)| !pending.is_exact || *key == prefix);
+            if !(pending.holds)(view, row)? && violations.len() < MAX_VIOLATIONS {
+                violations.push(pending.violation);
+            }
+            Ok(())
+        })
     }
 
     fn load<R: Record>(&self, key: &[u8]) -> Result<Option<R>, ViewError> {
@@ -157,11 +243,15 @@ impl Checker<'_> {
     fn tables(&mut self) -> Result<(), ViewError> {
         let known: BTreeSet<u8> = Table::ALL.iter().map(|table| *table as u8).collect();
         let view = self.view;
-        view.scan(&[], None, &mut |key, _| {
-            let is_known = key.first().is_some_and(|table| known.contains(table));
-            self.expect(is_known, "a key belongs to no known table", key);
-            ControlFlow::Continue(())
-        })
+        let law = "a key belongs to no known table";
+        self.expect(!scan::exists(view, &[])?, law, &[]);
+        for table in (0..=u8::MAX).filter(|table| !known.contains(table)) {
+            view.scan(&[table], None, &mut |key, _| {
+                self.expect(false, law, key);
+                ControlFlow::Continue(())
+            })?;
+        }
+        Ok(())
     }
 
     fn nodes_and_repositories(&mut self) -> Result<(), ViewError> {

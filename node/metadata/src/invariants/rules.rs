@@ -1,22 +1,28 @@
 //! Rules of placement: every link is counted under one, and every blob counts its links by them.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use oci::Digest;
 
 use super::Checker;
 use crate::ids::{RepositoryId, RuleId};
-use crate::key::{self, Reader, Table};
+use crate::key::{self, Table};
 use crate::query;
 use crate::record::{BlobRecord, LinkRecord};
-use crate::scan;
 use crate::view::ViewError;
 
 pub(super) fn check(checker: &mut Checker<'_>) -> Result<(), ViewError> {
     numbers(checker);
-    links(checker)?;
-    blobs(checker)
+    let uniform = links(checker)?;
+    blobs(checker, &uniform)
 }
+
+/// For each repository, the rule that all of its links are counted under, or `None` while they differ.
+type UniformRules = BTreeMap<RepositoryId, Option<RuleId>>;
+
+const MISCOUNTED: &str =
+    "a blob's stored number of links for each placement rule differs from a recount";
 
 fn numbers(checker: &mut Checker<'_>) {
     let rules = &checker.rules;
@@ -34,7 +40,8 @@ fn numbers(checker: &mut Checker<'_>) {
     );
 }
 
-fn links(checker: &mut Checker<'_>) -> Result<(), ViewError> {
+fn links(checker: &mut Checker<'_>) -> Result<UniformRules, ViewError> {
+    let (uniform, wanted) = (RefCell::new(UniformRules::new()), RefCell::new(None));
     checker.each_record::<LinkRecord>(Table::Link, |checker, key, mut parts, link| {
         let (repository, digest) = (RepositoryId(parts.number()?), parts.digest()?);
         let is_known = link.rule == RuleId::DEFAULT || checker.rules.terms(link.rule).is_some();
@@ -47,46 +54,66 @@ fn links(checker: &mut Checker<'_>) -> Result<(), ViewError> {
             Some(recount) => recount.after >= Some((repository, digest)),
             None => true,
         };
-        if let Some(name) = query::repository_name(checker.view, repository)?
+        let (mut uniform, mut wanted) = (uniform.borrow_mut(), wanted.borrow_mut());
+        if !uniform.contains_key(&repository) {
+            let name = query::repository_name(checker.view, repository)?;
+            *wanted = name.map(|name| checker.rules.rule_of(&name));
+        }
+        let common = uniform.entry(repository).or_insert(Some(link.rule));
+        *common = common.filter(|rule| *rule == link.rule);
+        if let Some(wanted) = *wanted
             && is_recounted
         {
-            let is_current = link.rule == checker.rules.rule_of(&name);
+            let is_current = link.rule == wanted;
             let law =
                 "a blob link is counted under a different placement rule than its repository has";
             checker.expect(is_current, law, key);
         }
         Ok(())
-    })
+    })?;
+    Ok(uniform.into_inner())
 }
 
-fn blobs(checker: &mut Checker<'_>) -> Result<(), ViewError> {
+fn blobs(checker: &mut Checker<'_>, uniform: &UniformRules) -> Result<(), ViewError> {
     checker.each_record::<BlobRecord>(Table::Blob, |checker, key, mut parts, blob| {
-        let digest = parts.digest()?;
-        let mut counted = BTreeMap::new();
-        for rule in rules_of_links(checker, &digest)? {
+        let counts_none = matches!(&blob.rules[..], [only] if only.links == 0);
+        let links = key::links_of(&parts.digest()?);
+        checker.expect_first(links, MISCOUNTED, key, move |_, link| {
+            Ok(link.is_some() || counts_none)
+        })
+    })?;
+    // The links of a blob are adjacent in the index, so its count is complete when the next blob begins.
+    let counting: RefCell<Option<(Digest, BTreeMap<RuleId, u64>)>> = RefCell::default();
+    checker.each(Table::LinkedBy, |checker, _, mut parts| {
+        let (digest, repository) = (parts.digest()?, RepositoryId(parts.number()?));
+        let mut counting = counting.borrow_mut();
+        if let Some(complete) = counting.take_if(|(blob, _)| *blob != digest) {
+            expect_counts(checker, complete)?;
+        }
+        let (_, counted) = counting.get_or_insert((digest, BTreeMap::new()));
+        let rule = match uniform.get(&repository) {
+            Some(Some(rule)) => Some(*rule),
+            _ => checker
+                .load::<LinkRecord>(&key::link(repository, &digest))?
+                .map(|link| link.rule),
+        };
+        if let Some(rule) = rule {
             *counted.entry(rule).or_insert(0) += 1;
         }
-        let stored: Vec<(RuleId, u64)> =
-            blob.rules.iter().map(|one| (one.rule, one.links)).collect();
-        let holds = match counted.is_empty() {
-            true => matches!(stored[..], [(_, 0)]),
-            false => stored.into_iter().eq(counted),
-        };
-        checker.expect(
-            holds,
-            "a blob's stored number of links for each placement rule differs from a recount",
-            key,
-        );
         Ok(())
-    })
+    })?;
+    counting
+        .into_inner()
+        .map_or(Ok(()), |last| expect_counts(checker, last))
 }
 
-fn rules_of_links(checker: &Checker<'_>, digest: &Digest) -> Result<Vec<RuleId>, ViewError> {
-    let view = checker.view;
-    scan::page(view, &key::links_of(digest), None, usize::MAX, |key, _| {
-        let mut parts = Reader::new(Table::LinkedBy, key)?;
-        let _digest = parts.digest()?;
-        let link = key::link(RepositoryId(parts.number()?), digest);
-        Ok(scan::load::<LinkRecord>(view, &link)?.map(|link| link.rule))
+fn expect_counts(
+    checker: &mut Checker<'_>,
+    (digest, counted): (Digest, BTreeMap<RuleId, u64>),
+) -> Result<(), ViewError> {
+    let (key, counted) = (key::blob(&digest), Vec::from_iter(counted));
+    checker.expect_record(key.clone(), MISCOUNTED, &key, move |blob: BlobRecord| {
+        let stored = blob.rules.iter().map(|one| (one.rule, one.links));
+        stored.eq(counted)
     })
 }

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 
 use oci::{Digest, RepositoryName, Tag};
 
+use super::usage::BlobLookups;
 use super::{
     BlobRecord, DeletedManifestRecord, ManifestRecord, Referrer, TagChange, TagRecord, repository,
 };
@@ -37,9 +38,44 @@ pub struct Usage {
 /// A page of items, with the name after which the next page starts, if there is one.
 pub type Page<T> = (Vec<T>, Option<String>);
 
-/// Computes a repository's usage by reading all of its tags, manifests and links. Returns `None` if the repository is
-/// unknown.
-pub fn usage(view: &dyn MetadataView, name: &RepositoryName) -> Result<Option<Usage>, ViewError> {
+/// Computes the usage of each repository by reading all of its tags, manifests and links. The usage of an unknown
+/// repository is `None`.
+pub fn usage(
+    view: &dyn MetadataView,
+    names: &[RepositoryName],
+) -> Result<Vec<Option<Usage>>, ViewError> {
+    let (mut usages, mut blobs) = (vec![None; names.len()], BlobLookups::default());
+    let mut sizes = vec![(0, 0); names.len()];
+    let mut add = |at: usize, blob: &BlobRecord| {
+        let links: u64 = blob.rules.iter().map(|rule| rule.links).sum();
+        sizes[at].0 += blob.size_bytes;
+        sizes[at].1 += if links == 1 { blob.size_bytes } else { 0 };
+    };
+    for (at, name) in names.iter().enumerate() {
+        usages[at] = usage_without_blob_sizes(view, name, |digest| {
+            blobs.add(digest, at);
+            if blobs.is_full() {
+                blobs.read(view, &mut add)?;
+            }
+            Ok(())
+        })?;
+    }
+    blobs.read(view, add)?;
+    for (usage, (total_bytes, unique_bytes)) in usages.iter_mut().zip(sizes) {
+        if let Some(usage) = usage {
+            usage.total_bytes += total_bytes;
+            usage.unique_bytes += unique_bytes;
+        }
+    }
+    Ok(usages)
+}
+
+/// Counts a repository's content and the bytes of its manifests. Calls `visit_blob` for each blob that it links.
+fn usage_without_blob_sizes(
+    view: &dyn MetadataView,
+    name: &RepositoryName,
+    mut visit_blob: impl FnMut(&Digest) -> Result<(), ViewError>,
+) -> Result<Option<Usage>, ViewError> {
     let Some(id) = repository(view, name)? else {
         return Ok(None);
     };
@@ -59,16 +95,7 @@ pub fn usage(view: &dyn MetadataView, name: &RepositoryName) -> Result<Option<Us
     })?;
     usage.unique_bytes = usage.total_bytes;
     let blobs = each(view, Table::Link, id, |key, _| {
-        let blob = scan::load::<BlobRecord>(view, &key::blob(&digest_of(Table::Link, key)?))?;
-        let (size, links) = blob.map_or((0, 0), |blob| {
-            (
-                blob.size_bytes,
-                blob.rules.iter().map(|rule| rule.links).sum(),
-            )
-        });
-        usage.total_bytes += size;
-        usage.unique_bytes += if links == 1 { size } else { 0 };
-        Ok(())
+        visit_blob(&digest_of(Table::Link, key)?)
     })?;
     if let Some((index, tag)) = newest {
         usage.pushed_at = tag_set_at(view, name, &tag, index)?;

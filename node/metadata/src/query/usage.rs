@@ -10,6 +10,7 @@ use crate::codec::Record;
 use crate::ids::RepositoryId;
 use crate::keep::{Deleter, Reasons};
 use crate::key::{self, Reader, Table};
+use crate::lookups::Lookups;
 use crate::record::LinkRecord;
 use crate::scan;
 use crate::view::{MetadataView, ViewError};
@@ -215,11 +216,11 @@ impl Contents {
 
 /// Reads many blob records in one batch. Digests are random, so separate lookups would each read a different database
 /// block.
-pub struct BlobLookups<T>(Vec<(Vec<u8>, T)>);
+pub struct BlobLookups<T>(Lookups<T>);
 
 impl<T> Default for BlobLookups<T> {
     fn default() -> Self {
-        BlobLookups(Vec::new())
+        BlobLookups(Lookups::default())
     }
 }
 
@@ -231,7 +232,7 @@ impl<T> BlobLookups<T> {
 
     /// Queues a lookup of the blob. `read` passes `note` to its callback together with the blob's record.
     pub fn add(&mut self, digest: &Digest, note: T) {
-        self.0.push((key::blob(digest), note));
+        self.0.add(key::blob(digest), note);
     }
 
     /// Returns true if the batch is full, so that the caller should [`read`](Self::read) it.
@@ -245,26 +246,20 @@ impl<T> BlobLookups<T> {
         view: &dyn MetadataView,
         mut visit: impl FnMut(T, &BlobRecord),
     ) -> Result<(), ViewError> {
-        self.0.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         let is_dense = self.0.len() as u64 * Self::STEPS_PER_LOOKUP >= super::stats(view)?.blobs;
-        let mut wanted = self.0.drain(..).peekable();
         if !is_dense {
-            for (key, note) in wanted {
+            for (key, note) in self.0.drain() {
                 if let Some(blob) = scan::load(view, &key)? {
                     visit(note, &blob);
                 }
             }
             return Ok(());
         }
-        scan::visit(view, &key::table(Table::Blob), None, &mut |key, value| {
-            while let Some((next, note)) = wanted.next_if(|(next, _)| next[..] <= *key) {
-                if next == key {
-                    visit(note, &BlobRecord::decode(key, value)?);
-                }
+        self.0.read(view, |_, note, row| {
+            if let Some((key, value)) = row {
+                visit(note, &BlobRecord::decode(key, value)?);
             }
-            Ok(wanted
-                .peek()
-                .map_or(ControlFlow::Break(()), |_| ControlFlow::Continue(())))
+            Ok(())
         })
     }
 }

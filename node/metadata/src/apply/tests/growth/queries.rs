@@ -135,7 +135,7 @@ fn walks(state: &State) -> Costs {
         tag_histories(view, a, |_, _| ()),
         manifest_digests(view, a, None),
         indexes_above(view, a, [digest("base")]),
-        browse::usage(view, a),
+        browse::usage(view, std::slice::from_ref(a)),
         browse::each_manifest(view, a, |_, _| ()),
         usage::each_unlinked_blob(view, |_| ()),
     }
