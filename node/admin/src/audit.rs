@@ -1,6 +1,7 @@
 //! Lists and verifies the audit log, sets its retention, and records actions that do not go through the Raft log.
 
 mod search;
+mod segments;
 
 use metadata::command::{Command, RecordEvent};
 use metadata::event::{self, ChainFault, Event, EventChain, EventRetention};
@@ -9,6 +10,8 @@ use metadata::view::MetadataView;
 use oci::glob_matches;
 
 use self::search::Search;
+pub(crate) use self::segments::Segments;
+use self::segments::Summary;
 use crate::{Admin, AdminError, Principal, Result, blocking, names};
 
 const PAGE_MAX: usize = 1000;
@@ -39,11 +42,13 @@ impl EventFilter {
 
     /// Returns true if the event's principal and time match the filter.
     fn matches_origin(&self, event: &Event) -> bool {
-        names::is_actor(&self.principal, &event.principal)
-            && event.unix_ms >= self.since_unix_ms
-            && !(self.hides_scanner
-                && event.principal == metadata::apply::SCANNER
-                && event.action != event::SCAN_REFUSAL)
+        event.unix_ms >= self.since_unix_ms
+            && self.matches_actor(&event.principal, event.action == event::SCAN_REFUSAL)
+    }
+
+    fn matches_actor(&self, principal: &str, is_scan_refusal: bool) -> bool {
+        let is_hidden = self.hides_scanner && principal == metadata::apply::SCANNER;
+        names::is_actor(&self.principal, principal) && (is_scan_refusal || !is_hidden)
     }
 }
 
@@ -94,14 +99,15 @@ impl Admin {
     ) -> Result<EventPage> {
         let authority = principal.visibility()?;
         self.read_unchecked(|_| Ok(())).await?;
-        let (admin, filter) = (self.clone(), filter.clone());
+        let (admin, filter, segments) = (self.clone(), filter.clone(), self.segments.clone());
         let search = move |view: &dyn MetadataView| {
             let chain = event::chain(view)?;
             let before = before.unwrap_or(u64::MAX).min(chain.last + 1);
-            let recent = (chain.removed + 1..before)
-                .rev()
-                .filter_map(|sequence| event::get(view, sequence).transpose());
             let (mut page, search) = (EventPage::default(), Search::new(view, &filter)?);
+            let may_match = |summary: &Summary| {
+                search.may_find(summary) && summary.scopes.iter().any(|one| authority.owns(one))
+            };
+            let recent = segments.before(view, before, may_match)?;
             for (scanned, event) in (0..).zip(recent.chain(event::kept::before(view, before)?)) {
                 let mut event = event?;
                 if !authority.is_admin() {

@@ -118,6 +118,7 @@ pub struct Admin {
     work: Shutdown,
     review: Review,
     settings: Option<Arc<settings::Settings>>,
+    segments: Arc<audit::Segments>,
 }
 
 impl Reviewed for Admin {
@@ -159,6 +160,7 @@ impl Admin {
             work,
             review: Review::default(),
             settings: None,
+            segments: Arc::default(),
         };
         admin
             .work

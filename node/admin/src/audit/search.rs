@@ -8,7 +8,7 @@ use metadata::query;
 use metadata::view::{MetadataView, ViewError};
 use oci::{RepositoryName, Tag, glob_matches};
 
-use super::{EventFilter, matches};
+use super::{EventFilter, Summary, matches};
 
 pub(super) struct Search<'f> {
     filter: &'f EventFilter,
@@ -54,12 +54,39 @@ impl<'f> Search<'f> {
         let took_the_tag = self.took_the_tag(event);
         let deletes_tags =
             took_the_tag || (event.action == "manifest.delete" && !event.tags.is_empty());
-        // The web UI wraps the search text in `*` wildcards.
-        let wants_updates = self.filter.action.trim_matches('*') == TAG_UPDATE;
         (took_the_tag || self.has_target(event))
             && (self.has_action(&event.action)
                 || (deletes_tags && self.has_action("tag.delete"))
-                || (wants_updates && event::has_action(view, event, TAG_UPDATE)))
+                || (self.wants_updates() && event::has_action(view, event, TAG_UPDATE)))
+    }
+
+    /// Returns false only if [`Search::finds`] rejects every event of a segment with this summary.
+    pub(super) fn may_find(&self, summary: &Summary) -> bool {
+        let (filter, actions) = (self.filter, || summary.actions.iter().map(|one| &**one));
+        let has_refusal = actions().any(|action| action == event::SCAN_REFUSAL);
+        let is_actor = |principal: &str| filter.matches_actor(principal, has_refusal);
+        let may_delete_tags = |action| matches!(action, "manifest.delete" | "content.publish");
+        // A summary lists neither tags nor digests, and the target of a block is a pattern.
+        let may_have_target = filter.target.contains([':', '@'])
+            || actions().any(|action| action.starts_with("block."))
+            || summary
+                .targets
+                .iter()
+                .any(|target| matches(&filter.target, target));
+        summary.newest_unix_ms >= filter.since_unix_ms
+            && summary
+                .principals
+                .iter()
+                .any(|principal| is_actor(principal))
+            && may_have_target
+            && (self.wants_updates()
+                || actions().any(|action| self.has_action(action))
+                || (actions().any(may_delete_tags) && self.has_action("tag.delete")))
+    }
+
+    fn wants_updates(&self) -> bool {
+        // The web UI wraps the search text in `*` wildcards.
+        self.filter.action.trim_matches('*') == TAG_UPDATE
     }
 
     /// Returns true if `action` matches the filter. One part of an action is enough: `delete` matches `tag.delete`.

@@ -59,3 +59,50 @@ async fn a_deleted_tag_is_found_by_its_name_and_by_each_likely_action() {
     assert_eq!(found(&admin, "", "app:by-digest").await, life);
     assert_eq!(found(&admin, "", &format!("app@{digest}")).await, life);
 }
+
+#[tokio::test]
+async fn a_search_that_skips_segments_finds_what_a_first_search_finds() {
+    let fixture = Fixture::default();
+    let (warm, images) = (start(&fixture), &fixture.images);
+    let catalog = Catalog::new(warm.clone(), fixture.registry());
+    for round in 0..6 {
+        let tags = [0, 1, 2].map(|number| format!("v{round}.{number}"));
+        tags.iter().for_each(|tag| fixture.push(tag));
+        for _ in 0..round {
+            warm.record(OPERATOR, "backup.create", "vault", "").await;
+        }
+        catalog.delete_tag(OPERATOR, "app", &tags[0]).await.unwrap();
+        images.apply(Command::DeleteManifest(DeleteManifest {
+            repository: images.name.clone(),
+            digest: Images::digest(&tags[1]),
+        }));
+    }
+    let pages = async |admin: &Admin, filter: &EventFilter, limit| {
+        let (mut found, mut before) = (Vec::new(), None);
+        loop {
+            let page = admin.events(OPERATOR, filter, before, limit).await.unwrap();
+            found.extend(page.events.iter().map(|event| event.sequence));
+            before = page.next;
+            if before.is_none() {
+                return found;
+            }
+        }
+    };
+    let all = pages(&warm, &EventFilter::default(), 1000).await;
+    assert_eq!(all, Vec::from_iter((1..=all[0]).rev()));
+
+    for principal in ["", "operator*", "nobody"] {
+        for action in ["", "tag.delete", "delete", "tag.update", "backup.*", "none"] {
+            for target in ["", "app", "*aul*", "app:v3.1", "*:v2.*", "other"] {
+                let filter = EventFilter {
+                    principal: principal.to_owned(),
+                    action: action.to_owned(),
+                    target: target.to_owned(),
+                    ..EventFilter::default()
+                };
+                let first = pages(&start(&fixture), &filter, 1000).await;
+                assert_eq!(pages(&warm, &filter, 3).await, first, "{filter:?}");
+            }
+        }
+    }
+}
