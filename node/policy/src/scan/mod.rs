@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use metadata::feature_level::UNFIXED_LEVEL;
-use metadata::policy::image_name;
+use metadata::policy::{ScanResults, image_name};
 use metadata::query;
 use metadata::resource::{self, Stored};
 use metadata::view::{MetadataView, ViewError};
@@ -287,16 +287,19 @@ pub fn affected_at(
     is_visible: impl Fn(&RepositoryName) -> bool,
 ) -> Read<AffectedImages> {
     let mut page = AffectedImages::default();
-    visit_scanned(view, after, |repository, digest| {
+    let is_match = |finding: &Finding| {
+        [&finding.id, &finding.package, &finding.source_package]
+            .iter()
+            .any(|text| text.eq_ignore_ascii_case(id))
+    };
+    let may_be_affected =
+        |result: &ScanResult| result.omitted.is_some() || result.findings.iter().any(is_match);
+    visit_scanned::<ScanResults>(view, after, may_be_affected, |repository, digest| {
         if !is_visible(&repository) {
             return Ok(ControlFlow::Continue(()));
         }
         let result = result(view, &repository, &digest)?;
-        let finding = result.findings.into_iter().find(|finding| {
-            [&finding.id, &finding.package, &finding.source_package]
-                .iter()
-                .any(|text| text.eq_ignore_ascii_case(id))
-        });
+        let finding = result.findings.into_iter().find(is_match);
         if finding.is_some() || result.omitted.is_some() {
             let rules = metadata::policy::matching::<Scans>(view, &repository)?;
             page.images.push(AffectedImage {

@@ -11,7 +11,7 @@ use metadata::view::{MetadataView, ViewError};
 use oci::{Digest, RepositoryName, Tag};
 use proto::admin::{ScanOverview, ScannedImage, SeverityCounts};
 
-use super::results::{counts_of, visit_scanned};
+use super::results::{Counts, counts_of, visit_scanned};
 
 const PAGE: usize = 50;
 const RANKED_MAX: usize = 10_000;
@@ -57,9 +57,12 @@ fn visit_images(
 ) -> Result<(), ViewError> {
     let Some(patterns) = within.filter(|all| !all.iter().any(RepositoryPattern::matches_all))
     else {
-        return visit_scanned(view, "", |name, digest| {
-            visit(name, digest).map(ControlFlow::Continue)
-        });
+        return visit_scanned::<Counts>(
+            view,
+            "",
+            |_| true,
+            |name, digest| visit(name, digest).map(ControlFlow::Continue),
+        );
     };
     for name in query::matching_repositories(view, patterns, None, usize::MAX)? {
         for digest in query::manifest_digests(view, &name, None)? {

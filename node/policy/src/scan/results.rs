@@ -24,7 +24,7 @@ const LENDERS_MAX: usize = 8;
 const RESULTS_AT_ONCE: usize = 1000;
 
 metadata::plain_kind! {
-    Counts(ScanCounts) = "scan-result"
+    pub(super) Counts(ScanCounts) = "scan-result"
 }
 
 /// A decoded scan result, with or without its findings.
@@ -169,20 +169,22 @@ pub fn counts_of(
     own_or_borrowed::<Counts>(view, name, digest)
 }
 
-/// Calls `visit` for each stored image whose digest was scanned in any repository. The images are ordered by
-/// [`image_name`], starting after the cursor `after`.
-pub(super) fn visit_scanned(
+/// Calls `visit` for each stored image whose digest was scanned in any repository, if `is_wanted` accepts one of the
+/// results for that digest. The images are ordered by [`image_name`], starting after the cursor `after`.
+pub(super) fn visit_scanned<K: Kind>(
     view: &dyn MetadataView,
     after: &str,
+    is_wanted: impl Fn(&K::Body) -> bool,
     mut visit: impl FnMut(RepositoryName, Digest) -> Read<ControlFlow<()>>,
 ) -> Read<()> {
     // Start at the first result for the cursor's digest, because repositories after the cursor may use that result too.
     let mut cursor = after.split(' ').next().unwrap_or_default().to_owned();
     let mut visited = None;
-    while let results @ [.., last] =
-        &resource::list::<Counts>(view, "", Some(&cursor), RESULTS_AT_ONCE)?[..]
+    let name_if_wanted = |result: Stored<K::Body>| is_wanted(&result.body).then_some(result.name);
+    while let names @ [.., last] =
+        &resource::select::<K, _>(view, Some(&cursor), RESULTS_AT_ONCE, name_if_wanted)?[..]
     {
-        for (scanned_in, digest) in results.iter().filter_map(|one| parse_image_name(&one.name)) {
+        for (scanned_in, digest) in names.iter().filter_map(|name| parse_image_name(name)) {
             if visited.replace(digest) == Some(digest) {
                 continue;
             }
@@ -194,7 +196,10 @@ pub(super) fn visit_scanned(
                 }
             }
         }
-        cursor.clone_from(&last.name);
+        if names.len() < RESULTS_AT_ONCE {
+            break;
+        }
+        cursor.clone_from(last);
     }
     Ok(())
 }
