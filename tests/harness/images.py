@@ -61,6 +61,14 @@ def write_layout(directory, layers, tag="v1"):
     return sha256(manifest)
 
 
+def spoil(directory, content):
+    """Overwrites the start of the one file under `directory` that is named for the digest of `content`."""
+    (path,) = (one for one in Path(directory).rglob(f"*{sha256(content)[-20:]}") if one.is_file())
+    path.chmod(0o600)
+    with path.open("r+b") as file:
+        file.write(bytes(min(len(content), 1000)))
+
+
 def layout_digest(directory):
     """The digest of the one manifest in an OCI layout, after checking every blob in it."""
     directory = Path(directory)

@@ -10,7 +10,7 @@ use registry::{Freshness, Seen};
 use responses::HttpError;
 
 use super::Front;
-use super::headers::{self, ARGOSY_CACHE, ARGOSY_STORED, ARGOSY_SYNC};
+use super::headers::{self, ARGOSY_CACHE, ARGOSY_PURPOSE, ARGOSY_STORED, ARGOSY_SYNC};
 use super::places::moved_to;
 use super::request::Head;
 
@@ -44,11 +44,7 @@ impl Front {
         reference: &Reference,
     ) -> Result<(), HttpError> {
         if let Some(digest) = reference.digest()
-            && head
-                .parts
-                .headers
-                .get(mirror::headers::PURPOSE)
-                .is_some_and(|purpose| purpose == mirror::headers::REPAIR)
+            && headers::text(&head.parts.headers, ARGOSY_PURPOSE) == Some(mirror::headers::REPAIR)
             && Box::pin(self.registry.has_unreadable_blob(repository, digest)).await?
         {
             let (status, code) = (StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown);

@@ -202,7 +202,7 @@ impl<'a> Copier<'a> {
                     )));
                 }
                 Step::Read(digest) => {
-                    let is_new = !self.destination.has_manifest(&pair.to, digest).await?;
+                    let is_new = !self.has_manifest(pair, digest).await?;
                     if let Some(document) = optional(self.read(pair, digest, !is_new).await)? {
                         let manifest = document.parse()?;
                         let links = self.links(pair, &digest, &manifest, is_new).await?;
@@ -233,6 +233,20 @@ impl<'a> Copier<'a> {
             }
         }
         Ok(stored)
+    }
+
+    /// Returns true if the destination has the manifest. A copier that does not check the blobs itself has the
+    /// destination check them.
+    async fn has_manifest(&self, pair: &Pair, digest: Digest) -> Result<bool> {
+        if self.trusts_manifests {
+            return self.destination.has_intact_manifest(&pair.to, digest).await;
+        }
+        let reference = Reference::Digest(digest);
+        Ok(self
+            .destination
+            .current(&pair.to, &reference)
+            .await?
+            .is_some())
     }
 
     /// Turns a "denied" response to a signature or referrer lookup into a warning, because some registries respond that

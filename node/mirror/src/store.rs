@@ -151,7 +151,11 @@ pub trait Destination: Source {
         optional(self.resolve(repository, reference).await)
     }
     /// Returns true if the repository has the manifest, unless the destination says that a blob of it is unreadable.
-    async fn has_manifest(&self, repository: &RepositoryName, digest: Digest) -> Result<bool> {
+    async fn has_intact_manifest(
+        &self,
+        repository: &RepositoryName,
+        digest: Digest,
+    ) -> Result<bool> {
         let current = self.current(repository, &Reference::Digest(digest)).await;
         Ok(current?.is_some())
     }

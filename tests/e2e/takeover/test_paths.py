@@ -12,7 +12,7 @@ from harness import artifacts
 from harness.cluster import Cluster, binary, wait_for
 from harness.governance import refused
 from harness.http_raw import Broken
-from harness.images import root_file_system
+from harness.images import root_file_system, spoil
 from harness.probes import admin, attempt
 from harness.registry import OCI_EMPTY, OCI_INDEX, OCI_LAYER, OCI_MANIFEST, descriptor, encode, expect, sha256
 from harness.remotes import client, distribution
@@ -260,9 +260,7 @@ def test_a_damaged_blob_is_repaired_by_an_import_a_snapshot_or_a_sync(origin, tm
         admin(node, *ways[2])
         node.stop()
         for layer in layers:
-            (path,) = node.directory.glob(f"data/blobs/sha256/*/*{sha256(layer)[-20:]}")
-            path.chmod(0o600)
-            path.write_bytes(bytes(1000) + path.read_bytes()[1000:])
+            spoil(node.directory / "data/blobs/sha256", layer)
         node.start()
         node.wait_ready()
         for number, (layer, way) in enumerate(zip(layers, ways, strict=True)):

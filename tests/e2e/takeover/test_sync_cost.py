@@ -7,6 +7,7 @@ import pytest
 from harness import artifacts
 from harness.cluster import Cluster, wait_for
 from harness.http_raw import Broken
+from harness.images import spoil
 from harness.probes import admin, attempt
 from harness.registry import OCI_EMPTY, OCI_LAYER, sha256
 from harness.remotes import tap
@@ -44,9 +45,7 @@ def test_a_push_rule_repairs_a_blob_that_the_other_cluster_knows_to_be_damaged()
         admin(node, "sync", "add", "out", "--to", other.url, "--repos", "app", "--no-events")
         admin(node, "sync", "run", "out")
         other.stop()
-        (path,) = other.directory.glob(f"data/blobs/sha256/*/*{sha256(layer)[-20:]}")
-        path.chmod(0o600)
-        path.write_bytes(bytes(1000) + layer[1000:])
+        spoil(other.directory / "data/blobs/sha256", layer)
         other.start()
         other.wait_ready()
         with pytest.raises(Broken):
@@ -55,5 +54,7 @@ def test_a_push_rule_repairs_a_blob_that_the_other_cluster_knows_to_be_damaged()
         # Only the rule's question about repairs hides the manifest. It also asks whether a signature's subject exists.
         digest = sha256(other.registry().manifest("app", "v1").body)
         assert other.registry().manifest("app", digest, "HEAD", headers={"Argosy-Purpose": "sync"}).status == 200
+        verified = attempt(node, "sync", "verify", "out")
+        assert f"the blob {sha256(layer)}" in verified.stdout + verified.stderr
         admin(node, "sync", "run", "out")
         other.registry().holds("app", sha256(layer), layer)

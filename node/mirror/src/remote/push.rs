@@ -164,7 +164,11 @@ impl Destination for Remote {
         }
     }
 
-    async fn has_manifest(&self, repository: &RepositoryName, digest: Digest) -> Result<bool> {
+    async fn has_intact_manifest(
+        &self,
+        repository: &RepositoryName,
+        digest: Digest,
+    ) -> Result<bool> {
         let (remote, reference) = (self.clone().for_repair(), Reference::Digest(digest));
         Ok(remote.current(repository, &reference).await?.is_some())
     }
