@@ -21,7 +21,7 @@ use tonic::{Response, Status};
 
 use crate::divergence::History;
 use crate::network::convert::{self, Malformed};
-use crate::network::edges::Heartbeats;
+use crate::network::heartbeats::Heartbeats;
 use crate::network::pace::paced;
 use crate::network::peers::{Lane, Peers, Route};
 use crate::network::pipeline::Pipeline;
@@ -197,7 +197,9 @@ impl Connection {
     }
 }
 
-fn answered<T>(answer: Result<Result<Response<T>, Status>, tokio::time::error::Elapsed>) -> Rpc<T> {
+pub(super) fn answered<T>(
+    answer: Result<Result<Response<T>, Status>, tokio::time::error::Elapsed>,
+) -> Rpc<T> {
     match answer {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(failed(status)),
@@ -247,9 +249,9 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<AppendResult<TypeConfig>> {
-        if self.lane == Lane::Control && self.is_to_edge() {
+        if self.lane == Lane::Control {
             // openraft allows a heartbeat its interval.
-            return self.send_edge_heartbeat(request, option.hard_ttl()).await;
+            return self.send_heartbeat(request, option.hard_ttl()).await;
         }
         self.append_unary(request).await
     }

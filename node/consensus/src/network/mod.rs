@@ -3,6 +3,7 @@
 pub(crate) mod client;
 pub(crate) mod convert;
 mod edges;
+mod heartbeats;
 mod pace;
 pub(crate) mod peers;
 mod pipeline;
