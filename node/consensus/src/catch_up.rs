@@ -169,7 +169,7 @@ impl RaftNode {
     /// date as soon as it had applied the index of the last read.
     async fn sample_while_behind(&self) {
         loop {
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            self.tasks.jobs().pause(SAMPLE_INTERVAL).await;
             let applied = self.applied();
             let is_behind = self.progress.lock().lag(applied, runtime::now()).is_some();
             if is_behind && let Ok(index) = self.reads.read_index().await {

@@ -101,7 +101,7 @@ impl RaftNode {
             if std::mem::replace(&mut seen, now) != now {
                 self.tasks.jobs().announce_change();
             }
-            tokio::time::sleep(CHANGE_INTERVAL).await;
+            self.tasks.jobs().pause(CHANGE_INTERVAL).await;
         }
     }
 
@@ -118,7 +118,7 @@ impl RaftNode {
         loop {
             tokio::select! {
                 () = closed.cancelled() => return,
-                () = tokio::time::sleep(self.options.sync_max / 4) => {}
+                () = self.tasks.jobs().pause(self.options.sync_max / 4) => {}
             }
             let hangs = self.disk_hangs();
             match (hung, hangs) {

@@ -82,7 +82,7 @@ impl Applying {
 impl RaftNode {
     pub(crate) async fn watch_apply_forever(&self) {
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            self.tasks.jobs().pause(POLL_INTERVAL).await;
             let applied = self.applied();
             let (mut overtaken_at, mut is_logged) = (None::<Instant>, false);
             // Followers run this check too, so that a stalled follower that wins an election transfers leadership at

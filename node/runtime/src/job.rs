@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use self::pulse::Pulse;
 use crate::backlog::{Backlog, Estimator};
 use crate::changes::{Announcer, Changes};
+use crate::grid::Grid;
 use crate::{Backoff, Clock, Shutdown};
 
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
@@ -71,7 +72,7 @@ impl State {
 
 /// The background jobs that run in one `Shutdown` task group.
 #[derive(Debug, Default)]
-pub struct Jobs(Mutex<Vec<Weak<Mutex<State>>>>, Announcer);
+pub struct Jobs(Mutex<Vec<Weak<Mutex<State>>>>, Announcer, Grid);
 
 impl Jobs {
     /// Wakes the jobs that wait for a change of leadership or of the replicated state. Until the first call, those jobs
@@ -83,6 +84,11 @@ impl Jobs {
     /// Subscribes to the changes that [`Jobs::announce_change`] announces.
     pub fn changes(&self) -> Changes {
         self.1.subscribe()
+    }
+
+    /// Sleeps for at least `interval`, and wakes together with the jobs. Loops that poll for a node's whole life use this.
+    pub async fn pause(&self, interval: Duration) {
+        sleep_until(self.2.after(interval)).await;
     }
 
     pub(crate) fn announcer(&self) -> Announcer {
@@ -196,6 +202,7 @@ pub struct Job {
     due: Instant,
     signal: Arc<Notify>,
     announcer: Announcer,
+    grid: Grid,
 }
 
 impl Job {
@@ -228,6 +235,7 @@ impl Job {
             due: Instant::now(),
             signal: Arc::default(),
             announcer: work.jobs().announcer(),
+            grid: work.jobs().2,
         }
     }
 
@@ -302,8 +310,12 @@ impl Job {
 
     /// Schedules the next run after `pause`, overriding the interval or the back-off once.
     pub fn run_next_in(&mut self, pause: Duration) {
-        // `sleep` saturates where adding to an `Instant` would overflow.
-        self.due = sleep(pause).deadline();
+        self.due = if pause == self.state().status.interval {
+            self.grid.after(pause)
+        } else {
+            // `sleep` saturates where adding to an `Instant` would overflow.
+            sleep(pause).deadline()
+        };
     }
 
     /// Waits until the job is due, runs `step` and records its outcome. Returns `None` if the node loses leadership

@@ -14,6 +14,7 @@ mod changes;
 mod clients;
 mod clock;
 mod dry_run;
+mod grid;
 mod holdoff;
 mod job;
 mod live;

@@ -162,7 +162,7 @@ fn wanted(
 
 pub(super) fn start(registry: &Arc<Registry>) {
     let (owner, replication) = (Arc::downgrade(registry), registry.replication.clone());
-    let work = registry.shutdown.clone();
+    let timers = registry.shutdown.clone();
     registry
         .shutdown
         .background("keep image sets cached", async move {
@@ -176,7 +176,7 @@ pub(super) fn start(registry: &Arc<Registry>) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             let mut holding = Job::new(
-                &work,
+                &timers,
                 "hold-imagesets",
                 "read the image sets",
                 Duration::ZERO,
@@ -219,7 +219,7 @@ pub(super) fn start(registry: &Arc<Registry>) {
                         is_idle || edge.sets_version() == seen
                     };
                     while owner.upgrade().is_some_and(&mut is_same) {
-                        tokio::time::sleep(POLL_INTERVAL).await;
+                        timers.jobs().pause(POLL_INTERVAL).await;
                     }
                 };
                 // Cancelling `work` does not cancel the blob transfers that it has started.
