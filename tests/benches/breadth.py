@@ -18,7 +18,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from benches import seeded, steps
-from benches.minio import in_own_network
+from benches.namespace import in_own_network
 from benches.servers import start_argosy
 from benches.tending import argosy, say
 from harness import pki

@@ -5,26 +5,19 @@ import random
 from pathlib import Path
 from typing import Any
 
-from harness.registry import OCI_CONFIG, OCI_EMPTY, OCI_INDEX, OCI_LAYER, OCI_MANIFEST, descriptor, encode, sha256
+from harness.layouts import Layout
+from harness.registry import OCI_CONFIG, OCI_EMPTY, OCI_INDEX, OCI_LAYER, encode, sha256
 
 SBOM, SIGNATURE = "application/spdx+json", "application/vnd.dev.cosign.simplesigning.v1+json"
 REPOSITORIES_PER_TEAM = 5
 
 
-class Layout:
-    """An OCI layout of one repository."""
+class Repository(Layout):
+    """The builds of one repository."""
 
     def __init__(self, directory: Path, draw: random.Random, bases: list[bytes]) -> None:
-        self.directory, self.draw, self.bases = directory, draw, bases
-        self.entries: list[Any] = []
-        (directory / "blobs/sha256").mkdir(parents=True)
-
-    def blob(self, media_type: str, content: bytes, **more: object) -> Any:
-        (self.directory / "blobs" / sha256(content).replace(":", "/")).write_bytes(content)
-        return descriptor(media_type, content, **more)
-
-    def manifest(self, media_type: str = OCI_MANIFEST, **fields: object) -> Any:
-        return self.blob(media_type, encode({"schemaVersion": 2, "mediaType": media_type, **fields}))
+        super().__init__(directory)
+        self.draw, self.bases = draw, bases
 
     def image(self, dependencies: bytes, architecture: str) -> Any:
         platform = {"architecture": architecture, "os": "linux"}
@@ -32,9 +25,6 @@ class Layout:
         config = encode(platform | {"rootfs": {"type": "layers", "diff_ids": [sha256(one) for one in contents]}})
         layers = [self.blob(OCI_LAYER, content) for content in contents]
         return self.manifest(config=self.blob(OCI_CONFIG, config), layers=layers) | {"platform": platform}
-
-    def add(self, manifest: Any, tag: str | None = None) -> None:
-        self.entries.append(manifest | ({"annotations": {"org.opencontainers.image.ref.name": tag}} if tag else {}))
 
     def write(self, builds: int) -> None:
         """Of ten builds, one has two platforms, two are signed, one has an SBOM and one has no tag."""
@@ -53,8 +43,7 @@ class Layout:
             elif kind == 2:
                 config, bill = self.blob(OCI_EMPTY, b"{}"), self.blob(SBOM, encode({"name": top["digest"]}))
                 self.add(self.manifest(artifactType=SBOM, config=config, layers=[bill], subject=top))
-        (self.directory / "index.json").write_bytes(encode({"schemaVersion": 2, "manifests": self.entries}))
-        (self.directory / "oci-layout").write_text('{"imageLayoutVersion":"1.0.0"}')
+        self.save()
 
 
 def write_repositories(directory: Path, images: int, seed: int) -> list[str]:
@@ -66,7 +55,7 @@ def write_repositories(directory: Path, images: int, seed: int) -> list[str]:
     names = [f"team{number // REPOSITORIES_PER_TEAM}/app{number % REPOSITORIES_PER_TEAM}" for number in range(count)]
     bases = [[draw.randbytes(3000) for _ in range(3)] for _ in range(4)]
     for name, size in [*zip(names, sizes, strict=True), ("small/app", 10)]:
-        Layout(directory / name, draw, draw.choices(bases, [6, 1, 1, 1])[0]).write(max(1, round(size / 1.1)))
+        Repository(directory / name, draw, draw.choices(bases, [6, 1, 1, 1])[0]).write(max(1, round(size / 1.1)))
     return names
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from benches import minio
+from benches.namespace import in_own_network
 from benches.servers import Server, start_argosy, start_peer
 from benches.tending import ask
 from harness import pki
@@ -203,7 +204,7 @@ def measure_table(bench: Any) -> None:
 
 
 def table(bench: Any) -> None:
-    minio.in_own_network(partial(measure_table, bench))
+    in_own_network(partial(measure_table, bench))
 
 
 def regions(bench: Any) -> None:

@@ -3,33 +3,25 @@
 import json
 import random
 
+import pytest
+
 from harness.cluster import Cluster
+from harness.images import spoil
+from harness.layouts import Layout
 from harness.probes import admin, attempt
-from harness.registry import OCI_CONFIG, OCI_LAYER, OCI_MANIFEST, descriptor, encode, sha256
+from harness.registry import OCI_CONFIG, OCI_LAYER, sha256
+from harness.releases import binaries
 
 # These blobs fill more than two batches.
 IMAGES = 150
 
 
 def write_layout(directory, layers):
-    def blob(media_type, content):
-        (directory / "blobs" / sha256(content).replace(":", "/")).write_bytes(content)
-        return descriptor(media_type, content)
-
-    (directory / "blobs/sha256").mkdir(parents=True)
-    entries = []
+    layout = Layout(directory)
     for number, layer in enumerate(layers):
-        body = {"schemaVersion": 2, "config": blob(OCI_CONFIG, b"{}"), "layers": [blob(OCI_LAYER, layer)]}
-        tag = {"org.opencontainers.image.ref.name": f"v{number}"}
-        entries.append(blob(OCI_MANIFEST, encode(body)) | {"annotations": tag})
-    (directory / "index.json").write_bytes(encode({"schemaVersion": 2, "manifests": entries}))
-    (directory / "oci-layout").write_text('{"imageLayoutVersion":"1.0.0"}')
-
-
-def spoil(directory, layer):
-    (path,) = (one for one in directory.rglob(f"*{sha256(layer)[-20:]}") if one.is_file())
-    path.chmod(0o600)
-    path.write_bytes(bytes(len(layer)))
+        image = layout.manifest(config=layout.blob(OCI_CONFIG, b"{}"), layers=[layout.blob(OCI_LAYER, layer)])
+        layout.add(image, f"v{number}")
+    layout.save()
 
 
 def test_an_import_a_backup_and_a_restore_lose_only_what_is_damaged(tmp_path):
@@ -43,6 +35,7 @@ def test_an_import_a_backup_and_a_restore_lose_only_what_is_damaged(tmp_path):
         for layer in layers:
             cluster.nodes[2].registry().holds("app", sha256(layer), layer)
         assert admin(node, "backup", "create", "--to", tmp_path / "store")["written_blobs"] == IMAGES
+        assert admin(node, "backup", "rules", "latest", "--from", tmp_path / "store") == {"rule": []}
 
     spoil(tmp_path / "store", layers.pop(100))
     with Cluster(1, "[cluster]\nwait_for_init = true\n", start=False) as cluster:
@@ -51,5 +44,18 @@ def test_an_import_a_backup_and_a_restore_lose_only_what_is_damaged(tmp_path):
         node.wait_answers()
         report = admin(node, "backup", "restore", "latest", "--from", tmp_path / "store", "--allow-missing")
         assert (report["restored_blobs"], len(report["missing"])) == (IMAGES - 1, 1)
+        for layer in layers:
+            node.registry().holds("app", sha256(layer), layer)
+
+
+@pytest.mark.full
+def test_a_node_of_the_last_release_gets_the_blobs_one_by_one(tmp_path):
+    layers = [random.randbytes(3000) for _ in range(IMAGES)]
+    write_layout(tmp_path / "layout", layers)
+    with Cluster(1, start=False) as cluster:
+        (node,) = cluster.nodes
+        node.program, node.is_open = binaries() / "argosy", False
+        cluster.start()
+        assert admin(node, "import", tmp_path / "layout", "--repository=app")["added"] == IMAGES
         for layer in layers:
             node.registry().holds("app", sha256(layer), layer)

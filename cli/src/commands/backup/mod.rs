@@ -168,7 +168,7 @@ pub(crate) struct FillArguments {
 /// The arguments of `backup rules`.
 #[derive(Debug, Args)]
 pub(crate) struct RulesArguments {
-    /// Backup ID.
+    /// Backup ID, or `latest`.
     #[arg(value_name = "ID")]
     id: String,
     /// Backup store: a directory or s3://BUCKET/PREFIX.
@@ -248,7 +248,7 @@ pub(crate) async fn run(
 
 async fn rules(format: Format, arguments: &RulesArguments) -> Result<(), CommandError> {
     let place = place::Place::open(&arguments.from)?;
-    let rules = verify::complete(&place, &arguments.id).await?.rules;
+    let rules = verify::named(&place, &arguments.id).await?.rules;
     match format {
         Format::Json => println!("{:#}", serde_json::json!(rules)),
         Format::Table => print!("{}", rules.to_toml()?),

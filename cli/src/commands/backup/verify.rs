@@ -32,10 +32,7 @@ pub(super) async fn run(
     let place = Place::open(&arguments.from)?;
     let mut findings = Findings::default();
     let mut chosen = match &arguments.id {
-        Some(id) if id.eq_ignore_ascii_case("latest") => {
-            vec![Target::default().latest(&Summary::load_all(&place).await?)?]
-        }
-        Some(id) => vec![complete(&place, id).await?],
+        Some(id) => vec![named(&place, id).await?],
         None => all(&place, &mut findings).await?,
     };
     let after = arguments
@@ -139,6 +136,15 @@ impl Findings {
         if self.problems.len() < TOLD {
             self.problems.push(problem);
         }
+    }
+}
+
+/// Returns the complete backup `id`, which may be `latest`.
+pub(super) async fn named(place: &Place, id: &str) -> Result<Summary, CommandError> {
+    if id.eq_ignore_ascii_case("latest") {
+        Target::default().latest(&Summary::load_all(place).await?)
+    } else {
+        complete(place, id).await
     }
 }
 
