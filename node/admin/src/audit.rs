@@ -122,6 +122,14 @@ impl Admin {
                         .filter(|event| search.finds(view, event) && authority.owns(scope(event))),
                 );
             }
+            if page.next.is_none() && chain.removed > 0 {
+                let oldest = event::get(view, chain.removed + 1)?;
+                if oldest.is_none_or(|oldest| oldest.unix_ms >= filter.since_unix_ms) {
+                    let note =
+                        "older events may match, but the audit log's retention has removed them";
+                    page.notes.push(note.to_owned());
+                }
+            }
             if !authority.is_admin() {
                 let note = "only the events of the repositories that you own were searched";
                 page.notes.push(note.to_owned());

@@ -253,3 +253,11 @@ def test_a_list_that_the_callers_rights_have_narrowed_says_so(node, root, name):
         assert note in owner.request("GET", f"/api/v1/{path}").json()["notes"][0]
         assert note not in remote(node.url, root, command, "list").stderr
     assert "only the events" in page(owner, "/ui/audit")
+
+
+def test_the_audit_page_matches_a_whole_tag_and_finds_a_digest(node, root, name):
+    registry = caller(basic("root", root), node)
+    short, long = (registry.image(f"{name}/app", tag).digest[7:19] for tag in ("v3", "v30"))
+    for target in (f"{name}/app:v3", f"sha256:{short}", short):
+        shown = page(registry, f"/ui/audit?target={target}")
+        assert ("manifest.push</" in shown, long in shown) == (True, False), target

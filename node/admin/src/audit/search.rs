@@ -19,6 +19,24 @@ pub(super) struct Search<'f> {
     /// to events from before feature level 6, and to events that delete very many tags at once.
     deletes: BTreeMap<u64, String>,
     repository: &'f str,
+    /// The repository and the start of the digest, if the search is for a digest. The repository may be empty.
+    digest: Option<(&'f str, &'f str)>,
+}
+
+/// The number of digits that lists show of a digest. Fewer digits could be part of a name.
+const SHOWN_DIGITS: usize = 12;
+
+fn is_digest(text: &str) -> bool {
+    (text.starts_with("sha") && text.contains(':'))
+        || (text.len() >= SHOWN_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit()))
+}
+
+/// Returns true if `digest` begins with `start`, which may leave out the algorithm.
+fn begins_with(digest: &str, start: &str) -> bool {
+    digest.starts_with(start)
+        || digest
+            .split_once(':')
+            .is_some_and(|(_, digits)| digits.starts_with(start))
 }
 
 impl<'f> Search<'f> {
@@ -27,11 +45,9 @@ impl<'f> Search<'f> {
         filter: &'f EventFilter,
     ) -> Result<Search<'f>, ViewError> {
         // The web UI wraps the search text in `*` wildcards.
-        let (repository, tag) = filter
-            .target
-            .trim_matches('*')
-            .split_once(':')
-            .unwrap_or_default();
+        let typed = filter.target.trim_matches('*');
+        let (repository, tag) = typed.split_once(':').unwrap_or_default();
+        let digest = typed.split_once('@').unwrap_or(("", typed));
         let mut deletes = BTreeMap::new();
         if let (Ok(name), Ok(tag)) = (RepositoryName::parse(repository), Tag::parse(tag)) {
             for pair in query::tag_history(view, &name, &tag, usize::MAX)?.windows(2) {
@@ -44,6 +60,7 @@ impl<'f> Search<'f> {
             filter,
             deletes,
             repository,
+            digest: Some(digest).filter(|(_, start)| is_digest(start)),
         })
     }
 
@@ -66,8 +83,10 @@ impl<'f> Search<'f> {
         let has_refusal = actions().any(|action| action == event::SCAN_REFUSAL);
         let is_actor = |principal: &str| filter.matches_actor(principal, has_refusal);
         let may_delete_tags = |action| matches!(action, "manifest.delete" | "content.publish");
-        // A summary lists neither tags nor digests, and the target of a block is a pattern.
+        // A summary cannot rule out a search for a tag or digest, because it lists neither. Nor can it rule out a
+        // `block.*` event, whose target is a pattern.
         let may_have_target = filter.target.contains([':', '@'])
+            || self.digest.is_some()
             || actions().any(|action| action.starts_with("block."))
             || summary
                 .targets
@@ -110,20 +129,21 @@ impl<'f> Search<'f> {
         if matches(wanted, target) {
             return true;
         }
-        let (name, digest) = wanted.split_once('@').unwrap_or(("", wanted));
-        let digest = Some(digest).filter(|text| text.starts_with("sha") && text.contains(':'));
+        let (name, digest) = self
+            .digest
+            .map_or(("", None), |(name, start)| (name, Some(start)));
         if event.action.starts_with("block.") {
             // The target of a `block.*` event consists of a repository pattern and the blocked digest.
             let (repositories, blocked) = metadata::policy::patterns(target);
             return match digest {
                 Some(digest) => {
-                    blocked.starts_with(digest)
+                    begins_with(blocked, digest)
                         && (name.is_empty() || glob_matches(repositories, name))
                 }
                 None => RepositoryName::parse(wanted).is_ok() && glob_matches(repositories, wanted),
             };
         }
-        if name.is_empty() && digest.is_some_and(|digest| event.digest.starts_with(digest)) {
+        if name.is_empty() && digest.is_some_and(|digest| begins_with(&event.digest, digest)) {
             return true;
         }
         if wanted.contains('@') {

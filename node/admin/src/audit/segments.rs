@@ -99,7 +99,8 @@ impl Segments {
             }
             let mut events = event::after(view, start - 1, count as usize, |_| true)?.events;
             events.retain(|event| event.sequence < end);
-            if let (Some(last), None) = (last, known) {
+            // A summary must not hide an event that is missing here, and that a later snapshot brings back.
+            if let (Some(last), None, true) = (last, known, events.len() as u64 == SEGMENT) {
                 self.0.insert(last.hash, Arc::new(Summary::of(&events)));
             }
             Ok(events)

@@ -58,6 +58,11 @@ async fn a_deleted_tag_is_found_by_its_name_and_by_each_likely_action() {
     let life = ["manifest.delete", "manifest.push"];
     assert_eq!(found(&admin, "", "app:by-digest").await, life);
     assert_eq!(found(&admin, "", &format!("app@{digest}")).await, life);
+    // The web UI wraps the text in wildcards, and lists show only twelve digits.
+    for typed in [&digest[..], &digest[..19], &digest[7..19]] {
+        assert_eq!(found(&admin, "", typed).await, life);
+        assert_eq!(found(&admin, "", &format!("*{typed}*")).await, life);
+    }
 }
 
 #[tokio::test]
@@ -105,4 +110,31 @@ async fn a_search_that_skips_segments_finds_what_a_first_search_finds() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn a_search_says_when_retention_has_removed_events_that_it_asks_for() {
+    let fixture = Fixture::default();
+    let admin = start(&fixture);
+    let notes = async |since_unix_ms| {
+        let filter = EventFilter {
+            since_unix_ms,
+            ..EventFilter::default()
+        };
+        admin
+            .events(OPERATOR, &filter, None, 100)
+            .await
+            .unwrap()
+            .notes
+            .len()
+    };
+    assert_eq!(notes(0).await, 0);
+    admin
+        .event_retention(OPERATOR, Some(2), None)
+        .await
+        .unwrap();
+    for _ in 0..5 {
+        admin.record(OPERATOR, "tag.set", "app", "").await;
+    }
+    assert_eq!([notes(0).await, notes(u64::MAX).await], [1, 0]);
 }

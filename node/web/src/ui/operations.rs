@@ -217,6 +217,15 @@ struct AuditPage {
     wanted: AuditFields,
 }
 
+/// Returns true if `text` is `REPOSITORY:TAG`. The name of an account looks the same, and begins the target of a grant.
+fn names_tag(text: &str) -> bool {
+    text.split_once(':').is_some_and(|(repository, tag)| {
+        !matches!(repository, "user" | "robot" | "group" | "anonymous")
+            && oci::RepositoryName::parse(repository).is_ok()
+            && oci::Tag::parse(tag).is_ok()
+    })
+}
+
 async fn audit(call: Extension<Call>, Query(wanted): Query<AuditFields>) -> Result<Response> {
     // Treat text without a `*` as a substring search, since users often type only part of a name.
     let pattern = |text: &str| {
@@ -226,10 +235,15 @@ async fn audit(call: Extension<Call>, Query(wanted): Query<AuditFields>) -> Resu
             format!("*{}*", text.trim())
         }
     };
+    // A tag must match to its end, or a search for `app:v3` would show who deleted `app:v30`.
+    let mut target = pattern(&wanted.target);
+    if names_tag(wanted.target.trim()) {
+        target.pop();
+    }
     let filter = EventFilter {
         principal: pattern(&wanted.principal),
         action: pattern(&wanted.action),
-        target: pattern(&wanted.target),
+        target,
         hides_scanner: !wanted.scanner && !wanted.principal.contains("scanner"),
         since_unix_ms: 0,
     };
