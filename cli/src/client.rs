@@ -52,6 +52,9 @@ pub(crate) enum CommandError {
     /// No endpoint answered.
     #[error("no node could be reached: {0}")]
     Unreachable(String),
+    /// The command needs every node, and one of them did not answer.
+    #[error("node {0} is unreachable, and this command needs every node: {1}")]
+    NodeUnreachable(u64, String),
     /// A node answered with an error.
     #[error("{0}")]
     Refused(String),
@@ -88,7 +91,9 @@ impl CommandError {
     /// Whether the same may succeed in a moment, for example because a leader is elected.
     pub(crate) fn may_pass(&self) -> bool {
         match self {
-            CommandError::Unreachable(_) | CommandError::Unavailable(_) => true,
+            CommandError::Unreachable(_)
+            | CommandError::NodeUnreachable(..)
+            | CommandError::Unavailable(_) => true,
             CommandError::Usage(_)
             | CommandError::Refused(_)
             | CommandError::Harm(_)
@@ -116,7 +121,7 @@ impl CommandError {
             | CommandError::Denied(_) => 1,
             CommandError::DryRun => 0,
             CommandError::Usage(_) => 2,
-            CommandError::Unreachable(_) => 3,
+            CommandError::Unreachable(_) | CommandError::NodeUnreachable(..) => 3,
         }
     }
 }

@@ -27,11 +27,14 @@ pub(crate) async fn run(endpoints: &Endpoints, format: Format) -> Result<(), Com
             .iter()
             .map(|member| tokio::spawn(ask(endpoints.of(member))))
             .collect();
-        for answer in asked {
+        for (member, answer) in members.iter().zip(asked) {
             let answer = answer
                 .await
                 .map_err(|error| CommandError::Refused(error.to_string()))?;
-            replies.push(answer?);
+            replies.push(answer.map_err(|error| match error {
+                CommandError::Unreachable(why) => CommandError::NodeUnreachable(member.id, why),
+                error => error,
+            })?);
         }
         if at_one_index(&replies) {
             break;

@@ -44,6 +44,7 @@ def test_edges_that_are_off(tmp_path):
         checked = hub.attempt("check")
         assert checked.returncode == 3
         assert f"node {off.id} is an absent edge" in checked.stderr
+        assert checked.stderr.startswith(f"clusterctl: node {off.id} is unreachable")
         assert hub.attempt("edge", "set", "--max-absence", "6M").returncode == 2
         assert off.grpc in hub.attempt("status").stdout
         assert hub.admin("gc", "run", "--now", "--yes")["skipped_edges"] == [off.id]
