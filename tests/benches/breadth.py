@@ -35,7 +35,7 @@ IDLE_SECONDS = 60
 
 
 class Survey:
-    """Two clusters of one node, and the CPU seconds that each step has cost them and the command."""
+    """Runs steps against two one-node clusters, and records the CPU seconds of the nodes and the command for each."""
 
     def __init__(self, programs: Path, home: Path, servers: list[Any]) -> None:
         self.programs, self.home, self.servers = programs, home, servers

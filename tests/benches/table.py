@@ -131,7 +131,7 @@ def settle(server: Any) -> None:
 
 
 def one_round(bench: Any, columns: list[Column], number: int, rows: Rows) -> None:
-    """Gives each kind of work to one column after the other, so that a ratio compares neighbouring moments."""
+    """Runs each workload on all servers in turn, so that a ratio compares measurements taken close together."""
     writable = [column for column in columns if not column.is_static]
 
     def load(column: Column, scenario: str, **keys: object) -> Any:

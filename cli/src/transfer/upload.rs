@@ -107,8 +107,8 @@ pub(super) async fn ask(
     ))
 }
 
-/// Uploads small blobs in one message, and returns which were stored. That list may end early. The caller
-/// learns what is wrong with the others when it uploads them separately.
+/// Sends blobs in one message, and returns for each whether it was stored. The list may be shorter than `blobs`; blobs
+/// beyond its end count as not stored. The caller uploads the rest separately, which gives it each blob's error.
 pub(super) async fn stage_small(
     mut client: SnapshotClient<Channel>,
     archive: &Arc<Archive>,

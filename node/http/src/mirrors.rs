@@ -35,8 +35,8 @@ impl Front {
         }
     }
 
-    /// Tells another cluster's push rule that a manifest is absent if one of its blobs has no readable copy. The
-    /// rule would otherwise not look at the blobs.
+    /// Returns 404 to a push rule's `repair` request if one of the manifest's blobs has no readable copy. The rule then
+    /// checks the blobs, which it skips for a manifest that exists.
     pub(super) async fn hide_damaged_from_sync(
         &self,
         head: &Head,

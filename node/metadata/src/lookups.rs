@@ -45,7 +45,8 @@ impl<T> Lookups<T> {
         self.0.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         let mut wanted = self.0.drain(..).peekable();
         while let Some((first, _)) = wanted.peek() {
-            // A scan starts strictly after a key, and a shortened key sorts just before the whole one.
+            // A scan starts strictly after its start key, so drop the last byte to get a key that sorts before the
+            // wanted one.
             let (table, start) = (first[..1].to_vec(), first[..first.len() - 1].to_vec());
             let (mut passed, mut has_ended) = (None, true);
             scan::visit(view, &table, Some(&start), &mut |key, value| {

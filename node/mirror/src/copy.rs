@@ -44,7 +44,7 @@ pub(crate) struct Copier<'a> {
     pub(crate) destination: &'a dyn Destination,
     /// If true, the copier writes nothing and returns an error at the first difference between source and destination.
     pub(crate) only_compares: bool,
-    /// If true, the copier assumes that the destination has the blobs of each manifest that it has.
+    /// If true, the copier does not check the blobs of a manifest that the destination already has.
     pub(crate) trusts_manifests: bool,
     /// True if the source's tag lists are known to include every signature and attestation.
     pub(crate) trusts_tag_lists: bool,
@@ -235,8 +235,8 @@ impl<'a> Copier<'a> {
         Ok(stored)
     }
 
-    /// Returns true if the destination has the manifest. A copier that does not check the blobs itself has the
-    /// destination check them.
+    /// Returns true if the destination has the manifest. If `trusts_manifests` is set, an Argosy destination also
+    /// checks the blobs, and reports the manifest as absent if one is unreadable.
     async fn has_manifest(&self, pair: &Pair, digest: Digest) -> Result<bool> {
         if self.trusts_manifests {
             return self.destination.has_intact_manifest(&pair.to, digest).await;

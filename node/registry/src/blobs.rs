@@ -308,7 +308,7 @@ impl Registry {
         Ok(present.is_empty() || self.is_last_copy_damaged(&info, &present).await)
     }
 
-    /// Whether [`Registry::is_unreadable`] holds for a blob of this manifest.
+    /// Returns true if any blob of this manifest is unreadable, as [`Registry::is_unreadable`] defines it.
     pub async fn has_unreadable_blob(
         &self,
         repository: &RepositoryName,

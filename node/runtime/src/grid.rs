@@ -7,7 +7,8 @@ use tokio::time::{Instant, sleep};
 
 /// The usual intervals, such as 250 ms and 1 s, are just below a multiple of this step.
 const STEP: Duration = Duration::from_millis(128);
-/// Rounding would lengthen a shorter pause too much, and a longer pause seldom wakes the node.
+/// The pauses that are rounded up to the grid. Shorter ones would grow too much, and longer ones wake the node too
+/// seldom to matter.
 const ALIGNED: RangeInclusive<Duration> = Duration::from_millis(250)..=Duration::from_secs(5);
 
 /// The instants that are a whole number of steps after an origin. Each node has its own origin.

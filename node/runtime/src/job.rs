@@ -86,7 +86,8 @@ impl Jobs {
         self.1.subscribe()
     }
 
-    /// Sleeps for at least `interval`, and wakes together with the jobs. Loops that poll for a node's whole life use this.
+    /// Sleeps for at least `interval`, and wakes at the same instants as the periodic jobs. Use it in polling loops
+    /// that run until the node stops.
     pub async fn pause(&self, interval: Duration) {
         sleep_until(self.2.after(interval)).await;
     }

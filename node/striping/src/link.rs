@@ -17,8 +17,8 @@ const SPARE_TTL: Duration = Duration::from_secs(30);
 /// The minimum round-trip time for striping. With a shorter round-trip time, the window of a single connection already
 /// allows more than 1 Gbit/s.
 pub(crate) const LONG_ROUND_TRIP: Duration = Duration::from_millis(15);
-/// How long one short round trip proves that a link is short. A busy machine answers most pings late, and stripes would
-/// only add to its load.
+/// How long striping stays off after a ping faster than `LONG_ROUND_TRIP`. A busy nearby peer answers most pings late,
+/// and striping would only add to its load.
 const SHORT_FOR: Duration = Duration::from_secs(30);
 /// The minimum number of bytes per round trip for striping. Below this, throughput is not limited by the TCP window, so
 /// more connections would not help.

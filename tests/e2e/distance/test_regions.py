@@ -75,7 +75,7 @@ def test_striped_transfers_resume_and_a_push_crosses_once():
         assert cluster.crossed() < 10 * MIB
         hub.registry().push_blob(NAME, down)
         network.delay_seconds = 0.15
-        # The nodes believe their last quick ping for this long.
+        # Striping stays off for 30 s after the last fast ping.
         time.sleep(30)
 
         def interrupted(work):

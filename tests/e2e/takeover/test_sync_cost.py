@@ -51,7 +51,8 @@ def test_a_push_rule_repairs_a_blob_that_the_other_cluster_knows_to_be_damaged()
         with pytest.raises(Broken):
             other.registry().blob("app", sha256(layer))
         wait_for(lambda: "app:v1" in attempt(other, "health").stdout, "the damage is known", 30)
-        # Only the rule's question about repairs hides the manifest. It also asks whether a signature's subject exists.
+        # Only a HEAD with the purpose `repair` gets 404. Other HEADs must find the manifest, because the rule uses them
+        # to check that a signature's subject exists.
         digest = sha256(other.registry().manifest("app", "v1").body)
         assert other.registry().manifest("app", digest, "HEAD", headers={"Argosy-Purpose": "sync"}).status == 200
         verified = attempt(node, "sync", "verify", "out")

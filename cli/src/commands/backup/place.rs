@@ -114,7 +114,8 @@ impl Place {
         let size_bytes = found.meta.size;
         let failed = move |error| place.failed("read", &error);
         let bytes = match found.payload {
-            // This reads only as many bytes as the file claims to have, so it would not notice an unreadable empty file.
+            // `bytes()` reads only the file's reported size. Empty files take the other path, so that a read error is
+            // still noticed.
             _ if (1..=PIECE_BYTES).contains(&size_bytes) => {
                 found.bytes().into_stream().map_err(failed).boxed()
             }

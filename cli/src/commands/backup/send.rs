@@ -61,7 +61,8 @@ impl Sender {
         Ok(outcomes)
     }
 
-    /// Sends blobs in one message, and returns which were stored. That list may end early.
+    /// Sends blobs in one message, and returns for each whether it was stored. The list may be shorter than `entries`;
+    /// blobs beyond its end count as not stored.
     async fn send_small(&self, entries: &[Entry]) -> Vec<bool> {
         let read = |entry: Entry| async move {
             let path = layout::blob_path(&entry.digest);

@@ -22,8 +22,8 @@ const HEARTBEATS_PER_EDGE_INTERVAL: u32 = 3;
 #[derive(Default)]
 pub(super) struct Heartbeats {
     sent_at: Option<Instant>,
-    /// True if the last heartbeat succeeded, in which case the next heartbeat may use the stream. Otherwise the next
-    /// heartbeat is a unary call, because only a unary call can fence a node.
+    /// True if the last heartbeat succeeded, so that the next may use the stream. Otherwise the next is a unary call,
+    /// because a node that has lost its disk, and so does not know its cluster, fences itself only on a unary call.
     has_responded: bool,
     stream: Option<Call>,
 }
@@ -60,7 +60,8 @@ impl Connection {
         let (message, sent) = self.prepare(request.clone());
         let outcome = timeout(self.control_timeout, self.exchange(message)).await;
         if let Ok(Err(_)) = outcome {
-            // The stream may have broken since the last heartbeat, and a voter must not miss a heartbeat for that.
+            // The stream may have broken since the last heartbeat. Retry with a unary call, so that the member does not
+            // miss this one.
             return self.append_unary(request).await;
         }
         let response = answered(outcome.map(|sent| sent.map(tonic::Response::new)));

@@ -89,7 +89,8 @@ fn need(
 ) -> Result<(), ViewError> {
     let (digest, subject) = (*digest, record.subject);
     let is_marked_needed = record.unneeded_since.is_none();
-    // The batch looks up the likeliest reason, which settles the question for most manifests.
+    // Only the likeliest reason to keep the manifest is looked up in the batch: its subject, or a tag if it has no
+    // subject. If that is absent, the others are looked up separately.
     let likeliest = subject.map_or_else(
         || key::tags_of(repository, &digest),
         |subject| key::manifest(repository, &subject),

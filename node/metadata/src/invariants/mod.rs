@@ -1,7 +1,7 @@
 //! Every law that ties one part of the state to another.
 //!
 //! They hold after every entry. Tests and the simulation check them all the time; in production the check runs on
-//! demand. It reads the whole state once and looks up what each record promises, in sorted batches.
+//! demand. It reads the whole state once, and looks up the rows that each record refers to in sorted batches.
 
 mod blobs;
 mod deleted;

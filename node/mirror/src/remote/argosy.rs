@@ -46,7 +46,8 @@ impl Remote {
         self.with_header(headers::PURPOSE, "sync")
     }
 
-    /// Returns a client to which another Argosy cluster reports a manifest as absent if it needs a repair.
+    /// Returns a client whose manifest HEADs ask an Argosy cluster for 404 if one of the manifest's blobs is
+    /// unreadable.
     pub(super) fn for_repair(self) -> Remote {
         self.with_header(headers::PURPOSE, headers::REPAIR)
     }

@@ -49,7 +49,8 @@ pub(super) fn tags_above(
     Ok(tags)
 }
 
-/// Visits at least the scanned images of the repositories that match `within`, or of all repositories.
+/// Visits every scanned image in the repositories that match `within`, or in all repositories if it is `None`. It may
+/// visit unscanned manifests too.
 fn visit_images(
     view: &dyn MetadataView,
     within: Option<&[RepositoryPattern]>,

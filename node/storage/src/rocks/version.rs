@@ -191,7 +191,8 @@ impl MetadataView for Version {
                 is_complete = flow.is_continue();
                 flow
             })?;
-        // Pulls often ask whether a prefix has any row. The start of a longer page is seldom read again.
+        // Cache a stopped scan only if it read one row, because pulls often check whether a prefix has any row. Longer
+        // partial scans are seldom repeated.
         if bytes <= VALUE_MAX_BYTES && (is_complete || rows.len() == 1) {
             let first = rows.into();
             self.remember_scan(prefix, Rows { first, is_complete }, bytes);
