@@ -97,7 +97,8 @@ impl Segments {
             if known.as_deref().is_some_and(|summary| !may_match(summary)) {
                 return Ok(Vec::new());
             }
-            let mut events = event::after(view, start - 1, count as usize, |_| true)?.events;
+            let limit = usize::try_from(count).unwrap_or(usize::MAX);
+            let mut events = event::after(view, start - 1, limit, |_| true)?.events;
             events.retain(|event| event.sequence < end);
             // A summary must not hide an event that is missing here, and that a later snapshot brings back.
             if let (Some(last), None, true) = (last, known, events.len() as u64 == SEGMENT) {
