@@ -33,8 +33,9 @@ pub(super) const ARGOSY_READ: HeaderName = HeaderName::from_static("argosy-read"
 pub(super) const ARGOSY_LAG: HeaderName = HeaderName::from_static("argosy-lag");
 /// See [`mirror::headers::CACHE`].
 pub(super) const ARGOSY_CACHE: HeaderName = HeaderName::from_static(mirror::headers::CACHE);
-/// See [`mirror::headers::STORED`].
+/// See [`mirror::headers::PURPOSE`].
 pub(super) const ARGOSY_PURPOSE: HeaderName = HeaderName::from_static(mirror::headers::PURPOSE);
+/// See [`mirror::headers::STORED`].
 pub(super) const ARGOSY_STORED: HeaderName = HeaderName::from_static(mirror::headers::STORED);
 /// See [`mirror::headers::SYNC`].
 pub(super) const ARGOSY_SYNC: HeaderName = HeaderName::from_static(mirror::headers::SYNC);

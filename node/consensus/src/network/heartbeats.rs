@@ -1,4 +1,4 @@
-//! Sends the leader's heartbeats on an open stream, which takes half the packets of separate calls. Edges get fewer
+//! Sends the leader's heartbeats on an open stream, which takes fewer packets than separate calls. Edges get fewer
 //! heartbeats than other members (decision 68).
 
 use std::time::Duration;
