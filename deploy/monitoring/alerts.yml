@@ -1,7 +1,8 @@
 # Prometheus alert rules for Argosy; see deploy/docs/monitoring.md.
 #
 # Give each cluster its own scrape job, with a name that starts with "argosy". Every node reports the cluster-wide
-# metrics, so their rules take the maximum by job and fire once per cluster.
+# metrics, so their rules take the maximum by job and fire once per cluster. Those rules leave out isolated nodes,
+# whose outdated state would keep an alert firing after its cause is gone.
 groups:
   - name: argosy-availability
     rules:
@@ -48,7 +49,10 @@ groups:
           runbook: deploy/docs/recovery.md#behaviour-without-a-quorum
 
       - alert: ArgosyMemberDown
-        expr: max by (job, node) (argosy_heal_node_state{state="down"}) == 1
+        expr: |
+          max by (job, node) (
+            argosy_heal_node_state{state="down"} unless on (job, instance) ALERTS{alertname="ArgosyNodeIsolated"}
+          ) == 1
         for: 1m
         labels:
           severity: warning
@@ -91,8 +95,9 @@ groups:
       # Compares with an older commit index, because nodes are scraped at different times.
       - alert: ArgosyNodeLagging
         expr: |
-          argosy_consensus_applied_index
-            < on (job) group_left max by (job) (argosy_consensus_committed_index offset 5m)
+          argosy_consensus_applied_index < on (job) group_left max by (job) (
+            argosy_consensus_committed_index offset 5m unless on (job, instance) ALERTS{alertname="ArgosyNodeIsolated"}
+          )
           and argosy_consensus_has_quorum == 1
         for: 10m
         labels:
@@ -101,6 +106,36 @@ groups:
           summary: Node {{ $labels.instance }} is more than 5 minutes behind the cluster.
           description: Watch its lag in `clusterctl status`. If that does not shrink, check its disk and its link to the leader.
           runbook: deploy/docs/monitoring.md#check-the-cluster
+
+      # The threshold is the one at which `clusterctl health` starts to warn.
+      - alert: ArgosyClockSkew
+        expr: abs(argosy_clock_skew_seconds) >= 5
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The clock of {{ $labels.instance }} differs from the leader's by {{ $value | humanizeDuration }}.
+          description: Check NTP on this node and on the leader. At a difference of minutes, nodes reject each other's bearer tokens.
+          runbook: deploy/docs/monitoring.md#health-checks
+
+      # Only the leader exports the metric, so last_over_time bridges the gap until a new leader has its first result.
+      # The listed alerts each report a problem of the health check. Alerts that also fire for a mere warning are not
+      # listed, because they could hide a problem for weeks. The 7 minutes let an alert that waits for 5 minutes fire first.
+      - alert: ArgosyUnhealthy
+        expr: |
+          max by (job) (last_over_time(argosy_health_problems[3m])) > 0
+          unless on (job) (
+            ALERTS{alertstate="firing", alertname=~"Argosy(NoQuorum|NodeUnreachable|NodeIsolated|MemberDown|NodeSick)"}
+            or ALERTS{alertstate="firing", alertname=~"Argosy(Blobs(Lost|Unavailable|Unrecoverable)|ManifestsDamaged)"}
+            or ALERTS{alertstate="firing", alertname=~"Argosy(StorageUnhealthy|HighErrorRate|JobFailing|BackupOld)"}
+          )
+        for: 7m
+        labels:
+          severity: warning
+        annotations:
+          summary: Cluster {{ $labels.job }} fails its health check.
+          description: Run `clusterctl health`, which names each problem and its cause.
+          runbook: deploy/docs/monitoring.md#health-checks
 
   - name: argosy-requests
     rules:
@@ -172,7 +207,7 @@ groups:
   - name: argosy-data
     rules:
       - alert: ArgosyBlobsLost
-        expr: max by (job) (argosy_heal_lost_blobs) > 0
+        expr: max by (job) (argosy_heal_lost_blobs unless on (job, instance) ALERTS{alertname="ArgosyNodeIsolated"}) > 0
         for: 1m
         labels:
           severity: critical
@@ -184,7 +219,7 @@ groups:
           runbook: deploy/docs/recovery.md#lost-blobs
 
       - alert: ArgosyBlobsUnavailable
-        expr: max by (job) (argosy_heal_unavailable_blobs) > 0
+        expr: max by (job) (argosy_heal_unavailable_blobs unless on (job, instance) ALERTS{alertname="ArgosyNodeIsolated"}) > 0
         for: 1m
         labels:
           severity: critical
@@ -214,7 +249,7 @@ groups:
           runbook: deploy/docs/recovery.md#replace-a-node-in-place
 
       - alert: ArgosyCopiesMissing
-        expr: max by (job) (argosy_heal_missing_copies) > 0
+        expr: max by (job) (argosy_heal_missing_copies unless on (job, instance) ALERTS{alertname="ArgosyNodeIsolated"}) > 0
         for: 1h
         labels:
           severity: warning
@@ -234,7 +269,7 @@ groups:
           runbook: deploy/docs/recovery.md#repair-and-scrub
 
       - alert: ArgosyGarbageCollectionPaused
-        expr: max by (job) (argosy_gc_paused) == 1
+        expr: max by (job) (argosy_gc_paused unless on (job, instance) ALERTS{alertname="ArgosyNodeIsolated"}) == 1
         for: 1h
         labels:
           severity: warning
@@ -356,7 +391,7 @@ groups:
           runbook: deploy/docs/tls.md#replace-a-certificate
 
       - alert: ArgosyTokenExpiring
-        expr: max by (job) (argosy_tokens_expiring) > 0
+        expr: max by (job) (argosy_tokens_expiring unless on (job, instance) ALERTS{alertname="ArgosyNodeIsolated"}) > 0
         for: 15m
         labels:
           severity: warning
@@ -368,7 +403,7 @@ groups:
   - name: argosy-quotas
     rules:
       - alert: ArgosyQuotaNearlyFull
-        expr: max by (job) (argosy_quotas_nearly_full) > 0
+        expr: max by (job) (argosy_quotas_nearly_full unless on (job, instance) ALERTS{alertname="ArgosyNodeIsolated"}) > 0
         for: 15m
         labels:
           severity: warning
@@ -380,7 +415,10 @@ groups:
   - name: argosy-webhooks
     rules:
       - alert: ArgosyWebhookFailing
-        expr: max by (job, webhook) (argosy_webhook_consecutive_failures) > 0
+        expr: |
+          max by (job, webhook) (
+            argosy_webhook_consecutive_failures unless on (job, instance) ALERTS{alertname="ArgosyNodeIsolated"}
+          ) > 0
         for: 15m
         labels:
           severity: warning
@@ -404,7 +442,7 @@ groups:
       - alert: ArgosyBackupOld
         expr: >-
           time() - max by (job) (argosy_backup_last_good_timestamp_seconds)
-          > 1.5 * max by (job) (argosy_backup_interval_seconds)
+          > 1.5 * max by (job) (argosy_backup_interval_seconds unless on (job, instance) ALERTS{alertname="ArgosyNodeIsolated"})
         for: 1h
         labels:
           severity: warning
@@ -412,6 +450,7 @@ groups:
           summary: Cluster {{ $labels.job }} has no recent backup that is complete.
           description: Run `clusterctl backup schedule status`.
           runbook: deploy/docs/backup.md#schedule-backups
+
       # Webhooks have an alert of their own.
       - alert: ArgosyJobFailing
         expr: max by (job, name) (argosy_job_failing{name!~"webhook:.*"}) > 0
@@ -422,3 +461,18 @@ groups:
           summary: The background job {{ $labels.name }} of cluster {{ $labels.job }} is failing.
           description: Run `clusterctl job list` for its last error.
           runbook: deploy/docs/monitoring.md#background-jobs
+
+      # A node lists the job upstream:NAME until its next successful fetch, which may never come if no client pulls. The
+      # rule therefore also requires recent failures.
+      - alert: ArgosyUpstreamFailing
+        expr: |
+          sum by (job, name) (
+            changes(argosy_job_consecutive_failures{name=~"upstream:.*"}[10m]) and argosy_job_consecutive_failures
+          ) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: Cluster {{ $labels.job }} fails to fetch from {{ $labels.name }}.
+          description: Cached tags may be stale, and pulls of other images fail. Run `clusterctl job list` for the last error.
+          runbook: deploy/docs/upstreams.md#freshness-and-outages
